@@ -5,6 +5,7 @@
 //! group take each step together.
 
 use std::hint::black_box;
+use std::sync::Arc;
 
 use super::OrderedMap;
 use super::chunks::head;
@@ -48,6 +49,10 @@ impl OrderedMap {
         }
         for (leaf, hash) in leaves.iter().flatten() {
             leaf.touch(*hash);
+        }
+        // A write checks that no view shares the leaf, by an atomic operation on a line of its own that no other load overlaps with.
+        for chunk in found[..len].iter().filter_map(|found| self.chunks.get(found.chunk)) {
+            black_box(Arc::strong_count(&chunk.leaf));
         }
         let places = leaves.map(|leaf| leaf.and_then(|(leaf, hash)| Some((leaf, leaf.candidate(hash)?))));
         let pairs = places.map(|found| found.map(|(leaf, place)| leaf.at(place)));
