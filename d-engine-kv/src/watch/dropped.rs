@@ -22,9 +22,19 @@ pub(crate) struct Dropped {
     ranges: Ranges,
     /// Memory for the next ones.
     spare: Ranges,
-    /// Those that are not in `ranges` yet: the keys, one behind the other, and for each where it lies and its revision.
+    /// Those that are not in `ranges` yet: the keys, one behind the other, and their changes.
     recent_keys: Vec<u8>,
-    recent: Vec<(std::ops::Range<usize>, u64)>,
+    recent: Vec<Recent>,
+}
+
+/// A change that is not sorted in yet.
+#[derive(Debug, Clone)]
+struct Recent {
+    /// Where its key lies.
+    key: std::ops::Range<usize>,
+    revision: u64,
+    /// While they are sorted: eight bytes behind what all keys have in common, which decide most comparisons.
+    head: u64,
 }
 
 /// Keys next to each other, of which at least one has changed.
@@ -132,7 +142,7 @@ impl Dropped {
     pub(crate) fn add(&mut self, key: &[u8], revision: u64) {
         let begin = self.recent_keys.len();
         self.recent_keys.extend_from_slice(beginning(key));
-        self.recent.push((begin..self.recent_keys.len(), revision));
+        self.recent.push(Recent { key: begin..self.recent_keys.len(), revision, head: 0 });
         if self.recent.len() >= RECENT_MAX {
             self.sort_in();
         }
@@ -149,16 +159,16 @@ impl Dropped {
         let is_new = |(key, revision): (&[u8], u64)| revision >= from && is_behind_start(key) && is_before_end(key);
         from >= self.known_from
             && !touched.any(|range| range.revision >= from)
-            && !self.recent.iter().map(|(key, revision)| (&self.recent_keys[key.clone()], *revision)).any(is_new)
+            && !self.recent.iter().map(|recent| (&self.recent_keys[recent.key.clone()], recent.revision)).any(is_new)
     }
 
     fn sort_in(&mut self) {
+        self.sort_recent();
         let keys = &self.recent_keys;
-        self.recent.sort_unstable_by(|(left, _), (right, _)| keys[left.clone()].cmp(&keys[right.clone()]));
         let ranges = &mut self.spare;
         ranges.clear();
         let mut old = self.ranges.iter().peekable();
-        for (key, revision) in self.recent.drain(..) {
+        for Recent { key, revision, .. } in self.recent.drain(..) {
             let key = &keys[key];
             while let Some(range) = old.next_if(|range| range.first <= key) {
                 ranges.push(range);
@@ -176,6 +186,18 @@ impl Dropped {
             self.put_together();
         }
         self.recent_keys.clear();
+    }
+
+    fn sort_recent(&mut self) {
+        let key = |recent: &Recent| &self.recent_keys[recent.key.clone()];
+        let Some(first) = self.recent.first().map(key) else { return };
+        let shorten = |common: usize, recent| usize::from(common_len(&first[..common], key(recent)));
+        let common = self.recent.iter().fold(first.len(), shorten);
+        for recent in &mut self.recent {
+            let bytes = key(recent)[common..].iter().zip((0..u64::BITS).step_by(8).rev());
+            recent.head = bytes.fold(0, |head, (byte, shift)| head | u64::from(*byte) << shift);
+        }
+        self.recent.sort_unstable_by(|left, right| left.head.cmp(&right.head).then_with(|| key(left).cmp(key(right))));
     }
 
     /// Makes about half as many ranges, out of neighbours with much in common.
