@@ -84,10 +84,12 @@ impl Entry {
         header[8..12].copy_from_slice(&(data.len() as u32).to_le_bytes());
         header[12..20].copy_from_slice(&term.to_le_bytes());
         header[20..28].copy_from_slice(&index.to_le_bytes());
-        let sum = checksum(&[&header[4..], data]);
-        header[..4].copy_from_slice(&sum.to_le_bytes());
+        let begin = buffer.len();
         buffer.extend_from_slice(&header);
         buffer.extend_from_slice(data);
+        // In one piece: short ones miss the processor's instructions for checksums.
+        let (sum, rest) = buffer[begin..].split_at_mut(4);
+        sum.copy_from_slice(&checksum(&[rest]).to_le_bytes());
     }
 
     /// The entry of its bytes, which are known to be these.
