@@ -14,6 +14,8 @@ struct Api {
     out_dir: &'static str,
     code: &'static [&'static str],
     has_servers: bool,
+    /// Path of the type that encodes and decodes messages.
+    codec: &'static str,
 }
 
 const APIS: [Api; 2] = [
@@ -22,6 +24,7 @@ const APIS: [Api; 2] = [
         out_dir: "d-engine-net/src/wire/generated",
         code: &["d_engine.v1.rs", "grpc.health.v1.rs"],
         has_servers: true,
+        codec: "crate::wire::codec::SmallBuffers",
     },
     Api {
         proto_dir: "d-engine-etcd/proto",
@@ -29,6 +32,7 @@ const APIS: [Api; 2] = [
         code: &["authpb.rs", "etcdserverpb.rs", "mvccpb.rs", "v3electionpb.rs", "v3lockpb.rs"],
         // One table of methods serves gRPC and the JSON gateway.
         has_servers: false,
+        codec: "tonic_prost::ProstCodec",
     },
 ];
 const DESCRIPTORS: &str = "descriptors.bin";
@@ -85,6 +89,7 @@ fn generate(api: &Api, proto_dir: &Path) -> Result<Vec<Generated>, String> {
         .boxed(".d_engine.v1.Response.result.status")
         .boxed(".d_engine.v1.Response.result.inspection")
         .build_server(api.has_servers)
+        .codec_path(api.codec)
         .out_dir(&out)
         // Channels are made in wire/channel.rs; a generated `connect` would collide with the method of that name.
         .build_transport(false)

@@ -1,9 +1,12 @@
 //! Every gRPC service of a node, and what answers other requests by HTTP/2.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
-use hyper::Request;
+use futures_util::TryFutureExt as _;
+use futures_util::future::Either;
 use hyper::http::request::Parts;
+use hyper::{Request, Response};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -18,7 +21,7 @@ use super::health::Health;
 use super::http::Http;
 use super::http2::Http2;
 use super::kv::KvService;
-use super::limited::{Lasting, Limits};
+use super::limited::{Lasting, Limited, Limits};
 use super::pipeline::PipelineService;
 use super::reflection::add_reflection;
 use super::snapshots::SnapshotService;
@@ -36,10 +39,28 @@ use crate::wire::v1::session_server::SessionServer;
 use crate::wire::v1::snapshots_server::SnapshotsServer;
 use crate::wire::v1::watch_server::WatchServer;
 
+/// The services, and the most frequent one apart.
+#[derive(Clone)]
+pub(super) struct Services {
+    all: Routes,
+    kv: Limited<KvServer<KvService>>,
+}
+
+impl Services {
+    /// Calls of `Kv` bypass the router, which makes several allocations for each call.
+    fn call(&self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
+        if request.uri().path().starts_with("/d_engine.v1.Kv/") {
+            Either::Left(self.kv.clone().call(request).map_ok(|response| response.map(Body::new)))
+        } else {
+            Either::Right(self.all.clone().call(request))
+        }
+    }
+}
+
 /// Serves the connections that arrive, until no more can and all have ended. Dropping the future closes them.
 pub(super) async fn serve(
     mut arriving: mpsc::Receiver<ClientStream>,
-    routes: Routes,
+    routes: Services,
     node: &dyn NodeService,
     allowed: &ServerLimits,
     stop: Stop,
@@ -54,7 +75,7 @@ pub(super) async fn serve(
         let (info, routes) = (stream.connect_info(), routes.clone());
         let answer = move |mut request: Request<Body>| {
             request.extensions_mut().insert(info.clone());
-            routes.clone().call(request)
+            routes.call(request)
         };
         let mut http2 = Http2::new(node, allowed);
         http2.builder.max_frame_size(HTTP2_FRAME_LEN).max_local_error_reset_streams(None);
@@ -77,16 +98,17 @@ pub(super) fn routes(
     limits: &Arc<Limits>,
     http: &Http,
     health: &Health,
-) -> Routes {
+) -> Services {
     let len_max = allowed.request_bytes;
     let key_value = KvService::new(Arc::clone(gate.node()), gate.clone(), stop.clone());
     let pipeline = PipelineServer::new(PipelineService::new(gate.clone(), limits.clone(), stop.clone()));
     let watches = WatchServer::new(WatchService::new(gate.clone(), stop.clone()));
     let snapshots = SnapshotsServer::new(SnapshotService::new(gate.clone(), peers, stop.clone()));
     let (kv, leases) = (KvServer::new(key_value.clone()), LeaseServer::new(key_value.clone()));
+    let kv = limits.guard(Lasting::Neither, kv.max_decoding_message_size(len_max));
     let routes = Routes::default()
         .add_service(limits.guard(Lasting::Both, pipeline.max_decoding_message_size(len_max)))
-        .add_service(limits.guard(Lasting::Neither, kv.max_decoding_message_size(len_max)))
+        .add_service(kv.clone())
         .add_service(limits.guard(Lasting::Neither, leases.max_decoding_message_size(len_max)))
         .add_service(limits.guard(Lasting::Neither, AccessServer::new(key_value.clone())))
         .add_service(limits.guard(Lasting::Neither, SessionServer::new(key_value)))
@@ -97,5 +119,5 @@ pub(super) fn routes(
     let http = http.clone();
     let others = move |head: Parts| http.answer_http2(head);
     let routes = add_reflection(routes, limits, stop).into_axum_router().fallback(others);
-    Routes::from(routes).prepare()
+    Services { all: Routes::from(routes).prepare(), kv }
 }

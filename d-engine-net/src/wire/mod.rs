@@ -2,6 +2,7 @@
 //! types.
 
 pub(crate) mod channel;
+mod codec;
 pub(crate) mod convert;
 pub(crate) mod credentials;
 pub(crate) mod dial;

@@ -143,7 +143,7 @@ pub mod session_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Session/Open");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Session", "Open"));
@@ -165,7 +165,7 @@ pub mod session_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Session/Close",
             );
@@ -314,7 +314,7 @@ pub mod session_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OpenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -359,7 +359,7 @@ pub mod session_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CloseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -941,7 +941,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Put");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Put"));
@@ -960,7 +960,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Get");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Get"));
@@ -979,7 +979,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Delete");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Delete"));
@@ -1001,7 +1001,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Kv/CompareAndSwap",
             );
@@ -1026,7 +1026,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Kv/DeleteRange",
             );
@@ -1048,7 +1048,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Range");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Range"));
@@ -1067,7 +1067,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Txn");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Txn"));
@@ -1089,7 +1089,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Kv/GetHistory",
             );
@@ -1113,7 +1113,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Kv/SetHistory",
             );
@@ -1137,7 +1137,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Kv/Compact");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "Compact"));
@@ -1326,7 +1326,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1369,7 +1369,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1412,7 +1412,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1455,7 +1455,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompareAndSwapSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1498,7 +1498,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteRangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1541,7 +1541,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1584,7 +1584,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TxnSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1627,7 +1627,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetHistorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1670,7 +1670,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetHistorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1713,7 +1713,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompactSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1945,7 +1945,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Access/TurnOn",
             );
@@ -1966,7 +1966,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Access/TurnOff",
             );
@@ -1991,7 +1991,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Access/Grant");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Access", "Grant"));
@@ -2010,7 +2010,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Access/Revoke",
             );
@@ -2031,7 +2031,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Access/Remove",
             );
@@ -2055,7 +2055,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Access/RenewToken",
             );
@@ -2080,7 +2080,7 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Access/List");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Access", "List"));
@@ -2259,7 +2259,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TurnOnSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2304,7 +2304,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TurnOffSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2349,7 +2349,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GrantSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2394,7 +2394,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2439,7 +2439,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2484,7 +2484,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2527,7 +2527,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3032,7 +3032,7 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Cluster/Status",
             );
@@ -3056,7 +3056,7 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Cluster/Operate",
             );
@@ -3083,7 +3083,7 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Cluster/Inspect",
             );
@@ -3232,7 +3232,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3275,7 +3275,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OperateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3318,7 +3318,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InspectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3987,7 +3987,7 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Lease/Grant");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Lease", "Grant"));
@@ -4009,7 +4009,7 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Lease/Revoke");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Lease", "Revoke"));
@@ -4031,7 +4031,7 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Lease/KeepAlive",
             );
@@ -4056,7 +4056,7 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Lease/TimeToLive",
             );
@@ -4081,7 +4081,7 @@ pub mod lease_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Lease/List");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Lease", "List"));
@@ -4249,7 +4249,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GrantSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4292,7 +4292,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4337,7 +4337,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = KeepAliveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4382,7 +4382,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TimeToLiveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4425,7 +4425,7 @@ pub mod lease_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4941,7 +4941,7 @@ pub mod pipeline_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Pipeline/Open",
             );
@@ -5088,7 +5088,7 @@ pub mod pipeline_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OpenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5345,7 +5345,7 @@ pub mod snapshots_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Snapshots/Send",
             );
@@ -5372,7 +5372,7 @@ pub mod snapshots_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/d_engine.v1.Snapshots/Fetch",
             );
@@ -5534,7 +5534,7 @@ pub mod snapshots_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5580,7 +5580,7 @@ pub mod snapshots_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5862,7 +5862,7 @@ pub mod watch_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::wire::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Watch/Open");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Watch", "Open"));
@@ -6004,7 +6004,7 @@ pub mod watch_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OpenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
