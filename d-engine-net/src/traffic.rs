@@ -169,6 +169,11 @@ impl Traffic {
         self.requests[method.0][code as usize].add(count);
     }
 
+    #[cfg(test)]
+    pub(crate) fn count(&self, method: Method, code: Code) -> u64 {
+        self.requests[method.0][code as usize].get()
+    }
+
     pub(crate) fn report(&self, reporter: &mut Reporter) {
         for (method, totals) in self.requests.iter().enumerate() {
             for (code, total) in CODES.iter().zip(totals).filter(|(_, total)| total.get() > 0) {

@@ -171,7 +171,8 @@ impl SessionCalls {
             if is_final {
                 return Err(if in_doubt { ClientError::Unknown } else { error });
             }
-            sleep(PAUSE).await;
+            // Boxed, or the future of every write would carry the room for its timer.
+            Box::pin(sleep(PAUSE)).await;
         }
     }
 }
@@ -275,7 +276,7 @@ impl Numbers {
     async fn take(&self, deadline: Instant) -> Result<Number<'_>> {
         let permit = match self.room.try_acquire() {
             Ok(permit) => Some(permit),
-            Err(_) => timeout_at(deadline, self.room.acquire()).await.ok().and_then(Result::ok),
+            Err(_) => Box::pin(timeout_at(deadline, self.room.acquire())).await.ok().and_then(Result::ok),
         };
         // It comes back when the window moves past the number, not when the call ends.
         permit.ok_or(ClientError::Busy)?.forget();

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -177,22 +178,26 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn call_for_reply(&self, op: Op, deadline: Instant) -> Result<Reply> {
+    /// [`call`](Connection::call) of a proposal or a read.
+    pub(crate) fn call_for_reply(&self, op: Op, deadline: Instant) -> impl Future<Output = Result<Reply>> + use<> {
         let write = is_write(&op);
-        match self.call(op, deadline).await? {
+        self.call(op, deadline).map(move |outcome| match outcome? {
             Outcome::Reply(reply) => Ok(reply_from_wire(reply)),
             _ => Err(no_answer(write, "the node's answer is not understood")),
-        }
+        })
     }
 
-    async fn call(&self, op: Op, deadline: Instant) -> Result<Outcome> {
+    /// Queues the request at once, so that the future holds nothing but the way to the answer.
+    fn call(&self, op: Op, deadline: Instant) -> impl Future<Output = Result<Outcome>> + use<> {
         let write = is_write(&op);
         let (answer, answered) = oneshot::channel();
-        self.owner.pipeline.enqueue(QueuedRequest { op, deadline, answer, trace: TraceContext::current() })?;
-        match answered.await.unwrap_or_else(|_| Err(no_answer(write, "the connection's task ended")))? {
-            Outcome::Error(detail) => Err(detail_to_error(*detail)),
-            outcome => Ok(outcome),
-        }
+        self.owner.pipeline.enqueue(QueuedRequest { op, deadline, answer, trace: TraceContext::current() });
+        answered.map(move |answer| {
+            match answer.unwrap_or_else(|_| Err(no_answer(write, "the connection's task ended")))? {
+                Outcome::Error(detail) => Err(detail_to_error(*detail)),
+                outcome => Ok(outcome),
+            }
+        })
     }
 
     /// Whether both are clones of one connection.

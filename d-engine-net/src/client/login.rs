@@ -8,6 +8,8 @@ use crate::wire::credentials::Credentials;
 pub(super) struct Login {
     pub(super) security: Security,
     pub(super) credentials: Credentials,
+    /// Plain frames are not tried.
+    pub(super) is_grpc_only: bool,
 }
 
 impl Login {
@@ -15,7 +17,7 @@ impl Login {
     pub(super) fn new(security: Security) -> Self {
         // Also said where TLS would prove it: another node may not have TLS yet.
         let credentials = if matches!(security, Security::Node(_)) { Credentials::Node } else { Credentials::None };
-        Self { security, credentials }
+        Self { security, credentials, is_grpc_only: false }
     }
 
     /// That of a node without TLS.
@@ -25,6 +27,6 @@ impl Login {
 
     /// On connections that are secured alike.
     pub(super) fn with(&self, credentials: Credentials) -> Self {
-        Self { security: self.security.clone(), credentials }
+        Self { credentials, ..self.clone() }
     }
 }

@@ -2,6 +2,8 @@
 
 mod connection;
 mod download;
+mod framed;
+mod grpc;
 mod login;
 mod pipeline;
 mod search;
@@ -77,7 +79,8 @@ impl ClientOptions {
 /// again, to another node or after a pause, until the time for the call has passed. Key-value writes use a session,
 /// which the first one opens: they are sent again also when their outcome is not known, and applied once. If it is
 /// still not known at the end, the answer is [`ClientError::Unknown`]. Concurrent calls share one stream, so many tasks
-/// with clones of one client are faster than many clients.
+/// with clones of one client are faster than many clients. The stream is on plain frames where they pass, else a gRPC call
+/// ([`grpc_only`](Client::grpc_only)).
 ///
 /// ```no_run
 /// # async fn doc() -> Result<(), d_engine_net::ClientError> {
@@ -219,9 +222,23 @@ impl Client {
         self.with_credentials(Credentials::Node)
     }
 
+    /// A client with the same endpoints, settings and token that speaks nothing but gRPC; it shares neither connections nor
+    /// session with this one.
+    ///
+    /// Other clients try plain frames first, which cost less, and fall back to gRPC. Behind a proxy that speaks only gRPC, this
+    /// spares each connection the failed attempt.
+    #[must_use]
+    pub fn grpc_only(&self) -> Self {
+        self.with_login(Login { is_grpc_only: true, ..self.shared.login.clone() })
+    }
+
     fn with_credentials(&self, credentials: Credentials) -> Self {
+        self.with_login(self.shared.login.with(credentials))
+    }
+
+    fn with_login(&self, login: Login) -> Self {
         let addresses: Vec<_> = self.shared.endpoints.iter().map(|endpoint| endpoint.address().to_owned()).collect();
-        Self::assemble(&addresses, self.shared.options.clone(), self.shared.login.with(credentials))
+        Self::assemble(&addresses, self.shared.options.clone(), login)
     }
 
     /// `addresses` are valid, and at least one.
@@ -259,8 +276,7 @@ impl Client {
 
     /// Proposes a command to any state machine.
     pub async fn propose(&self, command: Bytes) -> Result<Reply> {
-        let propose = v1::Propose { command, forwarded: false, key_value: false };
-        self.shared.propose(propose, Instant::now() + self.shared.options.timeout).await
+        self.shared.propose(command, false, Instant::now() + self.shared.options.timeout).await
     }
 
     /// Sends a query to any state machine.
@@ -361,7 +377,8 @@ impl Client {
     /// Makes a snapshot of the state of the node at `endpoint`, and answers when it is durable.
     pub async fn make_snapshot_of(&self, endpoint: &str) -> Result<Operated> {
         let deadline = Instant::now() + self.shared.options.timeout;
-        self.shared.connection(endpoint).operate(Operation::MakeSnapshot, true, deadline).await
+        let connection = self.shared.connection(endpoint);
+        retry_once(|| connection.operate(Operation::MakeSnapshot, true, deadline)).await
     }
 
     /// Fetches a snapshot of a node's state from the first endpoint that makes one, in their order. Without `local` it
@@ -393,52 +410,63 @@ impl Deref for Client {
 
 impl ClientInner {
     /// Nodes do not forward the command at first: they name the leader, to which it is then sent directly.
-    async fn propose(&self, propose: v1::Propose, deadline: Instant) -> Result<Reply> {
-        self.call_until(deadline, |connection, deadline, may_forward| {
-            let propose = v1::Propose { forwarded: !may_forward, ..propose.clone() };
-            async move { connection.call_for_reply(Op::Propose(propose), deadline).await }
+    fn propose(&self, command: Bytes, key_value: bool, deadline: Instant) -> impl Future<Output = Result<Reply>> {
+        self.call_until(deadline, move |connection, deadline, may_forward| {
+            let propose = v1::Propose { command: command.clone(), forwarded: !may_forward, key_value };
+            connection.call_for_reply(Op::Propose(propose), deadline)
         })
-        .await
     }
 
-    async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
-        let read = v1::Read { query, mode: mode_to_wire(mode), at_leader: false };
-        self.call(|connection, deadline, may_forward| {
+    fn read(&self, query: Bytes, mode: ReadMode) -> impl Future<Output = Result<Reply>> {
+        self.call_until(Instant::now() + self.options.timeout, move |connection, deadline, may_forward| {
             // Only the leader has a lease; another node would have to send it a message.
-            let read = v1::Read { at_leader: mode == ReadMode::Lease && !may_forward, ..read.clone() };
-            async move { connection.call_for_reply(Op::Read(read), half_way_to(deadline)).await }
+            let at_leader = mode == ReadMode::Lease && !may_forward;
+            let read = v1::Read { query: query.clone(), mode: mode_to_wire(mode), at_leader };
+            connection.call_for_reply(Op::Read(read), half_way_to(deadline))
         })
-        .await
     }
 
-    /// [`call_until`](ClientInner::call_until) with the time for one call.
+    /// [`call_until`](ClientInner::call_until) with the time for one call, for attempts that keep their connection.
     async fn call<T, F>(&self, attempt: impl Fn(Connection, Instant, bool) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        self.call_until(Instant::now() + self.options.timeout, attempt).await
+        let deadline = Instant::now() + self.options.timeout;
+        self.call_until(deadline, |connection, deadline, may_forward| {
+            attempt(connection.clone(), deadline, may_forward)
+        })
+        .await
     }
 
     /// Calls until there is an answer, an error that another attempt would not change, or no time left.
     ///
     /// `attempt` gets a connection, its deadline, and whether the node may forward the request.
-    async fn call_until<T, F>(&self, deadline: Instant, attempt: impl Fn(Connection, Instant, bool) -> F) -> Result<T>
+    async fn call_until<T, F>(&self, deadline: Instant, attempt: impl Fn(&Connection, Instant, bool) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut connection = read_lock(&self.preferred).clone();
+        let connection = read_lock(&self.preferred).clone();
+        let search = match attempt(&connection, deadline, false).await {
+            Ok(answer) => return Ok(answer),
+            // Boxed, or the future of every call would carry the room for it.
+            Err(error) => Box::pin(self.search(connection, error, deadline, attempt)),
+        };
+        search.await
+    }
+
+    /// Goes on after the first attempt, on `connection`, has failed with `error`.
+    async fn search<T, F>(
+        &self,
+        mut connection: Connection,
+        mut error: ClientError,
+        deadline: Instant,
+        attempt: impl Fn(&Connection, Instant, bool) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
         let mut search = Search::default();
-        loop {
-            let error = match attempt(connection.clone(), deadline, search.may_forward).await {
-                Ok(answer) => {
-                    self.prefer(&connection);
-                    return Ok(answer);
-                }
-                Err(error) => error,
-            };
-            if matches!(error, ClientError::Rejected { .. }) {
-                return Err(error);
-            }
+        while !matches!(error, ClientError::Rejected { .. }) {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
                 Next::Same => connection,
@@ -446,12 +474,20 @@ impl ClientInner {
                 Next::Leader(address) => self.connection(&address),
             };
             if matches!(error, ClientError::Unknown) || Instant::now() + step.pause >= deadline {
-                return Err(error);
+                break;
             }
             if !step.pause.is_zero() {
                 sleep(step.pause).await;
             }
+            error = match attempt(&connection, deadline, search.may_forward).await {
+                Ok(answer) => {
+                    self.prefer(&connection);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
         }
+        Err(error)
     }
 
     fn prefer(&self, connection: &Connection) {
@@ -489,8 +525,9 @@ impl ClientInner {
 #[async_trait]
 impl KvCalls for ClientInner {
     async fn propose(&self, request: KvRequest, deadline: Instant) -> Result<(LogId, KvOutcome)> {
-        let propose = v1::Propose { command: request.encode(), forwarded: false, key_value: true };
-        outcome_of(ClientInner::propose(self, propose, deadline).await?)
+        let reply = ClientInner::propose(self, request.encode(), true, deadline);
+        drop(request);
+        outcome_of(reply.await?)
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {

@@ -1,28 +1,29 @@
 //! The queue, the stream and the deadlines of one connection.
 //!
-//! Callers append requests to a queue. The task that writes to the socket sends the whole queue as one frame. Another
-//! task completes the calls when responses arrive, and enforces all deadlines with one timer.
+//! Callers append requests to a queue, which is sent as one frame. The connection's task completes the calls when responses
+//! arrive, and enforces all deadlines with one timer.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{Stream, stream};
+use foldhash::HashMap;
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::{Instant, sleep_until, timeout};
-use tonic::Streaming;
+use tokio::time::{Instant, sleep_until};
 
+use super::framed::{Framed, NotOpened};
+use super::grpc::GrpcStream;
 use super::login::Login;
 use crate::api::{ClientError, Reason, Result, TraceContext};
 use crate::sync::lock;
-use crate::wire::channel::{dial, stream_end};
-use crate::wire::v1::pipeline_client::PipelineClient;
 use crate::wire::v1::request::Op;
 use crate::wire::v1::response::Result as Outcome;
-use crate::wire::{COMMAND_LEN_MAX, FRAME_LEN_MAX, FRAME_LEN_TARGET, v1};
+use crate::wire::{COMMAND_LEN_MAX, FRAME_LEN_TARGET, v1};
 
 /// Time for a node to accept a stream; requests are sent only afterwards.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const NO_ANSWER: &str = "the node accepts the connection but does not answer";
+pub(super) const STREAM_ENDED: &str = "the node ended the stream";
 /// Requests in the queue, at most; further calls are answered `Busy`.
 const QUEUE_MAX: usize = 1 << 16;
 /// Bytes of the requests in the queue, at most.
@@ -35,7 +36,7 @@ pub(super) struct Pipeline {
     address: String,
     login: Login,
     state: Mutex<State>,
-    /// A request was queued.
+    /// The queue is no longer empty.
     filled: Notify,
     /// The next deadline has become earlier.
     deadline_set: Notify,
@@ -49,6 +50,8 @@ struct State {
     queue_len: usize,
     sent: HashMap<u64, InFlight>,
     last_id: u64,
+    /// How many calls the last responses have completed.
+    completed: usize,
     /// Number of the current stream; requests are sent on this one alone.
     stream: u64,
     next_deadline: Option<Instant>,
@@ -63,6 +66,13 @@ pub(super) struct QueuedRequest {
     pub(super) answer: oneshot::Sender<Result<Outcome>>,
     /// Of the caller.
     pub(super) trace: Option<TraceContext>,
+}
+
+impl QueuedRequest {
+    fn refuse(self, why: ClientError) {
+        // An error: the caller has dropped its future.
+        let _ = self.answer.send(Err(why));
+    }
 }
 
 /// A request that was sent and is not answered yet.
@@ -104,15 +114,15 @@ impl Pipeline {
         self.closed.send_replace(true);
     }
 
-    /// Queues a request without waiting, and starts the connection's task if there is none.
-    pub(super) fn enqueue(self: &Arc<Self>, request: QueuedRequest) -> Result<()> {
+    /// Queues a request without waiting, and starts the connection's task if there is none. A refusal is its answer.
+    pub(super) fn enqueue(self: &Arc<Self>, request: QueuedRequest) {
         let len = op_len(&request.op);
         if len > COMMAND_LEN_MAX {
-            return Err(Reason::TooLarge { len: len as u64, limit: COMMAND_LEN_MAX as u64 }.into());
+            return request.refuse(Reason::TooLarge { len: len as u64, limit: COMMAND_LEN_MAX as u64 }.into());
         }
         let mut state = lock(&self.state);
         if state.queue.len() >= QUEUE_MAX || state.queue_len + len > QUEUE_BYTES_MAX {
-            return Err(ClientError::Busy);
+            return request.refuse(ClientError::Busy);
         }
         if !std::mem::replace(&mut state.has_task, true) {
             tokio::spawn(run(Running { pipeline: self.clone() }));
@@ -123,15 +133,43 @@ impl Pipeline {
         }
         state.queue_len += len;
         state.queue.push_back(request);
+        let is_first = state.queue.len() == 1;
         drop(state);
-        self.filled.notify_one();
+        if is_first {
+            self.filled.notify_one();
+        }
         if earlier {
             self.deadline_set.notify_one();
         }
-        Ok(())
     }
 
-    /// Takes the queued requests, up to the size of a frame. `None`: `stream` is no longer the current one.
+    /// Waits for the requests of the next frame. `None`: `stream` is no longer the current one. Cancel safe.
+    pub(super) async fn next_requests(&self, stream: u64) -> Option<Vec<v1::Request>> {
+        loop {
+            let requests = self.take(stream)?;
+            if !requests.is_empty() {
+                return Some(requests);
+            }
+            self.filled.notified().await;
+            // Callers that were woken together send their next requests together: yield once, so that one frame holds
+            // them all. A lone caller has nobody to wait for.
+            if self.has_several_callers() {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn has_several_callers(&self) -> bool {
+        let state = lock(&self.state);
+        state.completed > 1 || !state.sent.is_empty()
+    }
+
+    /// A stream that has ended may have taken the wake-up that was meant for the next one.
+    pub(super) fn pass_wake_on(&self) {
+        self.filled.notify_one();
+    }
+
+    /// Takes the queued requests, up to the size of a frame.
     fn take(&self, stream: u64) -> Option<Vec<v1::Request>> {
         let mut state = lock(&self.state);
         let state = &mut *state;
@@ -153,9 +191,11 @@ impl Pipeline {
         Some(requests)
     }
 
-    fn complete(&self, responses: Vec<v1::Response>) {
+    /// Hands responses to their callers.
+    pub(super) fn complete(&self, responses: Vec<v1::Response>) {
         let mut completed = Vec::with_capacity(responses.len());
         let mut state = lock(&self.state);
+        state.completed = responses.len();
         for v1::Response { id, result } in responses {
             if let Some(call) = state.sent.remove(&id) {
                 completed.push((call, result));
@@ -177,9 +217,7 @@ impl Pipeline {
         state.queue_len = 0;
         state.failed = Some(why.to_owned());
         drop(state);
-        for request in queue {
-            let _ = request.answer.send(Err(ClientError::unavailable(why)));
-        }
+        queue.into_iter().for_each(|request| request.refuse(ClientError::unavailable(why)));
     }
 
     /// Fails the requests that were sent on the current stream, which has ended.
@@ -229,7 +267,7 @@ impl Pipeline {
             // While it connects again, the reason for which it could not before says more.
             let slow = || format!("{} did not take the request in time", self.address);
             let why = state.failed.clone().unwrap_or_else(slow);
-            let _ = request.answer.send(Err(ClientError::unavailable(why)));
+            request.refuse(ClientError::unavailable(why));
         }
     }
 
@@ -265,13 +303,11 @@ async fn run(running: Running) {
 
 /// Connects whenever requests are queued.
 async fn reconnect(pipeline: &Arc<Pipeline>) {
+    let mut was_silent = false;
     loop {
         pipeline.wait_until_filled().await;
-        let stream = lock(&pipeline.state).stream;
-        match open(pipeline, stream).await {
-            Ok((mut responses, _open)) => {
-                lock(&pipeline.state).failed = None;
-                let why = receive(pipeline, &mut responses).await;
+        match converse(pipeline, &mut was_silent).await {
+            Ok(why) => {
                 tracing::debug!(address = %pipeline.address, "the stream ended: {why}");
                 pipeline.give_up_sent(&format!("the connection to {} broke: {why}", pipeline.address));
             }
@@ -284,61 +320,30 @@ async fn reconnect(pipeline: &Arc<Pipeline>) {
     }
 }
 
-async fn open(
-    pipeline: &Arc<Pipeline>,
-    number: u64,
-) -> Result<(Streaming<v1::ResponseBatch>, watch::Sender<bool>), String> {
-    let channel = dial(&pipeline.address, &pipeline.login.security).await?;
-    let mut client =
-        PipelineClient::new(channel).max_decoding_message_size(FRAME_LEN_MAX).max_encoding_message_size(FRAME_LEN_MAX);
-    let (open, opened) = watch::channel(false);
-    let requests = pipeline.login.credentials.request(requests(pipeline.clone(), number, opened));
-    let late = |_| Err("the node accepts the connection but does not answer".to_owned());
-    let response = timeout(OPEN_TIMEOUT, async { client.open(requests).await.map_err(|status| stream_end(&status)) })
-        .await
-        .unwrap_or_else(late)?;
-    open.send_replace(true);
-    Ok((response.into_inner(), open))
-}
-
-/// The request side of a stream, polled by the task that writes to the socket. It sends nothing until the node has
-/// accepted the stream, so that the requests may still be sent to another node.
-fn requests(
-    pipeline: Arc<Pipeline>,
-    number: u64,
-    opened: watch::Receiver<bool>,
-) -> impl Stream<Item = v1::RequestBatch> {
-    stream::unfold((pipeline, opened), move |(pipeline, mut opened)| async move {
-        opened.wait_for(|opened| *opened).await.ok()?;
-        loop {
-            let requests = pipeline.take(number)?;
-            if !requests.is_empty() {
-                return Some((v1::RequestBatch { requests }, (pipeline, opened)));
+/// Opens a stream, on plain frames if the other side takes them, and uses it. Gives the cause of its end; an error: it was not
+/// opened.
+///
+/// After silence in answer to frames the next attempt is by gRPC. Trying both at once would double the time that a caller loses to
+/// a node that hangs.
+async fn converse(pipeline: &Arc<Pipeline>, was_silent: &mut bool) -> Result<String, String> {
+    let number = lock(&pipeline.state).stream;
+    if !std::mem::take(was_silent) && !pipeline.login.is_grpc_only {
+        match Framed::open(pipeline).await {
+            Ok(framed) => {
+                lock(&pipeline.state).failed = None;
+                return Ok(framed.run(pipeline, number).await);
             }
-            tokio::select! {
-                () = pipeline.filled.notified() => {}
-                _ = opened.changed() => {
-                    // The notification may have been for the next stream.
-                    pipeline.filled.notify_one();
-                    return None;
-                }
+            Err(NotOpened::OnlyGrpc) => {}
+            Err(NotOpened::Silent) => {
+                *was_silent = true;
+                return Err(NO_ANSWER.to_owned());
             }
-            // Callers that were woken together send their next requests together: yield once, so that one frame holds
-            // them all.
-            tokio::task::yield_now().await;
-        }
-    })
-}
-
-/// Completes calls until the stream ends, and gives the cause.
-async fn receive(pipeline: &Pipeline, responses: &mut Streaming<v1::ResponseBatch>) -> String {
-    loop {
-        match responses.message().await {
-            Ok(Some(batch)) => pipeline.complete(batch.responses),
-            Ok(None) => return "the node ended the stream".to_owned(),
-            Err(status) => return stream_end(&status),
+            Err(NotOpened::Failed(why)) => return Err(why),
         }
     }
+    let stream = GrpcStream::open(pipeline, number).await?;
+    lock(&pipeline.state).failed = None;
+    Ok(stream.run(pipeline).await)
 }
 
 pub(super) fn is_write(op: &Op) -> bool {

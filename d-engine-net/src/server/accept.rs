@@ -25,6 +25,7 @@ use crate::api::ServerLimits;
 use crate::peers::{PeersInner, inbound};
 use crate::sync::{OnceAMinute, Phase, Stop};
 use crate::wire::convert::refusal;
+use crate::wire::pipeline_frame::is_framed;
 
 /// Clients' connections in the queue to the gRPC server, at most.
 pub(super) const QUEUE_MAX: usize = 64;
@@ -144,8 +145,9 @@ impl Acceptor {
         if stream.socket().set_nodelay(true).is_err() {
             return;
         }
+        let is_framed = is_framed(&begun);
         // Nodes also open connections that look like clients'.
-        let is_node = is_http2 && (identity == PeerIdentity::Node || self.nodes.contains(from.ip()));
+        let is_node = (is_http2 || is_framed) && (identity == PeerIdentity::Node || self.nodes.contains(from.ip()));
         let admitted = admit(&self.refusals, from.ip(), is_node, room, held).map_err(refusal);
         let (objection, held) = match admitted {
             Ok(held) => (objection, held),
@@ -153,6 +155,9 @@ impl Acceptor {
         };
         let stream = ClientStream::new(stream, identity, self.readers.connect(from), held).begun(begun, is_http2);
         match (objection, is_http2) {
+            (None, _) if is_framed && port == Port::Node => drop(self.clients.send(stream).await),
+            // The client falls back to gRPC, which tells it the reason.
+            _ if is_framed => {}
             (Some(why), true) => refuse_http2(stream, why, &self.http, &self.health, self.stop.clone()).await,
             (Some(why), false) => self.http.serve(stream, &Allowed::Health(why)).await,
             (None, false) if port == Port::Http => self.http.serve(stream, &Allowed::All).await,

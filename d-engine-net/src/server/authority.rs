@@ -20,6 +20,7 @@ use super::identity::{PeerIdentity, PeerInfo};
 use super::quota::Place;
 use super::unread::Reader;
 use crate::tls::Stream;
+use crate::wire::pipeline_frame::is_framed;
 
 /// Bytes that one connection may read before the tasks of others get their turn: a flood of tiny frames takes much more
 /// time than its length suggests.
@@ -66,6 +67,11 @@ impl ClientStream {
             (scanner.replaces_all, scanner.is_needed) = (true, true);
         }
         self
+    }
+
+    /// Whether it begins as a pipeline on plain frames. To be asked before anything is read.
+    pub(super) fn is_framed(&self) -> bool {
+        is_framed(&self.begun)
     }
 
     pub(super) fn socket(&self) -> &TcpStream {

@@ -1,4 +1,5 @@
-//! Finds out who has connected, and for what: a peer for its messages, or a client for gRPC or HTTP/1.1; with TLS or without.
+//! Finds out who has connected, and for what: a peer for its messages, or a client for gRPC, plain frames or HTTP/1.1; with
+//! TLS or without.
 
 use std::io;
 use std::net::SocketAddr;

@@ -7,6 +7,7 @@ mod authority;
 mod caller;
 mod cluster;
 mod descriptors;
+mod framed;
 mod health;
 mod http;
 mod http2;

@@ -17,6 +17,7 @@ use tonic::transport::server::Connected as _;
 use super::access::Gate;
 use super::authority::ClientStream;
 use super::cluster::ClusterService;
+use super::framed;
 use super::health::Health;
 use super::http::Http;
 use super::http2::Http2;
@@ -72,6 +73,10 @@ pub(super) async fn serve(
             Some(_) = connections.join_next() => continue,
         };
         let Some(stream) = stream else { break };
+        if stream.is_framed() {
+            connections.spawn(framed::serve(stream, routes.all.clone(), allowed.header_bytes as usize, stop.clone()));
+            continue;
+        }
         let (info, routes) = (stream.connect_info(), routes.clone());
         let answer = move |mut request: Request<Body>| {
             request.extensions_mut().insert(info.clone());

@@ -4,6 +4,7 @@ mod access;
 mod calls;
 pub(crate) mod certificates;
 mod fake;
+mod frames;
 mod health;
 mod http;
 mod limits;

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::authority::Authorities;
 use super::files::{PemFile, read};
-use super::{Dialler, NodeTls, Purpose, Stream, TlsError, buffered, identity};
+use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, buffered, identity};
 use crate::sync::lock;
 
 /// How a client secures its connections: whom it trusts, and how it proves who it is.
@@ -84,6 +84,12 @@ impl Credentials {
         Ok(Dialler { authorities, identity: own, server_name: files.server_name.clone() })
     }
 
+    /// [`refresh`](Credentials::refresh), on a thread that may wait for the disk.
+    async fn dialler(self: &Arc<Self>) -> Result<Dialler, String> {
+        let credentials = Arc::clone(self);
+        tokio::task::spawn_blocking(move || credentials.refresh()).await.map_err(|error| error.to_string())
+    }
+
     /// The present files, or the last ones that could be used.
     fn refresh(&self) -> Dialler {
         let contents: Result<Vec<_>, _> = self.files.paths().map(read).collect();
@@ -125,13 +131,21 @@ impl Security {
         let stream = match self {
             Self::Plain => return Ok(Stream::Plain(socket)),
             Self::Client(credentials) => {
-                let credentials = Arc::clone(credentials);
-                let refreshed = tokio::task::spawn_blocking(move || credentials.refresh()).await;
-                let dialler = refreshed.map_err(|error| error.to_string())?;
-                dialler.connect(address, Purpose::Client, buffered(socket)).await?
+                credentials.dialler().await?.connect(address, Purpose::Client, buffered(socket)).await?
             }
             Self::Node(tls) => return tls.call(address, socket).await,
         };
         Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    /// [`secure`](Security::secure) for a pipeline on plain frames; `None`: the server has said in the handshake that it takes
+    /// none.
+    pub(crate) async fn secure_for_frames(&self, address: &str, socket: TcpStream) -> Result<Option<Stream>, String> {
+        let Self::Client(credentials) = self else { return self.secure(address, socket).await.map(Some) };
+        // Without `h2`, a server that knows no frames would end the handshake with an alert, and log it.
+        let offered = [CLIENT_FRAMES, Purpose::Client.protocol()];
+        let stream = credentials.dialler().await?.connect_offering(address, &offered, buffered(socket)).await?;
+        let takes_frames = stream.get_ref().1.alpn_protocol() == Some(CLIENT_FRAMES);
+        Ok(takes_frames.then(|| Stream::Tls(Box::new(stream.into()))))
     }
 }

@@ -52,6 +52,9 @@ const CALLS_BUFFER_LEN: usize = 16 << 10;
 /// The same for frames of peers, of which there are few.
 const PEER_BUFFER_LEN: usize = 64 << 10;
 
+/// What a client offers besides `h2` if it would like a pipeline on plain frames.
+const CLIENT_FRAMES: &[u8] = b"d-engine-client/1";
+
 /// Time for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -73,9 +76,9 @@ impl From<String> for TlsError {
 pub(crate) enum Purpose {
     /// Frames from one node to another.
     Peer,
-    /// gRPC from a node: calls that it passes on, snapshots.
+    /// gRPC or plain frames from a node: calls that it passes on, snapshots.
     NodeCall,
-    /// gRPC or HTTP/1.1 from a client.
+    /// gRPC, plain frames or HTTP/1.1 from a client.
     Client,
 }
 
@@ -90,8 +93,10 @@ impl Purpose {
 
     /// What a server accepts for it, the better one first.
     fn accepted(self) -> Vec<Vec<u8>> {
-        let older = (self == Self::Client).then(|| b"http/1.1".to_vec());
-        [self.protocol().to_vec()].into_iter().chain(older).collect()
+        match self {
+            Self::Client => vec![CLIENT_FRAMES.to_vec(), self.protocol().to_vec(), b"http/1.1".to_vec()],
+            Self::Peer | Self::NodeCall => vec![self.protocol().to_vec()],
+        }
     }
 }
 
@@ -122,6 +127,16 @@ impl Dialler {
         purpose: Purpose,
         socket: S,
     ) -> Result<tls_client::TlsStream<S>, String> {
+        self.connect_offering(address, &[purpose.protocol()], socket).await
+    }
+
+    /// [`connect`](Dialler::connect) that lets the server choose among `protocols`.
+    async fn connect_offering<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        address: &str,
+        protocols: &[&[u8]],
+        socket: S,
+    ) -> Result<tls_client::TlsStream<S>, String> {
         let host = self.server_name.as_deref().unwrap_or_else(|| host_of(address)).to_owned();
         let name = ServerName::try_from(host)
             .map_err(|_| format!("{address} has no host name that a certificate can list"))?;
@@ -135,7 +150,7 @@ impl Dialler {
             Some(identity) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(identity)))),
             None => config.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![purpose.protocol().to_vec()];
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         // A resumed session would skip the look at certificates that have expired or were replaced.
         config.resumption = rustls::client::Resumption::disabled();
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, socket);

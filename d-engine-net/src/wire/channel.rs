@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -56,6 +57,15 @@ pub(crate) async fn dial_with(
     set(endpoint(address)?).connect_with_connector(connector).await.map_err(|error| causes(&error))
 }
 
+/// Opens a socket for calls; gives the address that it was opened to as well.
+pub(crate) async fn connect(address: &str) -> Result<(String, TcpStream), String> {
+    endpoint(address)?;
+    let Reached { given, socket } = Dialling::new(Names::of_system(), [address.to_owned()]).next().await?;
+    // Without this option, small requests wait until the ones before are acknowledged.
+    socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    Ok((given, socket))
+}
+
 /// Opens the channel's connections as peers open theirs, also after one broke.
 struct Connector {
     address: String,
@@ -72,12 +82,9 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let mut dialling = Dialling::new(Names::of_system(), [self.address.clone()]);
-        let security = self.security.clone();
+        let (address, security) = (self.address.clone(), self.security.clone());
         Box::pin(async move {
-            let Reached { given, socket } = dialling.next().await.map_err(io::Error::other)?;
-            // Without this option, small requests wait until the ones before are acknowledged.
-            socket.set_nodelay(true)?;
+            let (given, socket) = connect(&address).await.map_err(io::Error::other)?;
             security.secure(&given, socket).await.map(TokioIo::new).map_err(io::Error::other)
         })
     }

@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::HeaderMap;
+use hyper::header::HeaderValue;
 use tonic::Request;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
@@ -45,6 +46,29 @@ impl Credentials {
         }
         request
     }
+
+    /// The same metadata for plain frames: a line `name: value` for each entry.
+    pub(crate) fn lines(&self) -> Vec<u8> {
+        let headers = self.request(()).into_parts().0.into_headers();
+        headers
+            .iter()
+            .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\n"].concat())
+            .collect()
+    }
+}
+
+/// Reads what [`Credentials::lines`] wrote, and leaves out other entries; `None`: it is something else.
+pub(crate) fn metadata_of_lines(lines: &[u8]) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for line in std::str::from_utf8(lines).ok()?.lines() {
+        let (name, value) = line.split_once(": ")?;
+        if let Some(name) = [TOKEN_KEY, NODE_KEY].into_iter().find(|known| *known == name) {
+            let mut value = HeaderValue::from_str(value).ok()?;
+            value.set_sensitive(true);
+            headers.insert(name, value);
+        }
+    }
+    Some(headers)
 }
 
 /// Whether the caller says that it is a node.
@@ -81,6 +105,11 @@ mod tests {
         assert!(!says_node(request.metadata()));
         assert!(!format!("{request:?}").contains(token.reveal()), "a request may be logged");
         assert!(says_node(Credentials::Node.request(()).metadata()));
+        let on_frames = |sent: Credentials| MetadataMap::from_headers(metadata_of_lines(&sent.lines()).unwrap());
+        assert_eq!(token_of(&on_frames(Credentials::Token(token.clone()))).as_deref(), Some(token.reveal()));
+        assert!(says_node(&on_frames(Credentials::Node)) && on_frames(Credentials::None).is_empty());
+        assert_eq!(metadata_of_lines(b"grpc-encoding: gzip\n"), Some(HeaderMap::new()));
+        assert_eq!(metadata_of_lines(b"no entry\n"), None);
         let mut other = MetadataMap::new();
         other.insert(TOKEN_KEY, AsciiMetadataValue::from_static("Basic YTpi"));
         assert_eq!(token_of(&other), None);

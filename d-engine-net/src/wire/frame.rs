@@ -28,7 +28,7 @@ const READ_LEN: usize = 64 << 10;
 const HEADER_LEN: usize = 4;
 
 /// Time for a refused connection to be ended by the other side, before this node ends it.
-const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that vanishes without ending its connection is noticed within this time, by the sender and by the receiver.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(3);

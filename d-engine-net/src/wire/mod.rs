@@ -9,6 +9,7 @@ pub(crate) mod dial;
 pub(crate) mod frame;
 mod generated;
 pub(crate) mod names;
+pub(crate) mod pipeline_frame;
 
 pub(crate) use crate::api::{COMMAND_LEN_MAX, FRAME_LEN_MAX, Hello, SNAPSHOT_CHUNK_LEN_MAX};
 pub(crate) use generated::{DESCRIPTORS, health, v1};

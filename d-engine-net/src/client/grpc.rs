@@ -1,0 +1,68 @@
+//! A pipeline as a gRPC stream, for older nodes and for the way through a proxy.
+
+use std::sync::Arc;
+
+use futures_util::{Stream, stream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+use super::pipeline::{NO_ANSWER, OPEN_TIMEOUT, Pipeline, STREAM_ENDED};
+use crate::wire::channel::{dial, stream_end};
+use crate::wire::v1::pipeline_client::PipelineClient;
+use crate::wire::{FRAME_LEN_MAX, v1};
+
+/// A pipeline that the node has accepted.
+pub(super) struct GrpcStream {
+    responses: Streaming<v1::ResponseBatch>,
+    /// Dropping it ends the request side.
+    _open: watch::Sender<bool>,
+}
+
+impl GrpcStream {
+    pub(super) async fn open(pipeline: &Arc<Pipeline>, number: u64) -> Result<Self, String> {
+        let channel = dial(pipeline.address(), &pipeline.login().security).await?;
+        let mut client = PipelineClient::new(channel)
+            .max_decoding_message_size(FRAME_LEN_MAX)
+            .max_encoding_message_size(FRAME_LEN_MAX);
+        let (open, opened) = watch::channel(false);
+        let requests = pipeline.login().credentials.request(requests(pipeline.clone(), number, opened));
+        let response = timeout(OPEN_TIMEOUT, client.open(requests)).await.map_err(|_| NO_ANSWER.to_owned())?;
+        let responses = response.map_err(|status| stream_end(&status))?.into_inner();
+        open.send_replace(true);
+        Ok(Self { responses, _open: open })
+    }
+
+    /// Completes calls until the stream ends, and gives the cause.
+    pub(super) async fn run(mut self, pipeline: &Pipeline) -> String {
+        loop {
+            match self.responses.message().await {
+                Ok(Some(batch)) => pipeline.complete(batch.responses),
+                Ok(None) => return STREAM_ENDED.to_owned(),
+                Err(status) => return stream_end(&status),
+            }
+        }
+    }
+}
+
+/// The request side of a stream, polled by the task that writes to the socket. It sends nothing until the node has
+/// accepted the stream, so that the requests may still be sent to another node.
+fn requests(
+    pipeline: Arc<Pipeline>,
+    number: u64,
+    opened: watch::Receiver<bool>,
+) -> impl Stream<Item = v1::RequestBatch> {
+    stream::unfold((pipeline, opened), move |(pipeline, mut opened)| async move {
+        opened.wait_for(|opened| *opened).await.ok()?;
+        let requests = tokio::select! {
+            biased;
+            _ = opened.changed() => None,
+            requests = pipeline.next_requests(number) => requests,
+        };
+        let Some(requests) = requests else {
+            pipeline.pass_wake_on();
+            return None;
+        };
+        Some((v1::RequestBatch { requests }, (pipeline, opened)))
+    })
+}
