@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::command::AccessControl;
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
+use futures_util::future::join_all;
 
 use super::{
     ClusterView, Inspection, NodeAnswer, NodeReport, Operated, Operation, Reason, Result, ServerLimits, SnapshotAnswer,
@@ -35,11 +36,23 @@ pub trait NodeService: Send + Sync + 'static {
         self.propose(command, forwarded).await
     }
 
+    /// [`propose_checked`](NodeService::propose_checked) of several commands with `forwarded` set; gives their results in their
+    /// order. A node that overrides this pays for one call, and wakes its caller once.
+    async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
+        join_all(commands.into_iter().map(|command| self.propose_checked(command, true))).await
+    }
+
     /// Sends a query to the state machine.
     ///
     /// # Errors
     /// After any error but `Rejected` the query may be repeated, on this node or another one.
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply>;
+
+    /// Linearizable [`read`](NodeService::read)s that share one read index. Gives the results of the first queries, in their order,
+    /// and ends early once the answers have `bytes_max` bytes. The server asks the remaining ones one by one; by default, all.
+    async fn read_together(&self, _queries: &[Bytes], _bytes_max: usize) -> Vec<Result<Reply>> {
+        Vec::new()
+    }
 
     /// Sends a query to the built-in state machine: [`read`](NodeService::read) in plain types. A node whose state
     /// machine answers in plain types spares the encoding.

@@ -16,6 +16,7 @@ use d_engine_core::command::{
     RANDOM_LEASE_MIN,
 };
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, KvRequest, LogId, WatchSink};
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Request;
@@ -320,6 +321,16 @@ impl NodeService for Guarded {
     async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
         let command = self.checked(command).await?;
         self.node.propose_checked(command, forwarded).await
+    }
+
+    async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
+        let are_allowed = self.permissions().is_ok_and(|permissions| {
+            commands.iter().all(|command| EncodedPut::of(command).is_some_and(|put| permissions.may_write(put.key)))
+        });
+        if are_allowed {
+            return self.node.propose_together(commands).await;
+        }
+        join_all(commands.into_iter().map(|command| self.propose_checked(command, true))).await
     }
 
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {

@@ -47,15 +47,15 @@ struct Batch {
     until: Instant,
 }
 
-/// What a caller does whose call could be handled now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What a caller does whose call could be handled now. A caller of several calls does the greatest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// It runs the loop.
-    Runs,
-    /// It yields, and then runs the loop for the batch of this number.
-    Yields(u64),
     /// Another caller runs the loop.
     Waits,
+    /// It yields, and then runs the loop for the batch of this number.
+    Yields(u64),
+    /// It runs the loop.
+    Runs,
 }
 
 /// The batch that callers join, if one is open.

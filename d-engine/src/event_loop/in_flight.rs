@@ -36,16 +36,22 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// Adds a call unless that is too much.
-    pub(super) fn admit(&self, kind: Kind, bytes: usize, bounds: &Bounds) -> Result<Permit<'_>, NotAccepted> {
+    /// Adds `count` calls of `bytes` together, unless that is too much.
+    pub(super) fn admit(
+        &self,
+        kind: Kind,
+        count: usize,
+        bytes: usize,
+        bounds: &Bounds,
+    ) -> Result<Permit<'_>, NotAccepted> {
         // Half of what fits, so that calls that are about to be refused fit as well.
         let bytes_max = (bounds.bytes as u64).min(BYTES_MASK / 2);
         let calls_max = (bounds.calls as u64).min((u64::MAX >> BYTES_BITS) / 2);
-        let bytes = bytes as u64;
-        if bytes > bytes_max {
+        let (count, bytes) = (count as u64, bytes as u64);
+        if count > calls_max || bytes > bytes_max {
             return Err(NotAccepted::Busy);
         }
-        let amount = 1 << BYTES_BITS | bytes;
+        let amount = count << BYTES_BITS | bytes;
         let (calls, others) = match kind {
             Kind::Write => (&self.writes, &self.others),
             Kind::Other => (&self.others, &self.writes),
@@ -53,7 +59,7 @@ impl InFlight {
         // Of two that come at the same time, one at least sees the other.
         let before = calls.fetch_add(amount, Ordering::SeqCst) + others.load(Ordering::SeqCst);
         let permit = Permit { calls, amount };
-        let fits = before >> BYTES_BITS < calls_max && (before & BYTES_MASK) + bytes <= bytes_max;
+        let fits = (before >> BYTES_BITS) + count <= calls_max && (before & BYTES_MASK) + bytes <= bytes_max;
         if fits { Ok(permit) } else { Err(NotAccepted::Busy) }
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod batching;
 mod in_flight;
 mod queue;
 mod reply;
+mod submitted;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -34,6 +35,7 @@ use in_flight::InFlight;
 pub(crate) use in_flight::{Kind, Permit};
 use queue::Queue;
 pub(crate) use reply::{Applied, Refusal, ReplyReceiver, ReplySender};
+use submitted::{BatchLead, Submitted};
 
 /// One thing for consensus. Most events are calls, which are small: what is large is boxed.
 pub(crate) enum Event {
@@ -157,38 +159,6 @@ pub(crate) enum NotAccepted {
 const EXPIRE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const EXPIRE_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// A call that was accepted.
-pub(crate) struct Submitted<'a, T> {
-    reply: ReplyReceiver<T>,
-    batch: Option<BatchLead<'a>>,
-}
-
-impl<T> Submitted<'_, T> {
-    /// Waits for the reply, at most until the call's deadline.
-    pub(crate) async fn reply(self) -> Result<T, Refusal> {
-        if let Some(batch) = self.batch {
-            // Lets the tasks run that are ready: most have just been answered, and call again.
-            tokio::task::yield_now().await;
-            drop(batch);
-        }
-        self.reply.await
-    }
-}
-
-/// Held by the caller that has opened a batch. Dropping it runs the loop, so that no call waits for a caller that has gone away.
-struct BatchLead<'a> {
-    events: &'a EventLoop,
-    number: u64,
-}
-
-impl Drop for BatchLead<'_> {
-    fn drop(&mut self) {
-        let mut queue = lock(&self.events.queue);
-        let is_urgent = queue.close_batch(self.number);
-        self.events.run_or_wake(queue, is_urgent, Runner::Guest);
-    }
-}
-
 /// Whose thread runs the loop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Runner {
@@ -236,7 +206,12 @@ impl EventLoop {
 
     /// Lets a call of `bytes` be in flight.
     pub(crate) fn admit(&self, kind: Kind, bytes: usize) -> Result<Permit<'_>, NotAccepted> {
-        self.in_flight.admit(kind, bytes, &self.bounds)
+        self.admit_several(kind, 1, bytes)
+    }
+
+    /// Lets `count` calls of `bytes` together be in flight.
+    pub(crate) fn admit_several(&self, kind: Kind, count: usize, bytes: usize) -> Result<Permit<'_>, NotAccepted> {
+        self.in_flight.admit(kind, count, bytes, &self.bounds)
     }
 
     /// How many calls are in flight.
@@ -263,11 +238,29 @@ impl EventLoop {
         &self,
         command: Bytes,
         deadline: tokio::time::Instant,
-    ) -> Result<Submitted<'_, Applied>, NotAccepted> {
+    ) -> Result<Submitted<'_, ReplyReceiver<Applied>>, NotAccepted> {
         let span = spans::current();
-        self.submit_to_batch(command.len(), |queue| {
+        self.submit_to_batch(1, command.len(), |queue, in_flight| {
             let (reply, receiver) = queue.begin_write(deadline, span);
-            (Event::Propose { command, reply }, receiver)
+            (queue.add_to_batch(Event::Propose { command, reply }, in_flight), receiver)
+        })
+    }
+
+    /// [`propose`](EventLoop::propose) of all commands or none, under one lock. They get consecutive places in the log.
+    pub(crate) fn propose_all(
+        &self,
+        commands: Vec<Bytes>,
+        deadline: tokio::time::Instant,
+    ) -> Result<Submitted<'_, Vec<ReplyReceiver<Applied>>>, NotAccepted> {
+        self.submit_to_batch(commands.len(), commands.iter().map(Bytes::len).sum(), |queue, in_flight| {
+            let mut part = Part::Waits;
+            let add = |command| {
+                let (reply, receiver) = queue.begin_write(deadline, None);
+                part = part.max(queue.add_to_batch(Event::Propose { command, reply }, in_flight));
+                receiver
+            };
+            let receivers = commands.into_iter().map(add).collect();
+            (part, receivers)
         })
     }
 
@@ -281,10 +274,10 @@ impl EventLoop {
         &self,
         by_lease: bool,
         deadline: tokio::time::Instant,
-    ) -> Result<Submitted<'_, ()>, NotAccepted> {
-        self.submit_to_batch(0, |queue| {
+    ) -> Result<Submitted<'_, ReplyReceiver<()>>, NotAccepted> {
+        self.submit_to_batch(1, 0, |queue, in_flight| {
             let (reply, receiver) = queue.begin_read(deadline);
-            (Event::Read { by_lease, reply }, receiver)
+            (queue.add_to_batch(Event::Read { by_lease, reply }, in_flight), receiver)
         })
     }
 
@@ -292,7 +285,7 @@ impl EventLoop {
     #[cfg(test)]
     pub(crate) fn read_alone(&self, by_lease: bool) -> Result<ReplyReceiver<()>, NotAccepted> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-        self.read(by_lease, deadline).map(|submitted| submitted.reply)
+        self.read(by_lease, deadline).map(|submitted| submitted.receiver)
     }
 
     pub(crate) fn change(&self, change: Change) -> Result<ReplyReceiver<u64>, NotAccepted> {
@@ -311,28 +304,29 @@ impl EventLoop {
         let (reply, receiver) = reply::unbounded();
         let call = call(reply);
         let mut queue = lock(&self.queue);
-        queue.check_room(call.command_len(), &self.bounds)?;
+        queue.check_room(1, call.command_len(), &self.bounds)?;
         let is_urgent = queue.add(call);
         self.run_or_wake(queue, is_urgent, Runner::Guest);
         Ok(receiver)
     }
 
-    fn submit_to_batch<T>(
+    /// Adds `count` calls of `bytes` together; `add` says what their caller is to do, given how many calls are in flight.
+    fn submit_to_batch<R>(
         &self,
+        count: usize,
         bytes: usize,
-        begin: impl FnOnce(&mut Queue) -> (Event, ReplyReceiver<T>),
-    ) -> Result<Submitted<'_, T>, NotAccepted> {
+        add: impl FnOnce(&mut Queue, usize) -> (Part, R),
+    ) -> Result<Submitted<'_, R>, NotAccepted> {
         let in_flight = self.calls();
         let mut queue = lock(&self.queue);
-        queue.check_room(bytes, &self.bounds)?;
-        let (call, reply) = begin(&mut queue);
-        let part = queue.add_to_batch(call, in_flight);
+        queue.check_room(count, bytes, &self.bounds)?;
+        let (part, receiver) = add(&mut queue, in_flight);
         self.run_or_wake(queue, part == Part::Runs, Runner::Guest);
         let batch = match part {
             Part::Yields(number) => Some(BatchLead { events: self, number }),
             Part::Runs | Part::Waits => None,
         };
-        Ok(Submitted { reply, batch })
+        Ok(Submitted { receiver, batch })
     }
 
     /// Takes a peer's messages, in order, and drops those beyond the bound; false: the loop has ended.

@@ -63,13 +63,13 @@ impl Queue {
         }
     }
 
-    /// Whether another call of `bytes` fits. The bound on calls in flight is not enough: calls may end, and others begin,
+    /// Whether `count` more calls of `bytes` fit. The bound on calls in flight is not enough: calls may end, and others begin,
     /// faster than the loop takes what they leave.
-    pub(super) fn check_room(&self, bytes: usize, bounds: &Bounds) -> Result<(), NotAccepted> {
+    pub(super) fn check_room(&self, count: usize, bytes: usize, bounds: &Bounds) -> Result<(), NotAccepted> {
         if self.closed {
             return Err(NotAccepted::Closed);
         }
-        let fits = self.calls < bounds.calls && self.bytes.saturating_add(bytes) <= bounds.bytes;
+        let fits = self.calls + count <= bounds.calls && self.bytes.saturating_add(bytes) <= bounds.bytes;
         if fits { Ok(()) } else { Err(NotAccepted::Busy) }
     }
 
@@ -90,7 +90,9 @@ impl Queue {
         match event {
             Event::Propose { .. } => {
                 let Hold { proposals_min, proposals_until, .. } = self.hold;
-                self.proposals.len() + 1 < proposals_min && proposals_until.is_none_or(|until| Instant::now() < until)
+                // The loop's own thread takes a turn at that time. A look at the clock only spares the first one its wake-up.
+                let is_late = self.proposals.is_empty() && proposals_until.is_some_and(|until| Instant::now() >= until);
+                self.proposals.len() + 1 < proposals_min && !is_late
             }
             // By a lease it may be answered at once.
             Event::Read { by_lease, .. } => {

@@ -44,6 +44,8 @@ pub(crate) enum Refusal {
 pub(crate) struct ReplySender<T> {
     /// Until it is answered.
     slot: Option<Arc<Slot<T>>>,
+    /// Whether the slot has a span. Asking the slot would fetch its memory from the caller's processor.
+    is_followed: bool,
 }
 
 impl<T> ReplySender<T> {
@@ -56,7 +58,7 @@ impl<T> ReplySender<T> {
 
     /// The span of what the call is at, if somebody follows it.
     pub(crate) fn span(&self) -> Option<Span> {
-        self.slot.as_ref()?.span.as_ref().map(|span| lock(span).clone())
+        self.slot.as_ref().filter(|_| self.is_followed)?.span.as_ref().map(|span| lock(span).clone())
     }
 
     /// A call that somebody follows has come to its next stage.
@@ -208,7 +210,8 @@ pub(super) fn unbounded<T>() -> (ReplySender<T>, ReplyReceiver<T>) {
 }
 
 fn ends<T>(slot: Arc<Slot<T>>) -> (ReplySender<T>, ReplyReceiver<T>) {
-    (ReplySender { slot: Some(Arc::clone(&slot)) }, ReplyReceiver { slot, has_ended: false })
+    let sender = ReplySender { slot: Some(Arc::clone(&slot)), is_followed: slot.span.is_some() };
+    (sender, ReplyReceiver { slot, has_ended: false })
 }
 
 /// Calls of one kind that have a deadline.

@@ -17,12 +17,12 @@ fn later() -> tokio::time::Instant {
 type Parts<'a, T> = (ReplyReceiver<T>, Option<BatchLead<'a>>);
 
 fn propose(events: &EventLoop, deadline: tokio::time::Instant) -> Parts<'_, Applied> {
-    let Submitted { reply, batch } = events.propose(Bytes::new(), deadline).unwrap();
+    let Submitted { receiver: reply, batch } = events.propose(Bytes::new(), deadline).unwrap();
     (reply, batch)
 }
 
 fn read(events: &EventLoop, by_lease: bool, deadline: tokio::time::Instant) -> Parts<'_, ()> {
-    let Submitted { reply, batch } = events.read(by_lease, deadline).unwrap();
+    let Submitted { receiver: reply, batch } = events.read(by_lease, deadline).unwrap();
     (reply, batch)
 }
 
@@ -44,6 +44,28 @@ fn a_call_beyond_the_bound_is_refused_at_once_until_another_ends() {
     assert_eq!((events.calls(), events.writes()), (2, 1));
     drop(second);
     assert_eq!((events.calls(), events.writes()), (1, 0));
+}
+
+#[test]
+fn several_writes_are_admitted_and_queued_together_or_not_at_all() {
+    let events = EventLoop::new(Bounds { calls: 3, ..BOUNDS });
+    let permit = events.admit_several(Kind::Write, 2, 4).unwrap();
+    assert_eq!(
+        [events.admit_several(Kind::Write, 2, 0).err(), events.admit_several(Kind::Write, 1, 7).err()],
+        [Some(NotAccepted::Busy); 2]
+    );
+    assert_eq!(events.writes(), 2);
+    drop(permit);
+    assert_eq!((events.admit_several(Kind::Write, usize::MAX, 0).err(), events.writes()), (Some(NotAccepted::Busy), 0));
+
+    let commands = || vec![Bytes::from("a"), Bytes::from("b")];
+    let _first = events.propose_all(commands(), later()).unwrap();
+    assert_eq!(events.propose_all(commands(), later()).err(), Some(NotAccepted::Busy));
+    let mut taken = Vec::new();
+    take_all(&events, &mut taken);
+    assert!(
+        matches!(&taken[..], [Event::Propose { command: a, .. }, Event::Propose { command: b, .. }] if a == "a" && b == "b")
+    );
 }
 
 #[test]

@@ -21,14 +21,8 @@ use super::NodeCore;
 #[async_trait]
 impl KvCalls for NodeCore {
     async fn propose(&self, request: KvRequest, deadline: Instant) -> Result<(LogId, KvOutcome)> {
-        self.check_key_value()?;
-        request.command.check(self.config.limits.max_value_bytes)?;
-        self.check_has_users(&request.command)?;
-        let command = request.encode();
-        if !self.is_key_value {
-            self.check_command(&command)?;
-        }
-        outcome_of(self.propose_until(command, false, deadline).await?)
+        let reply = self.propose_until(self.encode_checked(request)?, false, deadline);
+        outcome_of(reply.await?)
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
@@ -61,6 +55,18 @@ impl KvCalls for NodeCore {
 }
 
 impl NodeCore {
+    /// Takes the request, so that its key and value are freed while they are in the caches.
+    fn encode_checked(&self, request: KvRequest) -> Result<Bytes> {
+        self.check_key_value()?;
+        request.command.check(self.config.limits.max_value_bytes)?;
+        self.check_has_users(&request.command)?;
+        let command = request.encode();
+        if !self.is_key_value {
+            self.check_command(&command)?;
+        }
+        Ok(command)
+    }
+
     /// Proposes a command from outside. Its sender may be a newer version, or no client of ours.
     pub(crate) async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
         if !self.is_key_value {

@@ -12,6 +12,7 @@ mod observing;
 mod service;
 mod snapshots;
 mod status;
+mod together;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,12 +22,13 @@ use bytes::Bytes;
 use d_engine_core::{Error, StateMachine};
 use d_engine_net::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
 use d_engine_raft::{NodeId, Rejection};
+use futures_util::TryFutureExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::NodeConfig;
 use crate::apply::machine::MachineHandle;
-use crate::event_loop::{EventLoop, Kind, NotAccepted, Refusal};
+use crate::event_loop::{Applied, EventLoop, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::{Failure, StorageSizes, Work};
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
@@ -134,55 +136,60 @@ impl NodeCore {
     }
 
     /// Proposes a command and waits until it is applied; passes it on, once, if another node leads.
-    async fn propose_until(&self, command: Bytes, forwarded: bool, deadline: Instant) -> Result<Reply> {
-        self.try_to_propose(command, forwarded, deadline).await.inspect_err(|error| self.note_failure(error))
-    }
-
-    async fn try_to_propose(&self, command: Bytes, forwarded: bool, deadline: Instant) -> Result<Reply> {
+    ///
+    /// One `async` block, because each nested `async fn` keeps its arguments twice. A future of more than 1 KiB misses the
+    /// allocator's thread cache, and each of its cache lines moves between processors with the task.
+    fn propose_until(&self, command: Bytes, forwarded: bool, deadline: Instant) -> impl Future<Output = Result<Reply>> {
         let trace = spans::write(self.id(), command.len());
-        Traced::new(trace, async {
-            let reply = self.propose_in_trace(command, forwarded, deadline).await;
-            reply.inspect_err(|error| Trace::current_failed(error))
-        })
-        .await
-    }
-
-    async fn propose_in_trace(&self, command: Bytes, forwarded: bool, deadline: Instant) -> Result<Reply> {
-        let limit = self.config.max_command_bytes();
-        if command.len() > limit {
-            return Err(Reason::TooLarge { len: command.len() as u64, limit: limit as u64 }.into());
-        }
-        let _permit = self.serving()?.admit(Kind::Write, command.len())?;
-        loop {
-            let attempt = match self.view.leader() {
-                Some(leader) if leader != self.id() && !forwarded => {
-                    let attempt = self.transport.propose(leader, command.clone(), deadline).await?;
-                    if let Attempt::Done(reply) = &attempt {
-                        spans::passed_on(leader, reply);
+        let attempts = async move {
+            let _permit = self.admit_write(command.len())?;
+            loop {
+                let attempt = match self.view.leader() {
+                    Some(leader) if leader != self.id() && !forwarded => {
+                        let attempt = self.transport.propose(leader, command.clone(), deadline).await?;
+                        if let Attempt::Done(reply) = &attempt {
+                            spans::passed_on(leader, reply);
+                        }
+                        attempt
                     }
-                    attempt
+                    None if !forwarded && self.view.failure().is_none() => Attempt::NotLeader,
+                    _ => {
+                        trace::reached("enter", self.id(), 0);
+                        let reply = self.serving()?.propose(command.clone(), deadline)?.reply();
+                        match self.outcome_here(reply.await)? {
+                            Attempt::NotLeader if forwarded => return Err(self.not_leader()),
+                            attempt => attempt,
+                        }
+                    }
+                };
+                if let Attempt::Done(reply) = attempt {
+                    return Ok(reply);
                 }
-                None if !forwarded && self.view.failure().is_none() => Attempt::NotLeader,
-                _ => match self.propose_here(command.clone(), deadline).await? {
-                    Attempt::NotLeader if forwarded => return Err(self.not_leader()),
-                    attempt => attempt,
-                },
-            };
-            if let Attempt::Done(reply) = attempt {
-                return Ok(reply);
+                // Boxed, or the future of every call would carry the room for its timer.
+                Box::pin(self.wait_for_leader(deadline)).await?;
             }
-            // Boxed, or the future of every call would carry the room for its timer.
-            Box::pin(self.wait_for_leader(deadline)).await?;
-        }
+        };
+        let failed = |error: &ClientError| {
+            Trace::current_failed(error);
+            self.note_failure(error);
+        };
+        Traced::new(trace, attempts.inspect_err(failed))
     }
 
-    async fn propose_here(&self, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
-        trace::reached("enter", self.id(), 0);
-        let reply = self.serving()?.propose(command, deadline)?.reply().await;
+    fn admit_write(&self, len: usize) -> Result<Permit<'_>> {
+        let limit = self.config.max_command_bytes();
+        if len > limit {
+            return Err(Reason::TooLarge { len: len as u64, limit: limit as u64 }.into());
+        }
+        Ok(self.serving()?.admit(Kind::Write, len)?)
+    }
+
+    /// What the reply of this node's own event loop to a write means.
+    fn outcome_here(&self, reply: Result<Applied, Refusal>) -> Result<Attempt<Reply>> {
         if let Ok(applied) = &reply {
             trace::reached("answer", self.id(), applied.at.index);
         }
-        outcome_of_write(reply.map(|applied| Reply { at: applied.at, response: applied.response }))
+        outcome_of_write(reply.map(|Applied { at, response }| Reply { at, response }))
     }
 
     /// Asks the state machine.

@@ -34,8 +34,22 @@ impl NodeService for Service {
         self.node()?.propose_checked(command, forwarded).await
     }
 
+    async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
+        match self.node() {
+            Ok(node) => node.propose_together(commands).await,
+            Err(error) => vec![Err(error); commands.len()],
+        }
+    }
+
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
         self.node()?.read(query, mode).await
+    }
+
+    async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
+        match self.node() {
+            Ok(node) => node.read_together(queries, bytes_max).await,
+            Err(_) => Vec::new(),
+        }
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {

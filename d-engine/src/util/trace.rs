@@ -10,7 +10,7 @@ use tracing::Level;
 const TARGET: &str = "d_engine::budget";
 
 #[inline]
-fn is_on() -> bool {
+pub(crate) fn is_on() -> bool {
     tracing::enabled!(target: TARGET, Level::TRACE)
 }
 
