@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use d_engine_core::KvQuery;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -17,6 +18,8 @@ use crate::http2::{DATA, Http2, PING, PREFACE, RST_STREAM, SETTINGS, call, frame
 
 /// The first bytes of a connection between nodes.
 const PEER_PREAMBLE: &[u8] = b"\xdeENGINE\x01";
+/// Those of a pipeline on plain frames, with empty credentials.
+const PLAIN_GREETING: &[u8] = b"\xddENGINE\x01\x02\0\0\0\0";
 /// The key of a value of [`LARGE_LEN`] bytes, which a load asks for and does not read.
 pub(crate) const LARGE_KEY: &str = "large";
 pub(crate) const LARGE_LEN: usize = 1 << 20;
@@ -56,6 +59,8 @@ pub(crate) enum Kind {
     Pings,
     /// Calls and watches that are opened and never used, and calls whose messages never end
     Streams,
+    /// Pipelines on plain frames: garbage, false lengths, unread answers, floods of keep-alives, silence
+    Plain,
 }
 
 impl Kind {
@@ -69,7 +74,7 @@ impl Kind {
         match self {
             Self::Garbage | Self::Frames => (24, millis(50)),
             Self::Slow => (300, millis(500)),
-            Self::Lengths | Self::Unread | Self::Windows => (24, millis(500)),
+            Self::Lengths | Self::Unread | Self::Windows | Self::Plain => (24, millis(500)),
             Self::Idle => (3_000, millis(5000)),
             Self::Requests | Self::Resets | Self::Pings | Self::Streams => (12, millis(100)),
         }
@@ -113,6 +118,7 @@ impl Kind {
             Self::Resets => resets(node).await,
             Self::Pings => pings(node).await,
             Self::Streams => streams(node, number).await,
+            Self::Plain => plain(node, number).await,
         }
     }
 }
@@ -278,6 +284,29 @@ async fn streams(node: SocketAddr, number: usize) -> io::Result<()> {
         }
     }
     connection.live(FOREVER).await
+}
+
+async fn plain(node: SocketAddr, number: usize) -> io::Result<()> {
+    let mut socket = TcpStream::connect(node).await?;
+    socket.write_all(PLAIN_GREETING).await?;
+    match number % 5 {
+        0 => socket.write_all(&random_bytes(16 << 10)).await?,
+        1 => socket.write_all(&[&[0][..], &(60_u32 << 20).to_be_bytes(), &vec![b'x'; 4 << 20]].concat()).await?,
+        2 => {
+            let query = KvQuery::Get { key: LARGE_KEY.into() }.encode();
+            let batch = message(&field(1, &field(3, &field(1, &query))).repeat(100));
+            loop {
+                socket.write_all(&batch).await?;
+                sleep(LARGE_INTERVAL).await;
+            }
+        }
+        3 => loop {
+            socket.write_all(&message(&[]).repeat(1000)).await?;
+            sleep(Duration::from_millis(100)).await;
+        },
+        _ => {}
+    }
+    read_to_end(&mut socket).await
 }
 
 async fn read_to_end(socket: &mut TcpStream) -> io::Result<()> {
