@@ -146,7 +146,7 @@ enum Bench {
     Kv(bench::Measured),
     /// Three nodes under load, called in process
     Embedded(bench::cluster::Cluster),
-    /// Three nodes under load, called through a client over gRPC
+    /// Three nodes under load, called through a client
     Grpc(bench::cluster::Cluster),
     /// Where the time of one call to three nodes goes, from seam to seam
     Budget(bench::cluster::Budget),

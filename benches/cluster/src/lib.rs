@@ -17,7 +17,7 @@ use three_nodes::{Result, free_peers, member, start};
 pub enum Api {
     /// In process
     Embedded,
-    /// Through a client, over gRPC
+    /// Through a client
     Grpc,
 }
 
@@ -35,7 +35,7 @@ pub enum Engine {
 pub enum Work {
     /// Writes a key that exists
     Put,
-    /// The same without a session, which only a client over gRPC has
+    /// The same without a session, which only a client has
     PutBare,
     /// Reads a key, linearizable
     Get,

@@ -39,7 +39,7 @@ struct Arguments {
 enum Benchmark {
     /// Three nodes under load, called in process
     Embedded(UnderLoad),
-    /// Three nodes under load, called through a client over gRPC
+    /// Three nodes under load, called through a client
     Grpc(UnderLoad),
     /// How long each part of a call takes, between trace points
     Budget(budget::Budget),

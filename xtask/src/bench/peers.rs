@@ -153,7 +153,7 @@ impl Found {
 mod tests {
     use super::*;
 
-    const OVER_GRPC: &str = "d-engine over gRPC";
+    const BY_CLIENT: &str = "d-engine by its client";
 
     fn figures(subject: &str, work: &str, clients: u64, rate: f64, p50: u64) -> Value {
         json!({ "api": subject, "work": work, "clients": clients, "errors": 0, "cpu_us_per_call": 1.0, "switches_per_call": 2.0,
@@ -161,14 +161,14 @@ mod tests {
     }
 
     fn found() -> Found {
-        let silent = json!({ "subject": OVER_GRPC, "against": "published 0.2 over gRPC", "work": "put", "clients": 100,
+        let silent = json!({ "subject": BY_CLIENT, "against": "published 0.2 over gRPC", "work": "put", "clients": 100,
             "why": "it answered nothing" });
-        let ratio = json!({ "subject": OVER_GRPC, "against": "etcd", "work": "put", "clients": 100,
+        let ratio = json!({ "subject": BY_CLIENT, "against": "etcd", "work": "put", "clients": 100,
             "ratio": 4.0, "lowest": 3.0, "highest": 5.0, "p50_ratio": 0.3 });
         let mut found = Found::default();
         found.add("three nodes", Ok(json!({
             "subjects": [{ "name": "etcd", "about": "3.4" }], "ratios": [ratio, silent], "skipped": [{ "what": "x", "why": "y" }],
-            "measured": [figures(OVER_GRPC, "put", 100, 90_000.0, 1_000_000), figures("d-engine in process", "put", 1, 9.0, 150_000)],
+            "measured": [figures(BY_CLIENT, "put", 100, 90_000.0, 1_000_000), figures("d-engine in process", "put", 1, 9.0, 150_000)],
         })));
         found.add("consensus", Err("no compiler".into()));
         found
@@ -182,8 +182,8 @@ mod tests {
             let line = targets.iter().find(|(cells, _)| cells[0].starts_with(what) && cells[1].contains(target));
             line.unwrap().1["met"].as_bool()
         };
-        assert_eq!(met("d-engine over gRPC: put, 100", "× etcd"), Some(false));
-        assert_eq!(met("d-engine over gRPC: put, 100", "85,000"), Some(true));
+        assert_eq!(met("d-engine by its client: put, 100", "× etcd"), Some(false));
+        assert_eq!(met("d-engine by its client: put, 100", "85,000"), Some(true));
         assert_eq!(met("d-engine in process: put, 1 ", "p50"), Some(true));
         assert_eq!(met("d-engine consensus: put, 64", "openraft"), None);
     }

@@ -36,7 +36,7 @@ pub async fn start(dir: &Path, data: Data) -> Result<Vec<Box<dyn Measure>>> {
     };
     Ok(vec![
         ours("d-engine in process", Api::Embedded, "called in process"),
-        ours("d-engine over gRPC", Api::Grpc, "one client for all callers, which batches their calls"),
+        ours("d-engine by its client", Api::Grpc, "one client for all callers, which batches their calls"),
         by_unary_calls.boxed(),
     ])
 }

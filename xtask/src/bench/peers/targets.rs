@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::super::report::{Line, at_least, below, number, rate, thousands, time};
 
 const IN_PROCESS: &str = "d-engine in process";
-const OVER_GRPC: &str = "d-engine over gRPC";
+const BY_CLIENT: &str = "d-engine by its client";
 const BY_UNARY_CALLS: &str = "d-engine by unary calls";
 const CONSENSUS: &str = "d-engine consensus";
 /// The upper bound of unary calls.
@@ -40,14 +40,14 @@ const TARGETS: &[(&str, &str, u64, Target)] = &[
     (IN_PROCESS, "put", 100, Target::P99(5e-3)),
     (IN_PROCESS, "get", 100, Target::Rate(600_000.0)),
     (IN_PROCESS, "get-lease", 1, Target::Rate(3_000_000.0)),
-    (OVER_GRPC, "put", 1, Target::OfMedian(ETCD, 0.6)),
-    (OVER_GRPC, "put", 100, Target::Times(ETCD, 8.0)),
-    (OVER_GRPC, "put", 100, Target::Times(PUBLISHED_GRPC, 5.0)),
-    (OVER_GRPC, "put", 100, Target::Rate(85_000.0)),
-    (OVER_GRPC, "put", 1000, Target::Rate(150_000.0)),
-    (OVER_GRPC, "get", 100, Target::Times(ETCD, 10.0)),
-    (OVER_GRPC, "get", 100, Target::Times(PUBLISHED_GRPC, 5.0)),
-    (OVER_GRPC, "get", 100, Target::Rate(115_000.0)),
+    (BY_CLIENT, "put", 1, Target::OfMedian(ETCD, 0.6)),
+    (BY_CLIENT, "put", 100, Target::Times(ETCD, 8.0)),
+    (BY_CLIENT, "put", 100, Target::Times(PUBLISHED_GRPC, 5.0)),
+    (BY_CLIENT, "put", 100, Target::Rate(85_000.0)),
+    (BY_CLIENT, "put", 1000, Target::Rate(150_000.0)),
+    (BY_CLIENT, "get", 100, Target::Times(ETCD, 10.0)),
+    (BY_CLIENT, "get", 100, Target::Times(PUBLISHED_GRPC, 5.0)),
+    (BY_CLIENT, "get", 100, Target::Rate(115_000.0)),
     (BY_UNARY_CALLS, "put", 100, Target::Times(ETCD, 3.0)),
     (BY_UNARY_CALLS, "put", 100, Target::Times(UNARY_ALONE, 0.7)),
     (BY_UNARY_CALLS, "get", 100, Target::Times(UNARY_ALONE, 0.7)),
