@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,9 +44,12 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn begin(binary: &Path) -> Result<Self, String> {
-        let ports = free_ports()?;
+        // Sessions of one process may run at the same time, and ports look free until their nodes have started.
+        static BEGUN: AtomicU32 = AtomicU32::new(0);
+        let (process, number) = (std::process::id(), BEGUN.fetch_add(1, Ordering::Relaxed));
+        let ports = free_ports(process + number)?;
         let because = |error| format!("could not start a session: {error}");
-        let directory = std::env::temp_dir().join(format!("d-engine-book-{}-{}", std::process::id(), &ports[1..]));
+        let directory = std::env::temp_dir().join(format!("d-engine-book-{process}-{number}"));
         let programs = programs(&directory);
         for path in [&directory, &programs] {
             fs::create_dir_all(path).map_err(because)?;
@@ -179,14 +183,14 @@ fn write_program(path: &Path, script: &str) -> std::io::Result<()> {
 }
 
 /// How ten free ports of four digits begin, as `:731` does for 7310 to 7319. Four digits, so that tables keep their columns.
-fn free_ports() -> Result<String, String> {
+/// `first` says where the search begins.
+fn free_ports(first: u32) -> Result<String, String> {
     const TENS: std::ops::Range<u32> = 200..900;
     let is_free = |ten: &u32| {
         let ports = (0..10).filter_map(|port| u16::try_from(ten * 10 + port).ok());
         let held: Vec<_> = ports.map(|port| TcpListener::bind(("127.0.0.1", port))).collect();
         held.iter().all(Result::is_ok)
     };
-    let first = std::process::id();
     let mut tens = TENS.map(|ten| TENS.start + (ten + first) % (TENS.end - TENS.start));
     let ten = tens.find(is_free).ok_or("no ten free ports in a row on 127.0.0.1 between 2000 and 9000")?;
     Ok(format!(":{ten}"))
