@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 
+#[path = "it/common/mod.rs"]
 mod common;
 
 use std::fs::File;

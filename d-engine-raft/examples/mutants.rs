@@ -3,9 +3,9 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod common;
-#[path = "../tests/directed/mod.rs"]
+#[path = "../tests/it/directed/mod.rs"]
 mod directed;
-#[path = "../tests/world/mod.rs"]
+#[path = "../tests/it/world/mod.rs"]
 mod world;
 
 use std::process::ExitCode;
@@ -127,7 +127,7 @@ fn find(rule: Mutant, seeds: u64) -> Option<Found> {
     if let Some(directed) = DIRECTED.iter().find(|directed| directed.breaks == rule) {
         let (seed, steps, violation) = directed.first_find()?;
         let by = format!("scenario {}: {}", directed.name, violation.property);
-        let again = format!("cargo test -p d-engine-raft --test scenarios_leases {}", directed.name);
+        let again = format!("cargo test -p d-engine-raft --test it {}", directed.name);
         return Some(Found { seed, steps, by, again });
     }
     let mut steps = 0;

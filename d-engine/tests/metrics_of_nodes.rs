@@ -2,6 +2,7 @@
 #![cfg(feature = "prometheus")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
+#[path = "it/support/mod.rs"]
 mod support;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests")]
 #![cfg(all(feature = "embedded", feature = "test-suite"))]
 
+#[path = "it/support/mod.rs"]
 mod support;
 
 use std::io::Write as _;

@@ -1,0 +1,85 @@
+//! Commands about the cluster: members join, leave and lead, and `status` shows the present state.
+
+use crate::common::{Cluster, Server, eventually, free_address, run};
+
+#[test]
+fn nodes_join_lead_and_leave_by_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let one = Server::alone(&dir.path().join("n1"));
+    one.run(&["put", "k", "v"]).ok();
+    assert!(one.run(&["snapshot", "make"]).ok().contains("snapshot up to entry"));
+    let join = |id: u64| {
+        let data = dir.path().join(format!("n{id}"));
+        let server = Server::start(&data, id, &free_address(), &["--join", &one.address]);
+        server.wait_for_line("leads");
+        server
+    };
+    let (two, three) = (join(2), join(3));
+    eventually("all three vote", || {
+        let list = one.run(&["member", "list", "-o", "plain"]).ok();
+        list.lines().filter(|line| line.contains("\tvoter\t")).count() == 3
+    });
+    assert_eq!(three.run(&["get", "k"]).ok(), "v");
+
+    let waiting = Server::start(&dir.path().join("n4"), 4, &free_address(), &["--join", "127.0.0.1:1"]);
+    two.run(&["member", "add", "4", &waiting.address, "--timeout", "30"]).ok();
+    assert_eq!(waiting.run(&["get", "k"]).ok(), "v");
+    two.run(&["member", "remove", "4"]).ok();
+
+    // A machine under load may not take over in time: then the old leader goes on.
+    eventually("node 2 leads", || {
+        one.run(&["leader", "transfer", "2"]);
+        one.run(&["leader", "show", "-o", "plain"]).out.starts_with("2\t")
+    });
+    // Who has lost the answer asks again.
+    assert_eq!(one.run(&["member", "add", "3", &three.address]).ok(), "node 3 votes");
+    one.run(&["member", "remove", "9"]).ok();
+    one.run(&["leader", "transfer", "9"]).failed(1, "it is not a voter");
+
+    let stranger = Server::alone(&dir.path().join("n5"));
+    one.run(&["member", "add", "1", &stranger.address]).failed(1, "belongs to cluster");
+    stranger.run(&["member", "remove", "1"]).failed(1, "node 1 is the last voter");
+    assert_eq!(run(&["serve", "--join", "a:1", "--peers", "1=a:1"]).code, 2, "one founds a cluster or joins one");
+}
+
+#[test]
+fn a_node_that_answers_and_takes_no_part_does_not_count() {
+    let mut cluster = Cluster::start();
+    assert_eq!(cluster.servers.remove(2).terminate(), 0);
+    // With an empty directory it is another node to the others, and has no vote.
+    std::fs::remove_dir_all(cluster.data(3)).unwrap();
+    let third = cluster.node(3);
+    eventually("it is seen through", || {
+        let status = cluster.run(&["status"]);
+        status.out.contains("belongs to no cluster") && status.err.contains("no further node may fail: 2 of 3 answer")
+    });
+    third.kill();
+}
+
+#[test]
+fn removed_members_do_not_count_at_any_node() {
+    let cluster = Cluster::start();
+    cluster.make_leader(3);
+    cluster.run(&["member", "remove", "2"]).ok();
+    let count = || cluster.run(&["member", "list", "-o", "plain"]).ok().lines().count();
+    assert_eq!(count(), 2, "every node knows at once");
+    cluster.run(&["member", "remove", "1"]).ok();
+    assert_eq!(count(), 1);
+    let status = cluster.run(&["status"]);
+    assert!(status.code == 0 && status.err.contains("1 of 1 answer"), "{status:?}");
+    assert!(status.out.contains("no member of this cluster"), "{status:?}");
+}
+
+#[test]
+fn without_a_quorum_status_fails_and_stale_members_are_listed_only_with_a_flag() {
+    let mut cluster = Cluster::start();
+    cluster.servers.truncate(1);
+    let one = &cluster.servers[0];
+    eventually("the loss is noticed", || {
+        let status = one.run(&["status"]);
+        status.code == 1 && status.err.contains("are needed")
+    });
+    let list = one.run(&["member", "list", "--timeout", "1"]).failed(1, "");
+    assert!(list.err.contains(&format!("d-engine member list --local --endpoints {}", one.address)), "{list:?}");
+    assert_eq!(one.run(&["member", "list", "--local", "-o", "plain"]).ok().lines().count(), 3);
+}

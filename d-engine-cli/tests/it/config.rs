@@ -1,0 +1,109 @@
+//! `config init`, `check` and `explain`, and `serve --check`.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+
+use crate::common::{Ran, Server, d_engine, free_address, json, run, run_with_input};
+
+#[test]
+fn a_commented_file_has_no_mistakes_and_is_never_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    let file = file.to_str().unwrap();
+    assert!(run(&["config", "check", file]).failed(2, "cannot be read").err.contains("try: d-engine config init "));
+    run(&["config", "init", "--set", "node.id=3", file]).ok();
+    let text = fs::read_to_string(file).unwrap();
+    assert!(text.contains("\nid = 3\n") && text.contains("\n#heartbeat_interval_ms = 100\n"), "{text}");
+    run(&["config", "init", file]).failed(1, "exists already");
+    assert_eq!(fs::read_to_string(file).unwrap(), text);
+    assert!(run(&["config", "check", file]).ok().contains("no mistakes: it sets 1 of "));
+
+    let printed = run(&["config", "init"]).ok();
+    assert_eq!(printed.replace("#id = 1", "id = 3").trim_end(), text.trim_end());
+    run_with_input(&["config", "check", "-"], printed.as_bytes()).ok();
+}
+
+#[test]
+fn all_mistakes_are_shown_with_line_and_caret() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    fs::write(&file, "[raft]\nheartbeat_interval_ms = 400\nlease_reads = yes\n[limits]\n\tmax_conections = 9\n")
+        .unwrap();
+    let ran = run(&["config", "check", file.to_str().unwrap()]).failed(2, "has 3 errors");
+    for part in [
+        "must be at least 3 heartbeats: 500 ms < 3 × 400 ms",
+        "    3 | lease_reads = yes\n      |               ^^^\n",
+        "did you mean limits.max_connections?",
+        "    5 | \tmax_conections = 9\n      | \t^^^^^^^^^^^^^^\n",
+    ] {
+        assert!(ran.err.contains(part), "missing: {part}\n{}", ran.err);
+    }
+}
+
+#[test]
+fn each_value_is_explained_with_its_origin() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    fs::write(&file, "[raft]\nheartbeat_interval_ms = 50\n").unwrap();
+    let file = file.to_str().unwrap();
+    let explain = |more: &[&str]| -> Ran {
+        let command = [&["config", "explain", "--config", file, "--set", "node.id=3"], more].concat();
+        d_engine(&command).env("D_ENGINE__RAFT__LEASE_READS", "true").output().unwrap().into()
+    };
+    let rows = explain(&["-o", "plain"]).ok();
+    for row in [
+        format!("raft.heartbeat_interval_ms\t50\t{file}:2\t100"),
+        "raft.lease_reads\ttrue\tD_ENGINE__RAFT__LEASE_READS\tfalse".to_owned(),
+        "node.id\t3\tflag\t1".to_owned(),
+        "snapshot.kept\t2\tdefault\t".to_owned(),
+    ] {
+        assert!(rows.lines().any(|line| line == row), "missing: {row}\n{rows}");
+    }
+    let section = explain(&["raft", "-o", "plain"]).ok();
+    assert!(section.lines().all(|line| line.starts_with("raft.")), "{section}");
+
+    let one = explain(&["heartbeat_interval_ms"]).ok();
+    for part in [
+        "raft.heartbeat_interval_ms = 50, from: ",
+        "node.toml:2",
+        "milliseconds, 1 or more",
+        "D_ENGINE__RAFT__HEARTBEAT",
+    ] {
+        assert!(one.contains(part), "missing: {part}\n{one}");
+    }
+    let one = json(&explain(&["storage.tail_bytes", "-o", "json"]).ok());
+    assert_eq!((&one["default"], &one["unit"]), (&"16777216".into(), &"bytes".into()));
+    explain(&["raft.heartbeet"]).failed(2, "did you mean raft.heartbeat_interval_ms?");
+}
+
+/// `serve --check` of a directory.
+fn check(dir: &Path, address: &str, more: &[&str]) -> Ran {
+    run(&[&["serve", "--check", "--data", dir.to_str().unwrap(), "--listen", address], more].concat())
+}
+
+#[test]
+fn a_start_is_checked_without_starting_or_making_anything() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("n1");
+    let said = check(&data, &free_address(), &[]).ok();
+    assert!(said.contains("node 1 can start") && said.contains("a new directory (file)"), "{said}");
+    assert!(!data.exists());
+
+    let server = Server::alone(&data);
+    let ran = check(&data, &server.address, &["--tls-cert", "no.pem", "--tls-key", "no.key", "--tls-ca", "no-ca.pem"]);
+    let ran = ran.failed(1, "3 things keep node 1 from starting");
+    for part in ["in use by another process", "cannot listen on", "no.pem"] {
+        assert!(ran.err.contains(part), "missing: {part}\n{}", ran.err);
+    }
+    server.run(&["put", "k", "v"]).ok();
+    assert_eq!(server.terminate(), 0);
+
+    check(&data, &free_address(), &["--id", "2"]).failed(1, "belongs to node 1");
+    check(&data, &free_address(), &["--engine", "mem"]).failed(2, "was made with the storage engine file, not mem");
+    let held = TcpListener::bind("127.0.0.1:0").unwrap();
+    check(&data, &held.local_addr().unwrap().to_string(), &[]).failed(1, "cannot listen on");
+    assert!(check(&data, &free_address(), &[]).ok().contains("(file)"));
+    fs::write(data.join("log/hard_state"), "damaged").unwrap();
+    check(&data, &free_address(), &[]).failed(1, "hard_state");
+}

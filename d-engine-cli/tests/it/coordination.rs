@@ -1,0 +1,150 @@
+//! `lock` and `elect`: commands run one at a time and in order, get signals, and end when the lock is lost.
+
+use std::fs::read_to_string;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use crate::common::{self, Server, children_of, d_engine, eventually, free_address, is_alive, json, run, signal};
+
+/// Starts a command in a process group of its own, as where no terminal is.
+fn start(command: &mut Command) -> Child {
+    command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// `d-engine lock` with options and a name, then a command.
+fn lock(server: &Server, options: &[&str], command: &[&str]) -> Child {
+    start(&mut d_engine(&[&["lock", "--endpoints", &server.address][..], options, command].concat()))
+}
+
+fn ended(child: Child) -> common::Ran {
+    child.wait_with_output().unwrap().into()
+}
+
+fn claims(server: &Server) -> String {
+    server.run(&["range", "lock/", "--count", "-o", "plain"]).ok()
+}
+
+#[test]
+fn commands_run_one_at_a_time_in_the_order_in_which_they_asked() {
+    let server = Server::temporary();
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    // Each waits for the file that lets it go, so that all others ask meanwhile.
+    let script = r#"echo "begin $0" >> "$1/log"; until [ -e "$1/go" ]; do sleep 0.01; done; echo "end $0" >> "$1/log""#;
+    let path = directory.path().to_str().unwrap();
+    let mut waiting = Vec::new();
+    for name in ["1", "2", "3", "4"] {
+        waiting.push(lock(&server, &["l"], &["sh", "-c", script, name, path]));
+        eventually("it has asked", || claims(&server) == name);
+    }
+    std::fs::write(directory.path().join("go"), "").unwrap();
+    for child in waiting {
+        ended(child).ok();
+    }
+    let expected: String = ["1", "2", "3", "4"].map(|name| format!("begin {name}\nend {name}\n")).concat();
+    assert_eq!(read_to_string(log).unwrap(), expected);
+    assert_eq!(claims(&server), "0");
+}
+
+#[test]
+fn a_command_gets_the_key_a_larger_token_each_time_and_its_exit_code_is_that_of_lock() {
+    let server = Server::temporary();
+    let print = r#"echo "$D_ENGINE_LOCK_KEY $D_ENGINE_LOCK_TOKEN"; exit 3"#;
+    let held = || {
+        let ran = ended(lock(&server, &["l"], &["sh", "-c", print]));
+        assert!(ran.code == 3 && ran.err.is_empty(), "{ran:?}");
+        let (key, token) =
+            ran.out.trim().split_once(' ').map(|(key, token)| (key.to_owned(), token.parse::<u64>())).unwrap();
+        assert!(key.starts_with("lock/l/"), "{key}");
+        token.unwrap()
+    };
+    assert!(held() < held());
+    // What follows the command is the command's, also if it looks like an option of ours.
+    assert_eq!(ended(lock(&server, &["l"], &["echo", "--ttl", "--", "-o"])).ok(), "--ttl -- -o");
+    assert_eq!(ended(lock(&server, &["l", "--"], &["echo", "x"])).ok(), "x");
+    assert_eq!(ended(lock(&server, &["l"], &["sh", "-c", "kill -9 $$"])).code, 128 + 9);
+    assert_eq!(ended(lock(&server, &["l"], &["no-such-command"])).code, 127);
+    assert_eq!(ended(lock(&server, &["l"], &["/"])).code, 126);
+    assert_eq!(claims(&server), "0");
+    let wrong = ended(lock(&server, &["a/b"], &["true"])).failed(125, "no name here");
+    assert!(wrong.out.is_empty());
+    run(&["lock", "--endpoints", &free_address(), "l", "true"]).failed(125, "Connection refused");
+}
+
+#[test]
+fn who_gives_up_leaves_the_queue_at_once() {
+    let server = Server::temporary();
+    let mut holder = lock(&server, &["l"], &[]);
+    eventually("it holds the lock", || claims(&server) == "1");
+    let late = ended(lock(&server, &["--timeout", "0.2", "l"], &["true"]));
+    assert!(late.err.contains("waiting for lock l, which is with "), "{late:?}");
+    late.failed(125, "lock l did not become free within 0.2 s");
+    assert_eq!(claims(&server), "1");
+    let interrupted = lock(&server, &["l"], &["true"]);
+    eventually("it waits", || claims(&server) == "2");
+    signal("INT", &[interrupted.id()]);
+    assert_eq!(ended(interrupted).code, 128 + 2);
+    assert_eq!(claims(&server), "1");
+    signal("INT", &[holder.id()]);
+    assert!(holder.wait().unwrap().success());
+    assert_eq!(claims(&server), "0");
+}
+
+#[test]
+fn signals_reach_the_command_and_whatever_it_has_started() {
+    let server = Server::temporary();
+    let dir = tempfile::tempdir().unwrap();
+    let script =
+        "cd \"$0\"; trap 'echo term; exit 7' TERM; trap ': >usr1' USR1; : >ready; while :; do sleep 0.01; done";
+    let holder = lock(&server, &["l"], &["sh", "-c", script, dir.path().to_str().unwrap()]);
+    eventually("it waits for signals", || dir.path().join("ready").exists());
+    signal("USR1", &[holder.id()]);
+    eventually("it has got the first one", || dir.path().join("usr1").exists());
+    signal("TERM", &[holder.id()]);
+    let ran = ended(holder);
+    assert_eq!((ran.code, ran.out.lines().last()), (7, Some("term")), "{ran:?}");
+}
+
+#[test]
+fn a_command_ends_when_its_lock_is_lost() {
+    let server = Server::temporary();
+    let holder = lock(&server, &["l"], &["sh", "-c", "sleep 600; true"]);
+    let commands = || children_of(holder.id()).iter().flat_map(|shell| children_of(*shell)).collect::<Vec<_>>();
+    eventually("the command runs", || !commands().is_empty());
+    let sleeping = commands()[0];
+    let lease = server.json(&["range", "lock/l/"])["records"][0]["lease"].to_string();
+    server.run(&["lease", "revoke", &lease]).ok();
+    let ran = ended(holder).failed(125, "lock l is lost: its lease has ended");
+    assert!(ran.err.contains("sh was ended"), "{ran:?}");
+    eventually("nothing of it runs on", || !is_alive(sleeping));
+}
+
+#[test]
+fn a_command_ends_when_the_cluster_is_out_of_reach_for_longer_than_the_lease_lasts() {
+    let server = Server::temporary();
+    let holder = lock(&server, &["--ttl", "1", "l"], &["sleep", "600"]);
+    eventually("the command runs", || !children_of(holder.id()).is_empty());
+    server.kill();
+    ended(holder).failed(125, "no node has renewed its lease for 1 s");
+}
+
+#[test]
+fn an_election_shows_the_value_of_the_elected_one() {
+    let server = Server::temporary();
+    let observer_log = tempfile::NamedTempFile::new().unwrap();
+    let mut observer = d_engine(&["elect", "e", "--endpoints", &server.address]);
+    let mut observer = observer.stdout(observer_log.reopen().unwrap()).spawn().unwrap();
+    let shows = |path: &Path, expected: &str| eventually(expected, || read_to_string(path).unwrap() == expected);
+    shows(observer_log.path(), "(nobody is elected)\n");
+    let elected = ["elect", "-o", "json", "--endpoints", &server.address, "e", "10.0.0.7:80"];
+    let elected = start(&mut d_engine(&elected));
+    shows(observer_log.path(), "(nobody is elected)\n10.0.0.7:80\n");
+    assert_eq!(server.run(&["elect", "e", "--timeout", "0.5", "-o", "plain"]).ok(), "10.0.0.7:80");
+    signal("TERM", &[elected.id()]);
+    let printed = json(&ended(elected).ok());
+    assert!(printed["key"].as_str().unwrap().starts_with("election/e/") && printed["token"].is_u64(), "{printed}");
+    shows(observer_log.path(), "(nobody is elected)\n10.0.0.7:80\n(nobody is elected)\n");
+    signal("INT", &[observer.id()]);
+    assert!(observer.wait().unwrap().success());
+}

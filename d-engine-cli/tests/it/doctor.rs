@@ -1,0 +1,112 @@
+//! doctor on real clusters, healthy and sick, and on this machine before a node is started.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::common::{Cluster, Server, d_engine, eventually, free_address, json, run, signal};
+
+/// The findings of `doctor`, and its exit code.
+fn findings(arguments: &[&str]) -> (Vec<Value>, i32) {
+    let ran = run(&[&["doctor", "-o", "json"], arguments].concat());
+    let report = json(&ran.out);
+    (report["findings"].as_array().unwrap().clone(), ran.code)
+}
+
+/// What a check has found, with its verdict.
+#[track_caller]
+fn of<'a>(findings: &'a [Value], check: &str) -> (&'a str, &'a str) {
+    let finding = findings.iter().find(|finding| finding["check"] == check);
+    let finding = finding.unwrap_or_else(|| panic!("no finding of {check} in {findings:#?}"));
+    (finding["verdict"].as_str().unwrap(), finding["found"].as_str().unwrap())
+}
+
+#[test]
+fn a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
+    let cluster = Cluster::start();
+    cluster.make_leader(1);
+    let endpoints = cluster.addresses.join(",");
+    eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
+    let (found, _) = findings(&["--endpoints", &endpoints]);
+    assert_eq!(of(&found, "members"), ("ok", "all 3 answer and take part"));
+    assert_eq!(of(&found, "quorum"), ("ok", "node 1 leads; 1 more of the 3 nodes may fail"));
+    let is_wrong = |finding: &&Value| finding["verdict"] != "ok";
+    let wrong = found.iter().filter(is_wrong).filter_map(|finding| finding["check"].as_str());
+    // On a busy machine syncs and answers are slow, and that is said.
+    let wrong: Vec<&str> = wrong.filter(|check| !["disk syncs", "connections"].contains(check)).collect();
+    assert_eq!(wrong, ["machines"], "{found:#?}");
+
+    let hanging = cluster.servers[2].pid();
+    signal("STOP", &[hanging]);
+    let begun = Instant::now();
+    let (found, code) = findings(&["--endpoints", &endpoints]);
+    let took = begun.elapsed();
+    signal("CONT", &[hanging]);
+    assert_eq!((code, of(&found, "members").0), (1, "problem"), "{found:#?}");
+    assert!(of(&found, "members").1.starts_with("node 3 at "), "{found:#?}");
+    assert!(took < Duration::from_secs(10), "{took:?}");
+}
+
+#[test]
+fn a_node_with_few_descriptors_is_named_and_the_advice_helps() {
+    let (address, data) = (free_address(), tempfile::tempdir().unwrap());
+    let mut limited = std::process::Command::new("sh");
+    limited.args(["-c", "ulimit -n 256; exec \"$@\"", "sh"]).arg(d_engine(&[]).get_program());
+    let node = Server::start_as(limited, data.path(), &address, &[]);
+    node.wait_for_line("leads");
+    let (found, _) = findings(&["--endpoints", &address]);
+    assert_eq!(of(&found, "descriptors").0, "warning", "{found:#?}");
+    let advised = found.iter().find(|finding| finding["check"] == "descriptors").unwrap()["next"].as_str().unwrap();
+    assert!(advised.starts_with(&format!("sudo prlimit --pid {} --nofile=", node.pid())), "{advised}");
+}
+
+#[test]
+fn a_machine_is_checked_before_a_node_is_started_there() {
+    let (address, directory) = (free_address(), tempfile::tempdir().unwrap());
+    let data = directory.path().join("n1");
+    let data = data.to_str().unwrap();
+    let listen = format!("node.listen={address}");
+    // Too long to be asked for.
+    let unknown = "x".repeat(64);
+    let (found, _) = findings(&["--data", data, "--set", &listen]);
+    assert_eq!(of(&found, "port"), ("ok", &*format!("{address} is free")));
+    assert!(of(&found, "disk syncs").1.contains(" ms"), "{found:#?}");
+    assert!(!std::path::Path::new(data).exists(), "a check leaves nothing behind");
+
+    let peers = format!("cluster.peers=1={address},2={unknown}:9081");
+    let taken = std::net::TcpListener::bind(&address).unwrap();
+    let (found, code) = findings(&["--data", data, "--set", &listen, "--set", &peers]);
+    assert_eq!(code, 1);
+    assert_eq!(of(&found, "port"), ("problem", &*format!("another program listens on {address}")));
+    assert!(of(&found, "names").1.starts_with(&format!("{unknown} is not found")), "{found:#?}");
+    drop(taken);
+
+    let node = Server::alone(directory.path());
+    let listen = format!("node.listen={}", node.address);
+    eventually("it answers", || {
+        findings(&["--data", data, "--set", &listen]).0.iter().any(|finding| {
+            finding["check"] == "port" && finding["found"].as_str().unwrap().starts_with("node 1 runs at")
+        })
+    });
+}
+
+#[test]
+fn a_directory_from_which_no_node_can_start_is_a_problem() {
+    let directory = tempfile::tempdir().unwrap();
+    let listen = format!("node.listen={}", free_address());
+    let node = Server::alone(directory.path());
+    let address = node.address.clone();
+    let arguments = ["--data", directory.path().to_str().unwrap(), "--set", &listen, "--endpoints", &address];
+    assert_eq!(of(&findings(&arguments).0, "start").0, "ok");
+    node.kill();
+    std::fs::write(directory.path().join("RESTORING"), "").unwrap();
+    let (found, code) = findings(&arguments);
+    assert_eq!((code, of(&found, "start").0), (1, "problem"));
+    assert!(of(&found, "start").1.contains("is half made"), "{found:#?}");
+}
+
+#[test]
+fn a_wrong_configuration_and_a_cluster_that_does_not_answer_are_said_as_by_other_commands() {
+    run(&["doctor", "--set", "node.idd=1"]).failed(2, "did you mean node.id");
+    run(&["doctor", "--endpoints", &free_address()]).failed(1, "1 problem");
+}

@@ -1,0 +1,87 @@
+//! Every storage engine from the binary.
+
+#[cfg(any(feature = "sled", feature = "rocksdb"))]
+use crate::common::run;
+use crate::common::{Server, free_address};
+
+#[cfg(not(feature = "rocksdb"))]
+#[test]
+fn a_build_without_an_engine_says_how_to_get_one_that_has_it() {
+    for command in ["serve", "up", "demo"] {
+        let ran = run(&[command, "--engine", "rocksdb"]).failed(2, "was built without the storage engine rocksdb");
+        assert!(ran.err.contains("--features rocksdb"), "{ran:?}");
+    }
+    let ran = run(&["serve", "--engine", "paper"]);
+    assert!(ran.code == 2 && ran.err.contains("[possible values: file, mem, rocksdb, sled]"), "{ran:?}");
+}
+
+/// A node on this engine keeps its data, remembers the engine, and moves to another one by an archive.
+#[cfg(any(feature = "sled", feature = "rocksdb"))]
+fn serves(engine: &str) {
+    let place = tempfile::tempdir().unwrap();
+    let path = |name: &str| place.path().join(name);
+    let text = |path: &std::path::Path| path.to_str().unwrap().to_owned();
+    let data = path("n1");
+    let address = free_address();
+    let server = Server::start(&data, 1, &address, &["--engine", engine, "--set", "storage.cache_bytes=8MiB"]);
+    server.wait_for_line("leads");
+    server.run(&["put", "k", "v"]).ok();
+    server.kill();
+    let server = Server::leading(&data, 1, &address);
+    assert_eq!(server.run(&["get", "k"]).ok(), "v");
+    assert_eq!(server.terminate(), 0);
+    let refused = run(&["serve", "--engine", "file", "--data", &text(&data), "--listen", &address]);
+    refused.failed(2, &format!("was made with the storage engine {engine}, not file"));
+    assert!(run(&["log", "check", &text(&data)]).ok().contains("sound"));
+
+    let (archive, moved) = (text(&path("archive")), path("moved"));
+    run(&["snapshot", "save", &archive, "--dir", &text(&data)]).ok();
+    for (to, dir) in [("file", moved), (engine, path("back"))] {
+        let members = format!("1={address}");
+        run(&[
+            &["snapshot", "restore", &archive, "--engine", to, "--node-id", "1", "--members", &members, "--dir"],
+            &[&*text(&dir)][..],
+        ]
+        .concat())
+        .ok();
+        let server = Server::leading(&dir, 1, &address);
+        assert_eq!(server.run(&["get", "k"]).ok(), "v");
+        assert_eq!(server.terminate(), 0);
+    }
+    run(&["recover", "--yes", "--force-new-cluster", &text(&data)]).ok();
+    let server = Server::leading(&data, 1, &address);
+    assert_eq!(server.run(&["get", "k"]).ok(), "v");
+}
+
+#[cfg(feature = "sled")]
+#[test]
+fn a_node_serves_on_sled() {
+    serves("sled");
+}
+
+#[cfg(feature = "sled")]
+#[test]
+fn an_engine_that_must_not_vote_leaves_no_directory_of_its_own() {
+    let place = tempfile::tempdir().unwrap();
+    let data = place.path().join("n1");
+    let ran = run(&["serve", "--engine", "sled", "--data", data.to_str().unwrap(), "--peers", "1=a:1,2=b:1"]);
+    ran.failed(2, "does not survive a loss of power");
+    assert!(!data.exists());
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn a_node_serves_on_rocksdb() {
+    serves("rocksdb");
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn a_directory_of_etcd_is_not_served_as_an_empty_store() {
+    let data = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(data.path().join("member/snap")).unwrap();
+    std::fs::write(data.path().join("member/snap/db"), "").unwrap();
+    let ports = ["serve", "--listen=127.0.0.1:0", "--etcd-listen=127.0.0.1:0"];
+    run(&[&ports[..], &["--data", data.path().to_str().unwrap()]].concat()).failed(2, "is a data directory of etcd");
+    assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 1);
+}

@@ -1,0 +1,31 @@
+//! Integration tests that run the binary.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod addresses;
+mod archives;
+mod bad_input;
+mod bench;
+mod cluster;
+mod common;
+mod config;
+mod coordination;
+mod demo;
+mod descriptors;
+mod disaster;
+mod doctor;
+mod engines;
+mod help;
+mod key_value;
+mod log;
+mod metrics;
+mod mistakes;
+mod retries;
+mod streams;
+mod supervisor;
+mod tls;
+mod transfer;
+mod ui;
+mod up;
+mod watches;

@@ -1,0 +1,93 @@
+//! What a service manager such as systemd learns from `serve`, and a container's health check from `health`.
+
+#![cfg(unix)]
+
+use std::collections::VecDeque;
+use std::os::unix::net::UnixDatagram;
+use std::time::Instant;
+
+use crate::common::{Cluster, PATIENCE, Server, d_engine, free_address, members, run};
+
+/// The socket of a service manager.
+struct Manager {
+    socket: UnixDatagram,
+    /// Lines that have come and were not looked at.
+    unread: VecDeque<String>,
+    directory: tempfile::TempDir,
+}
+
+impl Manager {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = UnixDatagram::bind(directory.path().join("notify")).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self { socket, unread: VecDeque::new(), directory }
+    }
+
+    /// Starts a node that reports here, and is to give a sign of life every 300 ms.
+    fn start(&self, more: &[&str]) -> Server {
+        let mut command = d_engine(&[]);
+        command.env("NOTIFY_SOCKET", self.directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
+        Server::start_as(command, &self.directory.path().join("n1"), &free_address(), more)
+    }
+
+    /// What it has been told since the last call, up to this line.
+    #[track_caller]
+    fn wait_for(&mut self, line: &str) -> Vec<String> {
+        let started = Instant::now();
+        let mut told = Vec::new();
+        loop {
+            while let Some(next) = self.unread.pop_front() {
+                told.push(next);
+                if told.last().is_some_and(|last| last == line) {
+                    return told;
+                }
+            }
+            assert!(started.elapsed() < PATIENCE, "{line} was not told: {told:?}");
+            let mut message = [0; 4096];
+            let len = self.socket.recv(&mut message).unwrap_or_else(|error| panic!("{line}: {error}, after {told:?}"));
+            self.unread.extend(std::str::from_utf8(&message[..len]).unwrap().lines().map(str::to_owned));
+        }
+    }
+}
+
+#[test]
+fn the_service_manager_learns_that_a_node_is_ready_lives_and_ends() {
+    let mut manager = Manager::new();
+    let node = manager.start(&[]);
+    let start = manager.wait_for("READY=1");
+    assert_eq!(start[0], "STATUS=reads its data", "{start:?}");
+    manager.wait_for("STATUS=leads in term 2");
+    for _ in 0..3 {
+        manager.wait_for("WATCHDOG=1");
+    }
+    assert_eq!(node.terminate(), 0);
+    manager.wait_for("STOPPING=1");
+}
+
+#[test]
+fn a_founder_is_ready_before_the_others_are_started() {
+    let mut manager = Manager::new();
+    let others = [free_address(), free_address()];
+    let own = free_address();
+    let peers = members(&[own.clone(), others[0].clone(), others[1].clone()]);
+    let _node = manager.start(&["--peers", &peers, "--advertise", &own]);
+    manager.wait_for("READY=1");
+    manager.wait_for("STATUS=waits for these nodes to found the cluster: 2, 3");
+}
+
+#[test]
+fn a_member_is_ready_once_it_has_caught_up() {
+    let cluster = Cluster::start();
+    let mut manager = Manager::new();
+    let _node = manager.start(&["--id", "4", "--join", &cluster.addresses[0]]);
+    let start = manager.wait_for("READY=1");
+    assert!(!start.iter().any(|line| line.contains("knows no leader")), "{start:?}");
+}
+
+#[test]
+fn a_health_check_learns_whether_a_node_can_serve() {
+    let node = Server::temporary();
+    assert_eq!(run(&["health", &node.address]).ok(), "ready");
+    run(&["health", &free_address()]).failed(1, "Connection refused");
+}

@@ -1,0 +1,171 @@
+//! Certificates from `certs dev`, nodes and clients that use them, and a running cluster that moves to TLS and back.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use d_engine_net::{Client, ClientOptions, ClientTls};
+use tokio::task::JoinHandle;
+
+use crate::common::{self, Program, Server, d_engine, eventually, free_address, json, members, run};
+
+/// The flags of a node that uses the certificates in `set`.
+fn node_flags(set: &Path) -> Vec<String> {
+    let flags = [
+        ("--tls-cert", "localhost.pem"),
+        ("--tls-key", "localhost.key"),
+        ("--tls-ca", "nodes-ca.pem"),
+        ("--tls-client-ca", "clients-ca.pem"),
+    ];
+    flags.iter().flat_map(|(flag, file)| [(*flag).to_owned(), set.join(file).display().to_string()]).collect()
+}
+
+/// The flags of a client that does.
+fn client_flags(set: &Path) -> Vec<String> {
+    let flags = [("--tls-ca", "nodes-ca.pem"), ("--tls-cert", "client.pem"), ("--tls-key", "client.key")];
+    flags.iter().flat_map(|(flag, file)| [(*flag).to_owned(), set.join(file).display().to_string()]).collect()
+}
+
+fn strs(texts: &[String]) -> Vec<&str> {
+    texts.iter().map(String::as_str).collect()
+}
+
+#[test]
+fn the_commands_that_certs_dev_prints_work_as_printed() {
+    let directory = tempfile::tempdir().unwrap();
+    let set = directory.path().join("certs");
+    let printed = run(&["certs", "dev", set.to_str().unwrap()]).ok();
+    #[cfg(unix)]
+    {
+        let mode =
+            std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(set.join("client.key")).unwrap().permissions());
+        assert_eq!(mode & 0o777, 0o600);
+    }
+    // But for the port, which another test may use.
+    let address = free_address();
+    let port = address.rsplit_once(':').unwrap().1;
+    let line = printed.lines().find_map(|line| line.trim().strip_prefix("d-engine serve ")).unwrap();
+    let line = line.replace("9081", port);
+    let mut command = d_engine(&["serve", "--exit-with-parent"]);
+    command.args(line.split(' ')).current_dir(directory.path());
+    let node = Program::start(command);
+    node.wait_for_line("leads");
+
+    let mut command = d_engine(&["status", "-o", "json", "--endpoints", &format!("localhost:{port}")]);
+    let exports = printed.lines().filter_map(|line| line.trim().strip_prefix("export "));
+    command.envs(exports.flat_map(|line| line.split(' ')).map(|set| set.split_once('=').unwrap()));
+    let status = json(&common::Ran::from(command.output().unwrap()).ok());
+    assert!(status["nodes"][0]["certificate_expires_at"].as_u64().is_some(), "{status}");
+
+    run(&["get", "k", "--endpoints", &address]).failed(1, "takes only connections with TLS");
+    let ca = set.join("nodes-ca.pem").display().to_string();
+    run(&["get", "k", "--endpoints", &address, "--tls-ca", &ca]).failed(1, "demands a certificate");
+    run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "asks for TLS");
+    let again = run(&["certs", "dev", set.to_str().unwrap()]).ok();
+    assert!(again.contains("none was changed"), "{again}");
+    let more = run(&["certs", "dev", set.to_str().unwrap(), "node2"]).ok();
+    assert!(more.contains("node2.pem, node2.key") && !more.contains("nodes-ca.pem, nodes-ca.key"), "{more}");
+
+    let certificate = || std::fs::read(set.join("node2.pem")).unwrap();
+    let old = certificate();
+    let renewed = run(&["certs", "dev", set.to_str().unwrap(), "node2", "--renew"]).ok();
+    assert!(renewed.contains("node2.pem, node2.key, client.pem") && !renewed.contains("--join"), "{renewed}");
+    assert_ne!(certificate(), old);
+}
+
+#[test]
+fn files_for_tls_that_cannot_be_used_keep_a_node_from_starting() {
+    let directory = tempfile::tempdir().unwrap();
+    let set = directory.path().join("certs");
+    run(&["certs", "dev", set.to_str().unwrap()]).ok();
+    let data = directory.path().join("n1").display().to_string();
+    let serve =
+        |flags: &[String]| run(&[&["serve", "--data", &data, "--listen", "127.0.0.1:0"], &strs(flags)[..]].concat());
+    let mut flags = node_flags(&set);
+    flags.swap(1, 3);
+    serve(&flags).failed(1, "are exchanged");
+    serve(&flags[..2]).failed(2, "tls.key is needed because tls.cert is set");
+    assert!(!Path::new(&data).join("node").exists());
+}
+
+/// Writes until it is stopped; gives the number of writes and the longest one.
+struct Load {
+    stop: Arc<AtomicBool>,
+    task: JoinHandle<(u64, Duration)>,
+}
+
+impl Load {
+    fn begin(client: Client) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let task = tokio::spawn(async move {
+            let (mut writes, mut longest) = (0, Duration::ZERO);
+            while !stopped.load(Ordering::Relaxed) {
+                let begun = Instant::now();
+                client.put("key", writes.to_string()).await.unwrap();
+                longest = longest.max(begun.elapsed());
+                writes += 1;
+            }
+            (writes, longest)
+        });
+        Self { stop, task }
+    }
+
+    async fn end(self) -> (u64, Duration) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.task.await.unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let set = directory.path().join("certs");
+    run(&["certs", "dev", set.to_str().unwrap()]).ok();
+    let addresses: Vec<String> = std::iter::repeat_with(free_address).take(3).collect();
+    let peers = members(&addresses);
+    let start = |place: usize, mode: &str| {
+        let mut flags = vec!["--peers", &peers, "--tls-mode", mode];
+        let files = node_flags(&set);
+        if mode != "off" {
+            flags.extend(strs(&files));
+        }
+        Server::start(&directory.path().join(format!("n{place}")), place as u64 + 1, &addresses[place], &flags)
+    };
+    let whole = |flags: &[String]| {
+        let status = run(&[&["status", "--endpoints", &addresses.join(",")], &strs(flags)[..]].concat());
+        status.err.contains("1 more of the 3 nodes may fail")
+    };
+    let plain = || Client::with_options(&addresses, ClientOptions::default().timeout(Duration::from_secs(20))).unwrap();
+    let encrypted = || {
+        let tls = ClientTls::new(set.join("nodes-ca.pem")).certificate(set.join("client.pem"), set.join("client.key"));
+        Client::with_tls(&addresses, ClientOptions::default().timeout(Duration::from_secs(20)), tls).unwrap()
+    };
+    let mut nodes: Vec<Option<Server>> = (0..3).map(|place| Some(start(place, "off"))).collect();
+    eventually("it serves", || whole(&[]));
+    let with_tls = client_flags(&set);
+    // Clients change over between the steps, while nodes take both.
+    let steps = [
+        ("optional", plain(), &[][..]),
+        ("required", encrypted(), &with_tls[..]),
+        ("optional", encrypted(), &with_tls[..]),
+        ("off", plain(), &[][..]),
+    ];
+    for (mode, client, flags) in steps {
+        let load = Load::begin(client);
+        for (place, node) in nodes.iter_mut().enumerate() {
+            tokio::task::block_in_place(|| {
+                assert_eq!(node.take().unwrap().terminate(), 0);
+                *node = Some(start(place, mode));
+                eventually("all take part again", || whole(flags));
+            });
+        }
+        let (writes, longest) = load.end().await;
+        println!("to {mode}: {writes} writes, the longest took {longest:?}");
+        assert!(
+            writes > 0 && longest < Duration::from_secs(10),
+            "{mode}: {writes} writes, the longest took {longest:?}"
+        );
+    }
+}

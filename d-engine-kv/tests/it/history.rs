@@ -1,0 +1,148 @@
+//! History: earlier revisions can be read, and watched from, as long as they are kept.
+
+#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
+use bytes::Bytes;
+use d_engine_core::command::{KeySpan, KvChange, KvDelete, KvRange, WatchEnd};
+use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine};
+use d_engine_kv::KvStateMachine;
+use d_engine_mem::MemKvStore;
+
+use crate::support::mailbox::{from, watch, watch_with};
+use crate::support::{self, TestStore, ask, delete, digest, install, machine, outcomes, put, snapshot};
+
+const ON: KvCommand = KvCommand::HistoryLimit { keep_ms: Some(0) };
+
+/// The keys and values at a revision, or why they cannot be read.
+fn at(machine: &KvStateMachine, revision: u64) -> Result<String, KvReject> {
+    let mut range = KvRange::new(KeySpan::ALL);
+    (range.revision, range.whole) = (revision, true);
+    match ask(machine, &KvQuery::Range(range)).0 {
+        KvAnswer::Range { records, more: false, .. } => {
+            let shown = records.iter().map(|record| [&record.key[..], b"=", &record.value].concat());
+            Ok(String::from_utf8(shown.collect::<Vec<_>>().join(&b' ')).unwrap())
+        }
+        KvAnswer::Rejected(reject) => Err(reject),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn earlier_revisions_can_be_read_until_they_are_compacted() {
+    let machine = machine();
+    outcomes(&machine, 1, &[put("a", "1")]);
+    assert_eq!(at(&machine, 1), Ok("a=1".into()), "the present one needs no history");
+    outcomes(&machine, 2, &[put("a", "2"), ON, put("b", "3"), delete("a"), put("a", "5"), put("b", "6")]);
+    assert_eq!(at(&machine, 1), Err(KvReject::Compacted { revision: 1, first_revision: 2 }));
+    let expected = [(2, "a=2"), (3, "a=2 b=3"), (4, "b=3"), (5, "a=5 b=3"), (6, "a=5 b=6"), (0, "a=5 b=6")];
+    expected.iter().for_each(|(revision, text)| assert_eq!(at(&machine, *revision).as_deref(), Ok(*text)));
+    assert_eq!(at(&machine, 7), Err(KvReject::FutureRevision { revision: 7, current: 6 }));
+
+    let compact = |revision| KvCommand::Compact { revision };
+    let found = outcomes(&machine, 8, &[compact(4), compact(4), compact(9)]);
+    assert_eq!(
+        found,
+        [
+            KvOutcome::HistoryKept { revision: 6, keep_ms: Some(0), first_revision: 4 },
+            KvOutcome::Rejected(KvReject::Compacted { revision: 4, first_revision: 4 }),
+            KvOutcome::Rejected(KvReject::FutureRevision { revision: 9, current: 6 }),
+        ]
+    );
+    assert_eq!(at(&machine, 3), Err(KvReject::Compacted { revision: 3, first_revision: 4 }));
+    expected[2..].iter().for_each(|(revision, text)| assert_eq!(at(&machine, *revision).as_deref(), Ok(*text)));
+
+    outcomes(&machine, 11, &[KvCommand::HistoryLimit { keep_ms: None }]);
+    assert_eq!(at(&machine, 5), Err(KvReject::NoHistory));
+    assert_eq!(outcomes(&machine, 12, &[compact(5)]), [KvOutcome::Rejected(KvReject::NoHistory)]);
+}
+
+#[test]
+fn what_is_not_kept_any_more_leaves_the_store() {
+    let store = MemKvStore::new();
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
+    outcomes(&machine, 1, &[ON]);
+    for n in 0..1_000 {
+        outcomes(&machine, 2 + n, &[put(&format!("{}", n % 7), "x")]);
+    }
+    assert_eq!(len(), 2_000);
+    outcomes(&machine, 1_002, &[KvCommand::Compact { revision: 990 }]);
+    assert_eq!(len(), 20);
+    outcomes(&machine, 1_003, &[KvCommand::HistoryLimit { keep_ms: None }]);
+    assert_eq!(len(), 0);
+}
+
+#[test]
+fn a_page_says_how_many_keys_there_are_at_the_same_point() {
+    let machine = machine();
+    let puts: Vec<_> = (0..100).map(|n| put(&format!("{n:02}"), "x")).collect();
+    outcomes(&machine, 1, &[ON]);
+    outcomes(&machine, 2, &puts);
+    outcomes(&machine, 200, &[KvCommand::DeleteRange(KvDelete::new(KeySpan::prefix("5"), false))]);
+    for (revision, expected) in [(100, 100), (0, 90)] {
+        for reverse in [false, true] {
+            let mut range = KvRange::new(KeySpan::ALL);
+            (range.limit, range.with_count, range.reverse, range.revision) = (7, true, reverse, revision);
+            match ask(&machine, &KvQuery::Range(range)).0 {
+                KvAnswer::Counted { records, more: true, count, revision: 101 } => {
+                    assert_eq!((records.len(), count), (7, expected));
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn watches_begin_in_the_past_also_after_a_restart_and_on_a_snapshot() {
+    let dir = tempfile::TempDir::new().unwrap();
+    for has_views in [true, false] {
+        let store = MemKvStore::new();
+        let open = || match has_views {
+            true => KvStateMachine::new(store.clone()).unwrap().with_watch_history(1_000),
+            false => KvStateMachine::new(TestStore::without_views(store.clone())).unwrap().with_watch_history(1_000),
+        };
+        let machine = open();
+        outcomes(&machine, 1, &[put("k", "old"), ON]);
+        let expected: Vec<_> = (2..=3_000_u64)
+            .map(|revision| {
+                let command = if revision % 10 == 0 { delete("k") } else { put("k", &revision.to_string()) };
+                outcomes(&machine, revision + 1, &[command]);
+                let value = (revision % 10 != 0).then(|| revision.to_string());
+                let prev = if revision == 2 { Some("old".into()) } else { Some((revision - 1).to_string()) };
+                (revision, value, prev.filter(|_| revision % 10 != 1))
+            })
+            .collect();
+        // It was killed: what its watchers had not seen is in no memory.
+        drop(machine);
+        let restarted = open();
+        let metadata = snapshot(&restarted, dir.path());
+        let installed = support::machine();
+        install(&installed, &metadata, dir.path()).unwrap();
+        assert_eq!(digest(&installed), digest(&restarted));
+        for machine in [&restarted, &installed] {
+            let mut request = from(KeySpan::key("k"), 2);
+            request.prev = true;
+            let (fast, slow) = (watch(machine, &request), watch_with(machine, &request, 3, true));
+            let text = |value: &Bytes| String::from_utf8(value.to_vec()).unwrap();
+            for mailbox in [&fast, &slow] {
+                assert_eq!(mailbox.created(), 3_000);
+                let found: Vec<_> = mailbox
+                    .changes(expected.len())
+                    .into_iter()
+                    .map(|(revision, change)| match change {
+                        KvChange::Put { record, prev } => {
+                            (revision, Some(text(&record.value)), prev.map(|prev| text(&prev.value)))
+                        }
+                        KvChange::Delete { prev, .. } => (revision, None, prev.map(|prev| text(&prev.value))),
+                        other => panic!("{other:?}"),
+                    })
+                    .collect();
+                assert!(found == expected, "each change once, in order, with the record before");
+            }
+            let next = machine.last_applied().index + 1;
+            outcomes(machine, next, &[put("k", "new"), delete("k")]);
+            assert_eq!([fast.changes(2).len(), slow.changes(2).len()], [2, 2], "they go on with what comes next");
+            assert_eq!(watch(machine, &from(KeySpan::key("k"), 1)).end(), WatchEnd::Compacted { first_revision: 2 });
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Integration tests of the key-value state machine.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod commands;
+mod history;
+mod leases;
+mod machine;
+mod sessions;
+mod snapshot;
+mod support;
+mod watch;
+mod watch_history;

@@ -1,0 +1,218 @@
+//! Scenarios for rules whose breach needs a director: the tests run them, and so does `cargo xtask mutants`.
+#![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
+
+use d_engine_raft::simulator::{Violation, World};
+use d_engine_raft::{Body, Change, Mutant, NodeId, Role};
+
+use crate::world::*;
+
+pub(crate) type Checked = Result<(), Box<Violation>>;
+
+/// Seeds that each scenario runs with.
+const SEEDS: u64 = 20;
+
+/// What a breach of one rule leads to.
+pub(crate) struct Directed {
+    pub(crate) breaks: Mutant,
+    pub(crate) name: &'static str,
+    pub(crate) nodes: u64,
+    pub(crate) run: fn(World) -> Checked,
+}
+
+/// Every rule whose breach random seeds do not find.
+pub(crate) const DIRECTED: [Directed; 7] = [
+    Directed {
+        breaks: Mutant::NoStickiness,
+        name: "a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold",
+        nodes: 3,
+        run: a_challenger_of_a_leader_that_is_heard,
+    },
+    Directed {
+        breaks: Mutant::VoteAtStartInsideLease,
+        name: "a_voter_restarted_inside_a_lease_is_asked_at_once_and_refuses",
+        nodes: 3,
+        run: a_challenger_asks_a_voter_that_has_just_started,
+    },
+    Directed {
+        breaks: Mutant::ChangeBeforeOwnTermCommit,
+        name: "a_change_before_the_first_commit_of_a_term_is_refused",
+        nodes: 4,
+        run: two_leaders_change_at_once,
+    },
+    Directed {
+        breaks: Mutant::FormationForgetsLeader,
+        name: "a_founder_that_is_formed_again_after_a_loss_of_power_keeps_the_lease_that_it_confirmed",
+        nodes: 3,
+        run: a_founder_is_formed_again_inside_a_lease,
+    },
+    Directed {
+        breaks: Mutant::PurgedFormationIsForgotten,
+        name: "a_founder_that_comes_after_the_first_entry_is_purged_votes_when_it_is_needed",
+        nodes: 3,
+        run: a_founder_comes_when_the_leader_has_gone,
+    },
+    Directed {
+        breaks: Mutant::LearnerPromotedEmpty,
+        name: "a_learner_whose_disk_is_full_from_the_beginning_is_not_promoted",
+        nodes: 1,
+        run: a_learner_holds_nothing,
+    },
+    Directed {
+        breaks: Mutant::LeaveJointBeforeCommitted,
+        name: "voters_that_are_replaced_while_they_are_cut_off_still_count",
+        nodes: 3,
+        run: voters_are_replaced_behind_their_backs,
+    },
+];
+
+impl Directed {
+    /// The first seed that notices the breach, with the steps it took to get there.
+    pub(crate) fn first_find(&self) -> Option<(u64, u64, Box<Violation>)> {
+        let mut steps = 0;
+        (0..SEEDS).find_map(|seed| {
+            let violation = (self.run)(broken(seed, self.nodes, self.breaks)).err()?;
+            steps += violation.step;
+            Some((seed, steps, violation))
+        })
+    }
+}
+
+/// Every seed holds as it is, and some seed breaks with the rule broken.
+pub(crate) fn notices(mutant: Mutant, scenario: impl Fn(World) -> Checked, nodes: u64) {
+    for seed in 0..SEEDS {
+        scenario(broken(seed, nodes, Mutant::None)).unwrap_or_else(|violation| panic!("{violation:?}"));
+    }
+    let found = (0..SEEDS).filter(|seed| scenario(broken(*seed, nodes, mutant)).is_err()).count();
+    assert!(found > 0, "{mutant:?} is not noticed");
+}
+
+fn a_challenger_of_a_leader_that_is_heard(world: World) -> Checked {
+    challenge(world, |_, _| Ok(()))
+}
+
+fn a_challenger_asks_a_voter_that_has_just_started(world: World) -> Checked {
+    challenge(world, |world, node| {
+        world.crash(node, None)?;
+        world.restart(node)
+    })
+}
+
+/// A node that does not hear the leader challenges it, and from then on the leader hears nobody. `meanwhile` happens to
+/// the third node while the request for votes travels.
+fn challenge(mut world: World, meanwhile: impl Fn(&mut World, NodeId) -> Checked) -> Checked {
+    let leader = form(&mut world);
+    let [challenger, third] = others(&world, leader)[..] else { unreachable!() };
+    world.cut(leader, challenger);
+    world.run_until(MINUTE, |world| world.role(challenger) == Some(Role::PreCandidate))?;
+    world.cut(challenger, leader);
+    world.cut(third, leader);
+    meanwhile(&mut world, third)?;
+    world.run_until(FAILOVER * 2, |world| world.leader() == Some(challenger))?;
+    let request = world.propose(challenger)?;
+    world.run_until(FAILOVER, |world| done(world, request))?;
+    // Must not be answered from the old leader's state.
+    world.read(leader)?;
+    world.run_for(millis(100))
+}
+
+/// Node 2 is greeted and confirms a lease while its first entry waits for the disk. It loses power, gets that entry again from
+/// the third founder, and is asked for its vote at once.
+fn a_founder_is_formed_again_inside_a_lease(mut world: World) -> Checked {
+    assert!(world.run_until(MINUTE, |world| world.incarnation(2).is_some())?);
+    world.stall_disk(2);
+    let leads_by_lease = |world: &World| {
+        world.leader().and_then(|leader| world.status(leader)).is_some_and(|status| status.lease_until.is_some())
+    };
+    assert!(world.run_until(MINUTE, leads_by_lease)?, "the two others are a majority");
+    let Some(leader) = world.leader().filter(|leader| *leader != 2) else { return Ok(()) };
+    let other = 4 - leader;
+    world.cut(leader, other);
+    world.cut(other, leader);
+    world.run_for(millis(1_000))?;
+    if world.leader() != Some(leader) {
+        return Ok(());
+    }
+    world.crash(2, Some(0))?;
+    world.split(&[leader]);
+    world.restart(2)?;
+    if world.run_until(FAILOVER, |world| world.role(other) == Some(Role::Leader))? {
+        world.propose(other)?;
+        world.run_for(millis(15))?;
+        // Must not be answered from the old leader's state.
+        world.read(leader)?;
+        world.run_for(millis(5))?;
+    }
+    Ok(())
+}
+
+/// Node 3 says that it is empty and hears nothing more. The two others go on without it, purge what formed the cluster, and
+/// one of them is lost.
+fn a_founder_comes_when_the_leader_has_gone(mut world: World) -> Checked {
+    world.set_filter(|_, to, message| to != 3 || matches!(message.body, Body::FormationProbe));
+    let serves = |world: &World| world.leader().is_some() && [1, 2].iter().all(|node| world.applied(*node) >= 2);
+    assert!(world.run_until(MINUTE, serves)?, "the two others are a majority");
+    // A log without the first entry still knows the configuration in it, unless another one follows.
+    add_learner(&mut world);
+    purge(&mut world, 1);
+    purge(&mut world, 2);
+    let Some(leader) = world.leader() else { return Ok(()) };
+    world.lose_for_good(leader)?;
+    world.settle()
+}
+
+/// The disk of a new learner takes no entry, and the operator wants it to vote.
+fn a_learner_holds_nothing(mut world: World) -> Checked {
+    let leader = form(&mut world);
+    let node = world.join()?;
+    assert!(world.run_until(MINUTE, |world| world.incarnation(node).is_some())?);
+    world.fill_disk_for_good(node);
+    let added = learner(&world, node);
+    change(&mut world, &added);
+    world.run_for(millis(300))?;
+    world.change(leader, Change::Promote { node })?;
+    world.run_for(FAILOVER)?;
+    world.settle()
+}
+
+/// A leader and two learners are to be the voters, and the two voters that leave hear nothing of it.
+fn voters_are_replaced_behind_their_backs(mut world: World) -> Checked {
+    form(&mut world);
+    let learners = [add_learner(&mut world), add_learner(&mut world)];
+    let Some(leader) = world.leader() else { return Ok(()) };
+    let leaving: Vec<NodeId> = (1..=3).filter(|node| *node != leader).collect();
+    world.split(&leaving);
+    world.change(leader, Change::SetVoters { voters: vec![leader, learners[0], learners[1]] })?;
+    world.run_for(millis(200))?;
+    world.propose(leader)?;
+    if world.run_until(FAILOVER * 2, |world| world.leader().is_some_and(|node| leaving.contains(&node)))? {
+        let elected = world.leader().unwrap_or(leader);
+        world.propose(elected)?;
+        world.run_for(FAILOVER)?;
+    }
+    world.heal();
+    world.settle()
+}
+
+/// The bug of 2015: two leaders each change one voter of a configuration that neither knows to be replaced.
+fn two_leaders_change_at_once(mut world: World) -> Checked {
+    elect(&mut world, 1, |_, _, _| true);
+    assert!(world.run_until(MINUTE, |world| (1..=4).all(|node| world.applied(node) >= 2))?);
+    world.set_filter(|_, _, message| !is_campaign(message) && entries_term(message).is_none());
+    let (term, index) = world.status(1).map(|status| (status.term, status.last.index + 1)).unwrap();
+    world.change(1, Change::Remove { node: 4 })?;
+    assert!(world.run_until(MINUTE, |world| holds(world, 1, term, index))?);
+    world.crash(1, Some(0))?;
+    elect(&mut world, 2, |_, to, message| entries_term(message).is_none() || to == 4);
+    world.change(2, Change::Remove { node: 3 })?;
+    world.run_for(millis(200))?;
+    world.crash(2, None)?;
+    world.crash(4, None)?;
+    world.restart(1)?;
+    world.clear_filter();
+    if world.run_until(FAILOVER * 2, |world| world.leader() == Some(1))? {
+        world.propose(1)?;
+    }
+    world.restart(2)?;
+    world.restart(4)?;
+    world.settle()
+}

@@ -1,0 +1,27 @@
+//! Integration tests of whole nodes. Tests that start processes or install a global recorder are separate programs.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod availability;
+mod backends;
+mod backends_agree;
+mod calls_together;
+mod custom_commands;
+mod failing_storage;
+mod key_value;
+mod lease_reads;
+mod leases_and_watches;
+mod membership;
+mod membership_grpc;
+mod overload;
+mod rebuild;
+mod released_data;
+mod single_node_file;
+mod snapshots;
+mod support;
+mod testing_cluster;
+mod three_nodes_grpc;
+mod three_nodes_in_process;
+mod throughput;
+mod watches;

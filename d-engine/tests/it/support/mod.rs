@@ -1,0 +1,172 @@
+//! What the tests of whole nodes share. Clusters of one process are `d_engine::testing::Cluster`; here are single nodes, nodes
+//! over real sockets, and waiting.
+
+#![allow(dead_code, unreachable_pub, reason = "every test program uses its own part")]
+
+pub mod adder;
+pub mod faulty;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::{Client, ClientError, KvStateMachine, Node, NodeBuilder, NodeConfig};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Deadline of everything that a test waits for.
+pub const WITHIN: Duration = Duration::from_secs(60);
+
+/// Shows the log of the nodes if the test fails.
+pub fn show_log() {
+    let _ = tracing_subscriber::fmt().with_env_filter("d_engine=info").with_test_writer().try_init();
+}
+
+/// A node that runs until it is shut down or dropped.
+pub fn builder(config: NodeConfig) -> NodeBuilder {
+    show_log();
+    NodeBuilder::new(config, watch::channel(()).1)
+}
+
+/// Memory storage and the key-value machine.
+pub fn in_memory(node: NodeBuilder) -> NodeBuilder {
+    node.storage_engine(Arc::new(MemStorageEngine::new()))
+        .state_machine(Arc::new(KvStateMachine::new(MemKvStore::new()).unwrap()))
+}
+
+/// Starts a node and waits until it serves.
+pub async fn ready(node: NodeBuilder) -> Node {
+    let node = node.start().await.unwrap();
+    node.wait_ready(WITHIN).await.unwrap();
+    node
+}
+
+/// A cluster of one in memory, which also listens for clients.
+pub async fn alone_in_memory() -> Node {
+    ready(in_memory(builder(NodeConfig::for_dir("unused").listen("127.0.0.1:0")))).await
+}
+
+/// A client of a cluster of one.
+pub fn client_of(node: &Node) -> Client {
+    Client::new([node.status().members[0].address.clone()]).unwrap()
+}
+
+/// File storage and the key-value machine.
+pub async fn on_files(config: NodeConfig) -> NodeBuilder {
+    show_log();
+    d_engine::open(config, watch::channel(()).1).await.unwrap()
+}
+
+/// Address of a node that is joined with others by a `LocalRouter`.
+pub fn in_process(id: u64) -> String {
+    format!("in-process:{id}")
+}
+
+/// One of three founders that are joined by a `LocalRouter`.
+pub fn founder_in_process(id: u64, directory: impl Into<PathBuf>) -> NodeConfig {
+    NodeConfig::new(id, directory)
+        .peers((1..=3).map(|node| (node, in_process(node))))
+        .advertise(in_process(id))
+        .allow_unsafe_voters(true)
+}
+
+/// Addresses and directories of nodes on files that are joined by real sockets.
+pub struct OverTcp {
+    directory: tempfile::TempDir,
+    pub addresses: Vec<String>,
+}
+
+impl OverTcp {
+    /// Addresses that were free a moment ago.
+    pub fn new(count: usize) -> Self {
+        let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
+        Self { directory: tempfile::tempdir().unwrap(), addresses }
+    }
+
+    pub fn address(&self, id: u64) -> &str {
+        &self.addresses[id as usize - 1]
+    }
+
+    pub fn directory(&self, id: u64) -> PathBuf {
+        self.directory.path().join(id.to_string())
+    }
+
+    pub fn config(&self, id: u64) -> NodeConfig {
+        NodeConfig::new(id, self.directory(id)).listen(self.address(id))
+    }
+
+    /// The same as one of the founders.
+    pub fn founder(&self, id: u64) -> NodeConfig {
+        self.config(id).peers((1..).zip(self.addresses.iter().cloned()))
+    }
+
+    /// Starts all founders and waits until they serve.
+    pub async fn start(&self) -> Vec<Node> {
+        let mut nodes = Vec::new();
+        for id in (1..).take(self.addresses.len()) {
+            nodes.push(on_files(self.founder(id)).await.start().await.unwrap());
+        }
+        for node in &nodes {
+            node.wait_ready(WITHIN).await.unwrap();
+        }
+        nodes
+    }
+}
+
+pub async fn shut_down(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+pub async fn until(what: &str, done: impl Fn() -> bool) {
+    let waiting = async {
+        while !done() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WITHIN, waiting).await.unwrap_or_else(|_| panic!("in time: {what}"));
+}
+
+/// Waits until `at` knows node `id` as a voter.
+pub async fn until_voter(at: &Node, id: u64) {
+    let is_voter = || at.status().members.iter().any(|member| member.node == id && member.kind == "voter");
+    until("the node votes", is_voter).await;
+}
+
+/// Repeats a call until it is answered. During an election it may be `Unknown` or `Unavailable`, during a transfer `Busy`.
+pub async fn eventually<T, F: Future<Output = Result<T, ClientError>>>(mut call: impl FnMut() -> F) -> T {
+    let answered = async {
+        loop {
+            match call().await {
+                Ok(answer) => return answer,
+                Err(ClientError::Rejected { why }) => panic!("{why}"),
+                Err(_) => sleep(Duration::from_millis(1)).await,
+            }
+        }
+    };
+    timeout(WITHIN, answered).await.expect("an answer in time")
+}
+
+/// Writes and makes snapshots until the log is purged beyond `index`: replicas that were heard a moment ago hold it back.
+pub async fn purge_beyond(leader: &Node, index: u64) {
+    let purging = async {
+        while leader.status().purged <= index {
+            eventually(|| leader.put("any", "more")).await;
+            leader.snapshot().await.unwrap();
+        }
+    };
+    timeout(WITHIN, purging).await.expect("the log is purged in time");
+}
+
+/// Nodes that have applied the same entries have the same state.
+pub async fn digests_are_equal(nodes: impl IntoIterator<Item = &Node>) {
+    let mut digests = Vec::new();
+    for node in nodes {
+        eventually(|| node.get("any")).await;
+        digests.push(node.digest().await.unwrap().digest);
+    }
+    assert!(digests.iter().all(|digest| *digest == digests[0]), "equal logs give equal states");
+}
