@@ -13,10 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::succeeds;
-use crate::{Failed, cargo_path, root, run, target};
-
-/// Installs mdBook below the target directory.
-pub(crate) const INSTALL: &str = "cargo install mdbook --version 0.5.4 --locked --debug --no-default-features --features search --root target/mdbook";
+use crate::{Failed, root, run, target};
 
 /// A page, by its path below `docs/`.
 struct Page {
@@ -63,8 +60,7 @@ pub(crate) fn check(update: bool) -> Result<(), Failed> {
 
 /// Builds the book in the target directory.
 pub(crate) fn build() -> Result<(), Failed> {
-    let program = find().or_else(|| install().then(find).flatten());
-    let program = program.ok_or_else(|| format!("mdBook is not installed; to install it: {INSTALL}"))?;
+    let program = mdbook().ok_or_else(|| "mdBook is not installed; run .ci/install manual".to_owned())?;
     let place = target()?.join("book");
     let (source, html) = (place.join("src"), place.join("html"));
     let because = |error| Failed::Because(format!("could not write below {}: {error}", place.display()));
@@ -86,30 +82,10 @@ pub(crate) fn build() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Whether mdBook is installed, or is going to be by [`build`].
-pub(crate) fn can_build() -> bool {
-    find().is_some() || is_ci()
-}
-
-fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1")
-}
-
-fn find() -> Option<PathBuf> {
-    let candidates = [place_of_tool().join("bin/mdbook"), PathBuf::from("mdbook")];
+/// mdBook where `.ci/install manual` puts it, or in `PATH`.
+pub(crate) fn mdbook() -> Option<PathBuf> {
+    let candidates = [target().ok()?.join("mdbook/bin/mdbook"), PathBuf::from("mdbook")];
     candidates.into_iter().find(|program| succeeds(Command::new(program).arg("--version")))
-}
-
-/// Under continuous integration alone: nobody else expects that a check installs something.
-fn install() -> bool {
-    let mut command = Command::new(cargo_path());
-    command.args(INSTALL.split(' ').skip(1).take_while(|word| *word != "--root")).arg("--root").arg(place_of_tool());
-    // Built in a temporary directory: hundreds of megabytes that nothing else needs.
-    is_ci() && run("the installation of mdBook", command.env_remove("CARGO_TARGET_DIR")).is_ok()
-}
-
-fn place_of_tool() -> PathBuf {
-    target().unwrap_or_else(|_| "target".into()).join("mdbook")
 }
 
 /// The Markdown files of `docs/`, in the order of their names.
@@ -127,4 +103,15 @@ fn pages() -> Result<Vec<Page>, String> {
     }
     pages.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_link_in_the_manual_has_a_target() {
+        let wrong = links::wrong(root(), &pages().unwrap());
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
 }

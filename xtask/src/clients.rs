@@ -1,15 +1,15 @@
 //! Checks the clients in other languages the way their users set them up: a copy of the folder and of `proto/`, the commands of
 //! docs/languages.md, then the folder's check program, which starts its nodes itself.
 //!
-//! The copy is below the target directory, with everything that is installed or generated. Continuous integration installs what is
-//! missing; elsewhere `--install` does.
+//! The copy is below the target directory, with everything that is installed or generated. `--install` installs the client's
+//! packages there; `.ci/install clients` also installs the languages.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::process::succeeds;
-use crate::{Failed, libclang, root, run, target};
+use crate::{Failed, root, run, target};
 
 /// A client in one language. Its commands run in the copy, by `sh`.
 #[derive(Debug)]
@@ -18,8 +18,6 @@ pub(crate) struct Client {
     name: &'static str,
     /// What must be on the machine before anything else can be installed.
     language: &'static str,
-    /// Debian packages with that; none: it is not installed for this check alone.
-    packages: &'static [&'static str],
     /// Succeeds where `language` is there.
     probe: &'static str,
     /// Installs what the folder asks for.
@@ -35,7 +33,6 @@ pub(crate) struct Client {
 pub(crate) const PYTHON: Client = Client {
     name: "python",
     language: "Python 3.10 or newer, with venv and pip",
-    packages: &[],
     probe: "python3 -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 10))'",
     install: "python3 -m venv .venv
 .venv/bin/pip install --quiet --only-binary :all: -r requirements-dev.txt",
@@ -48,7 +45,6 @@ pub(crate) const PYTHON: Client = Client {
 pub(crate) const NODE: Client = Client {
     name: "node",
     language: "Node.js 20 or newer, with npm",
-    packages: &[],
     probe: "npm --version && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'",
     install: "npm install --no-package-lock --no-audit --no-fund --loglevel=error",
     manifests: &["package.json"],
@@ -62,13 +58,6 @@ node_modules/.bin/tsc -p \"$PAGE\"",
 pub(crate) const GO: Client = Client {
     name: "go",
     language: "Debian's packages of Go, gRPC and protobuf",
-    packages: &[
-        "golang-go",
-        "golang-google-grpc-dev",
-        "golang-github-golang-protobuf-1-5-dev",
-        "protobuf-compiler",
-        "protoc-gen-go",
-    ],
     probe: "go version
 protoc --version
 command -v protoc-gen-go
@@ -87,31 +76,19 @@ go build -o build/ ./check ./quickstart",
     check: "build/check \"$BINARY\" build/quickstart",
 };
 
-/// Whether this is continuous integration, which installs what a check needs.
-pub(crate) fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1")
-}
-
 /// What stays in the copy when it is made anew.
 const KEPT: [&str; 3] = [".venv", "node_modules", INSTALLED];
 /// Holds the manifests whose packages are installed.
 const INSTALLED: &str = ".installed";
 
 impl Client {
-    /// Whether all that the check needs is installed; continuous integration installs it.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.is_installed() || (is_ci() && self.install().is_ok())
-    }
-
     /// `cargo xtask python` and the like.
     pub(crate) fn check(&self, install: bool) -> Result<(), Failed> {
-        if install && !self.is_installed() {
+        if install {
             self.install()?;
         }
         if !self.is_installed() {
-            let why =
-                format!("what the client needs is not installed; to install it: cargo xtask {} --install", self.name);
-            return Err(Failed::Because(why));
+            return Err(Failed::Because(format!("the {} client is not installed; run .ci/install clients", self.name)));
         }
         self.copy()?;
         for (what, commands) in [("build", self.build), ("check", self.check)] {
@@ -120,7 +97,7 @@ impl Client {
         Ok(())
     }
 
-    fn is_installed(&self) -> bool {
+    pub(crate) fn is_installed(&self) -> bool {
         let installed = self.directory().ok().and_then(|copy| fs::read(copy.join(INSTALLED)).ok());
         let has_packages = installed.is_some() && installed == self.asked_for().ok();
         (has_packages || self.manifests.is_empty()) && self.has_language()
@@ -136,14 +113,14 @@ impl Client {
         self.shell(self.probe).is_ok_and(|mut probe| succeeds(&mut probe))
     }
 
-    fn install(&self) -> Result<(), Failed> {
+    /// Installs the client's packages in the copy, unless they are there.
+    pub(crate) fn install(&self) -> Result<(), Failed> {
+        if self.is_installed() {
+            return Ok(());
+        }
         self.copy()?;
-        if !self.has_language() && (self.packages.is_empty() || !libclang::install(self.packages)) {
-            let how = match self.packages {
-                [] => String::new(),
-                packages => format!("; to install it: apt-get install {}", packages.join(" ")),
-            };
-            return Err(Failed::Because(format!("the client needs {}{how}", self.language)));
+        if !self.has_language() {
+            return Err(Failed::Because(format!("the client requires {}; run .ci/install clients", self.language)));
         }
         run(&format!("the installation of the client in {}", self.name), &mut self.shell(self.install)?)?;
         let installed = self.directory()?.join(INSTALLED);

@@ -9,18 +9,13 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crate::process::{self, succeeds};
-use crate::{Failed, cargo_path, clients, libclang, root, target};
+use crate::{Failed, cargo_path, root, target};
 
 mod outcomes;
 mod suites;
 
 use outcomes::Comparison;
 use suites::{SUITES, Suite};
-
-/// What a user runs where [`is_ready`] says no.
-pub(crate) const INSTALL: &str = "cargo xtask etcd (it needs apt, PyPI, crates.io and namespaces)";
-
-const PACKAGES: [&str; 5] = ["etcd-server", "etcd-client", "protobuf-compiler", "iproute2", "procps"];
 
 /// Holds the commands that installed a suite: when they change, it is installed anew.
 const INSTALLED: &str = ".installed";
@@ -39,13 +34,14 @@ pub(crate) struct Arguments {
     binary: Option<PathBuf>,
 }
 
-/// Whether every suite can run; continuous integration installs them.
+/// Whether every suite can run.
 pub(crate) fn is_ready() -> bool {
-    if !clients::is_ci() {
-        return has_programs() && has_namespaces() && SUITES.iter().all(is_installed);
-    }
-    let ready = prepare_machine().and_then(|()| in_parallel(&SUITES, maybe_install).into_iter().collect());
-    ready.inspect_err(|why| println!("        {why}")) == Ok(())
+    check_machine().is_ok() && SUITES.iter().all(is_installed)
+}
+
+/// Installs the suites below the target directory.
+pub(crate) fn install() -> Result<(), String> {
+    in_parallel(&SUITES, maybe_install).into_iter().collect()
 }
 
 /// `cargo xtask etcd`.
@@ -53,33 +49,28 @@ pub(crate) fn check(arguments: &Arguments) -> Result<(), Failed> {
     let binary = arguments.binary.clone().unwrap_or(target()?.join("debug/d-engine"));
     let binary = fs::canonicalize(&binary)
         .map_err(|error| format!("finding {}: {error}; to build it: cargo build", binary.display()))?;
-    prepare_machine()?;
+    check_machine()?;
     let is_chosen = |suite: &&Suite| arguments.only.is_empty() || arguments.only.iter().any(|name| name == suite.name);
     let suites: Vec<_> = SUITES.iter().filter(is_chosen).collect();
-    // All of them before any test: a compiler would make tests miss their deadlines.
-    let installed = in_parallel(&suites, |suite| maybe_install(suite));
+    if let Some(missing) = suites.iter().find(|suite| !is_installed(suite)) {
+        return Err(format!("the suite {} is not installed; run .ci/install clients", missing.name).into());
+    }
     let servers = [Server { name: "etcd", program: "etcd".into() }, Server { name: "d-engine", program: binary }];
-    let rows = in_parallel(suites.into_iter().zip(installed), |(suite, installed)| {
-        (suite, installed.map(|()| compare(suite, &servers)))
-    });
+    let rows = in_parallel(suites, |suite| (suite, compare(suite, &servers)));
 
     let mut notes = Vec::new();
     let mut failures = Vec::new();
     println!("| suite | tests | etcd passes | d-engine passes of those |\n|---|---|---|---|");
     for (suite, row) in rows {
         let figures = match row {
-            Ok(Ok(comparison)) => {
+            Ok(comparison) => {
                 notes.extend(comparison.notes(suite.left).iter().map(|note| format!("{}: {note}", suite.name)));
                 failures.extend(comparison.failures(suite.left).iter().map(|test| format!("{}: {test}", suite.name)));
                 comparison.counts().map(|count| count.to_string()).join(" | ")
             }
-            Ok(Err(why)) => {
+            Err(why) => {
                 failures.push(why);
                 "did not run | |".to_owned()
-            }
-            Err(why) => {
-                notes.push(format!("skipped: {why}"));
-                "skipped | |".to_owned()
             }
         };
         println!("| {} | {figures} |", suite.title);
@@ -103,10 +94,14 @@ fn compare(suite: &Suite, servers: &[Server; 2]) -> Result<Comparison, String> {
     in_parallel(0..suite.parts.len(), |part| compare_part(suite, part, servers)).into_iter().collect()
 }
 
-/// A part with a failure runs a second time, and whole: its tests have deadlines, and depend on what earlier ones wrote.
+/// A part with a failure is retried once, and reported as flaky: these third-party tests have real-time deadlines that we cannot
+/// change. The whole part is retried, because its tests depend on what earlier ones wrote.
 fn compare_part(suite: &Suite, part: usize, servers: &[Server; 2]) -> Result<Comparison, String> {
     let mut comparison = Comparison::default();
     for attempt in 1..=2 {
+        if attempt > 1 {
+            println!("flaky: retrying part {part} of the suite {}", suite.name);
+        }
         let outputs = in_parallel(servers, |server| run_part(suite, part, server, attempt));
         let outputs = outputs.into_iter().collect::<Result<Vec<_>, _>>()?;
         comparison.add((suite.parse)(&outputs[0]), (suite.parse)(&outputs[1]));
@@ -141,14 +136,14 @@ fn run_part(suite: &Suite, part: usize, server: &Server, attempt: u32) -> Result
     Ok(output)
 }
 
-fn prepare_machine() -> Result<(), String> {
+fn check_machine() -> Result<(), String> {
     if !has_namespaces() {
         return Err("the suites need Linux, and root or the right to make user namespaces".to_owned());
     }
-    if has_programs() || libclang::install(&PACKAGES) && has_programs() {
-        return Ok(());
+    if !has_programs() {
+        return Err("the suites require etcd, etcdctl, protoc, ip and pgrep; run .ci/install clients".to_owned());
     }
-    Err(format!("programs are missing; to install them: apt-get install {}", PACKAGES.join(" ")))
+    Ok(())
 }
 
 fn has_programs() -> bool {

@@ -1,20 +1,11 @@
-//! Finds or installs what RocksDB's build needs besides Rust: a C++ compiler, and libclang for the bindings.
+//! Finds what RocksDB's build requires in addition to Rust: a C++ compiler, and libclang for the bindings.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
 
 use crate::process::succeeds;
-
-/// The command that installs both.
-pub(crate) const INSTALL: &str = "apt-get install g++ libclang1";
-
-/// Cargo's argument for every check that uses RocksDB; without it RocksDB would be compiled again.
-pub(crate) const SETTINGS: &str = "--config=xtask/rocksdb.toml";
-
-const PACKAGES: [&str; 2] = ["g++", "libclang1"];
 
 /// Directories where packages put libclang; `*` matches one name.
 const PLACES: [&str; 7] = [
@@ -27,10 +18,9 @@ const PLACES: [&str; 7] = [
     "/opt/homebrew/opt/llvm/lib",
 ];
 
-/// Whether RocksDB can be built here. Installs what is missing if apt works without a password.
+/// Whether RocksDB can be built here.
 pub(crate) fn is_ready() -> bool {
-    static READY: OnceLock<bool> = OnceLock::new();
-    *READY.get_or_init(|| is_there() || (install(&PACKAGES) && is_there()))
+    has_cxx() && libclang().is_some()
 }
 
 /// Environment variables by which the build finds libclang and its headers, without those that the caller has set.
@@ -50,9 +40,9 @@ pub(crate) fn environment() -> Vec<(&'static str, OsString)> {
     environment
 }
 
-fn is_there() -> bool {
-    let compiler = std::env::var_os("CXX").unwrap_or_else(|| "c++".into());
-    succeeds(Command::new(compiler).arg("--version")) && libclang().is_some()
+/// Whether a C++ compiler is installed.
+pub(crate) fn has_cxx() -> bool {
+    succeeds(Command::new(std::env::var_os("CXX").unwrap_or_else(|| "c++".into())).arg("--version"))
 }
 
 /// The directory with the newest libclang.
@@ -106,30 +96,6 @@ fn headers_of_the_compiler() -> Option<String> {
     let output = Command::new("cc").arg("-print-file-name=include").stderr(Stdio::null()).output().ok()?;
     let dir = String::from_utf8(output.stdout).ok()?.trim().to_owned();
     Path::new(&dir).join("stddef.h").is_file().then_some(dir)
-}
-
-/// Installs packages by apt if this user may do so without being asked.
-pub(crate) fn install(packages: &[&str]) -> bool {
-    let sudo: &[&str] = if is_root() {
-        &[]
-    } else if succeeds(Command::new("sudo").args(["-n", "true"])) {
-        &["sudo", "-n"]
-    } else {
-        return false;
-    };
-    let apt = |arguments: &[&str]| {
-        let line: Vec<&str> = [sudo, &["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq"], arguments].concat();
-        succeeds(Command::new(line[0]).args(&line[1..]))
-    };
-    if !apt(&["--version"]) {
-        return false;
-    }
-    println!("        installing {} by apt", packages.join(" and "));
-    apt(&["update"]) && apt(&[&["install", "--yes", "--no-install-recommends"], packages].concat())
-}
-
-fn is_root() -> bool {
-    Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout.trim_ascii() == b"0")
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Development commands of d-engine: `cargo verify`, `cargo xtask fix`, `codegen`, `simulate`, `mutants`, `explore`,
-//! `fuzz`, `features`, `python`, `node`, `go`, `etcd`, `book`, `chaos`, `upgrade`, `package`, `dist`, `bench`.
+//! Development commands of d-engine: `cargo verify` and `cargo xtask`.
 //!
 //! `verify` checks the source tree and never writes to it; `fix` and `codegen` change it.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
@@ -13,6 +12,7 @@ mod etcd;
 mod features;
 mod fuzz;
 mod libclang;
+mod macos;
 mod package;
 mod process;
 mod tests_log;
@@ -24,6 +24,10 @@ use std::process::{Command, ExitCode, Stdio};
 
 use clap::{Parser, Subcommand};
 
+/// Arguments of cargo that select every member that builds without RocksDB.
+const WITHOUT_ROCKSDB: [&str; 4] =
+    ["--workspace", "--exclude=d-engine-rocksdb", "--exclude=mixed-cluster", "--exclude=rocksdb-cluster"];
+
 #[derive(Parser)]
 #[command(about = "Development commands of d-engine")]
 struct Arguments {
@@ -33,15 +37,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Checks everything without changing the source tree; the last line reads `N passed, N failed, N skipped`
-    Verify {
-        /// Runs only these steps, and the steps that they need
-        #[arg(long, value_name = "STEP", value_delimiter = ',')]
-        only: Vec<String>,
-        /// Lists the steps and runs none
-        #[arg(long)]
-        list: bool,
-    },
+    /// Runs the checks of one or more lanes; the last line is `N passed, N failed, N skipped`
+    Verify(verify::Arguments),
     /// Formats the code and applies clippy's fixes
     Fix,
     /// Generates the gRPC code of d-engine-net from `proto/`
@@ -70,13 +67,18 @@ enum Task {
     },
     /// Lints d-engine with fewer features than the default
     Features,
+    /// Type-checks all targets for macOS
+    Macos,
+    /// Installs the packages of the clients and etcd's test suites below the target directory; `.ci/install clients` calls it
+    #[command(hide = true)]
+    InstallClients,
     /// Checks the client in Python against the debug build of the binary
     Python(Client),
     /// Checks the client in TypeScript for Node.js, as `python` does
     Node(Client),
     /// Checks the client in Go, as `python` does
     Go(Client),
-    /// Installs the test suites of etcd's clients, and runs them against the debug build of the binary and against etcd
+    /// Runs the test suites of etcd's clients against the debug build of the binary and against etcd
     Etcd(etcd::Arguments),
     /// Checks the pages of docs/: their links, and that the debug build of the binary prints what they show
     Book {
@@ -109,7 +111,7 @@ enum Task {
         arguments: Vec<String>,
     },
     #[command(disable_help_flag = true)]
-    /// Upgrades a cluster of the released version node by node to the debug build of the binary, under load, and checks every answer
+    /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every answer
     Upgrade {
         /// Goes to the program of the crate d-engine-chaos, as --json
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -133,7 +135,7 @@ enum Task {
 
 #[derive(clap::Args)]
 struct Client {
-    /// Installs what is missing, below the target directory and by apt
+    /// Installs the client's packages below the target directory first
     #[arg(long)]
     install: bool,
 }
@@ -164,13 +166,14 @@ enum Bench {
 
 fn main() -> ExitCode {
     let done = match Arguments::parse().task {
-        Task::Verify { only, list: true } => verify::list(&only),
-        Task::Verify { only, list: false } => verify::verify(&only),
+        Task::Verify(arguments) => verify::verify(&arguments),
         Task::Fix => fix(),
         Task::Codegen { check } => codegen::codegen(check).map_err(Failed::Because),
         Task::Simulate { arguments } => raft_example("simulate", &["--release"], &arguments),
         Task::Fuzz { target, seconds, seed } => fuzz::fuzz(target.as_deref(), seconds, seed),
         Task::Features => features::check(),
+        Task::Macos => macos::check(),
+        Task::InstallClients => install_clients(),
         Task::Python(Client { install }) => clients::PYTHON.check(install),
         Task::Node(Client { install }) => clients::NODE.check(install),
         Task::Go(Client { install }) => clients::GO.check(install),
@@ -220,8 +223,13 @@ impl From<String> for Failed {
     }
 }
 
+fn install_clients() -> Result<(), Failed> {
+    [clients::PYTHON, clients::NODE, clients::GO].iter().try_for_each(clients::Client::install)?;
+    Ok(etcd::install()?)
+}
+
 fn fix() -> Result<(), Failed> {
-    cargo(&["clippy", "--fix", "--all-targets", "--allow-dirty", "--allow-staged"])?;
+    cargo(&[&["clippy", "--fix", "--all-targets", "--allow-dirty", "--allow-staged"], &WITHOUT_ROCKSDB[..]].concat())?;
     cargo(&["fmt", "--all"])
 }
 
@@ -238,7 +246,9 @@ fn raft_example(example: &str, profile: &[&str], arguments: &[String]) -> Result
 /// Runs a program of the crate d-engine-chaos with debug builds, whose assertions are on. It expects the binary in its own
 /// directory.
 fn chaos(program: &str, arguments: &[String]) -> Result<(), Failed> {
-    cargo(&["build", "--quiet", "-p", "d-engine-cli", "-p", "d-engine-chaos"])?;
+    // `--examples` makes cargo enable the features of `unify-features`, and so reuse the build of `cargo test`.
+    let packages = ["-p", "unify-features", "-p", "d-engine-cli", "-p", "d-engine-chaos"];
+    cargo(&[&["build", "--quiet", "--lib", "--bins", "--examples"], &packages[..]].concat())?;
     let because = |error: std::io::Error| Failed::Because(format!("could not start {program}: {error}"));
     // Cargo puts both programs into this one's directory.
     let path = std::env::current_exe().map_err(because)?.with_file_name(program);

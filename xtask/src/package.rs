@@ -16,11 +16,8 @@ use staging::Package;
 mod outside;
 mod staging;
 
-/// The package that only the RocksDB steps of verify can build, in their own target directory.
+/// The package that requires a C++ compiler and libclang.
 const ROCKSDB: &str = "d-engine-rocksdb";
-/// What is built with it, and with which features: as in those steps, or RocksDB would be compiled again.
-const WITH_ROCKSDB: [(&str, &[&str]); 3] =
-    [("d-engine", &["rocksdb"]), ("d-engine-cli", &["rocksdb", "sled"]), (ROCKSDB, &[])];
 
 /// Settings for what only has to compile and run once.
 const QUICKLY: [(&str, &str); 2] = [("CARGO_PROFILE_DEV_DEBUG", "0"), ("CARGO_INCREMENTAL", "0")];
@@ -48,7 +45,7 @@ pub(crate) fn package(arguments: &Arguments) -> Result<(), Failed> {
     let built = target().map_err(Failed::Because)?;
     let packages = Packages::make(&built.join("packages"), arguments.prefix.as_deref())?;
     if arguments.rocksdb {
-        return packages.build_with_rocksdb(&built.join("rocksdb"));
+        return packages.build_with_rocksdb(&built);
     }
     for package in packages.all.iter().filter(|package| package.name != ROCKSDB) {
         packages.build(package)?;
@@ -101,33 +98,35 @@ impl Packages {
     /// Builds one package with no other features of its dependencies than it asks for.
     fn build(&self, package: &Package) -> Result<(), Failed> {
         println!("building the package {}", package.full_name());
-        let mut cargo = self.cargo(&self.target);
-        run(&format!("cargo build of {}", package.full_name()), cargo.args(["-p", &package.published]).envs(QUICKLY))
+        let mut cargo = self.cargo();
+        run(&format!("cargo build of {}", package.full_name()), cargo.args(["-p", &package.published]))
     }
 
-    /// Builds the packages that use RocksDB where the steps of verify have compiled it.
-    fn build_with_rocksdb(&self, target: &Path) -> Result<(), Failed> {
-        // The same profile, or cargo compiles everything a second time.
-        let manifest = staging::read(&root().join("Cargo.toml"))?;
-        let profile = manifest.into_iter().filter(|(key, _)| key == "profile").collect::<Table>();
-        let settings = self.unpacked.join("profile.toml");
-        write(&settings, &profile.to_string())?;
-        let mut cargo = self.cargo(target);
-        for (name, features) in WITH_ROCKSDB {
-            let Some(package) = self.all.iter().find(|package| package.name == name) else { continue };
-            cargo.args(["-p", &package.published]);
-            cargo.args(features.iter().map(|feature| format!("--features={}/{feature}", package.published)));
+    /// Builds the binary's package with RocksDB, and thereby the package of the backend.
+    fn build_with_rocksdb(&self, built: &Path) -> Result<(), Failed> {
+        let binary = self.all.iter().find(|package| package.name == "d-engine-cli");
+        let binary = binary.ok_or_else(|| "d-engine-cli is not published".to_owned())?;
+        let mut cargo = self.cargo();
+        cargo.args(["-p", &binary.published, "--features=rocksdb"]).envs(libclang::environment());
+        if let Some(directory) = compiled_rocksdb(built) {
+            cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1");
         }
-        cargo.arg("--config").arg(settings).arg(libclang::SETTINGS).envs(libclang::environment());
         run("cargo build of the packages with RocksDB", &mut cargo)
     }
 
-    fn cargo(&self, target: &Path) -> Command {
+    fn cargo(&self) -> Command {
         let mut cargo = Command::new(cargo_path());
         cargo.args(["build", "--manifest-path"]).arg(self.unpacked.join("Cargo.toml"));
-        cargo.env("CARGO_TARGET_DIR", target).current_dir(root()).stdin(Stdio::null());
+        cargo.env("CARGO_TARGET_DIR", &self.target).envs(QUICKLY).current_dir(root()).stdin(Stdio::null());
         cargo
     }
+}
+
+/// The directory with the most recently compiled `librocksdb.a` of the dev profile. Linking it saves compiling RocksDB again.
+fn compiled_rocksdb(target: &Path) -> Option<PathBuf> {
+    let outputs = fs::read_dir(target.join("debug/build")).ok()?.flatten().map(|entry| entry.path().join("out"));
+    let compiled = |output: PathBuf| Some((output.join("librocksdb.a").metadata().ok()?.modified().ok()?, output));
+    outputs.filter_map(compiled).max().map(|(_, output)| output)
 }
 
 /// Makes a directory, without what an earlier run left in it.

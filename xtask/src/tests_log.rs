@@ -8,9 +8,6 @@ const LINES_PER_FAILURE: usize = 40;
 pub(crate) struct TestsLog {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
-    pub(crate) ignored: u64,
-    /// The ignored tests, and why.
-    pub(crate) ignored_tests: Vec<(String, String)>,
     /// The output of each failed test, its name first.
     pub(crate) failures: Vec<Vec<String>>,
     target: String,
@@ -29,8 +26,6 @@ impl TestsLog {
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" ----")) {
             self.failures.push(vec![format!("{}: {}", self.target, name.trim_end_matches(" stdout"))]);
             self.in_failure = true;
-        } else if let Some((name, reason)) = ignored(line) {
-            self.ignored_tests.push((name.to_string(), reason.to_string()));
         } else if line == "failures:" {
             // Stands before the outputs and again before the list of names.
             self.in_failure = false;
@@ -49,10 +44,9 @@ impl TestsLog {
             let number = result.split([';', '.']).find_map(|part| part.trim().strip_suffix(what));
             number.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
         };
-        let (passed, failed, ignored) = (count("passed"), count("failed"), count("ignored"));
+        let (passed, failed) = (count("passed"), count("failed"));
         self.passed += passed;
         self.failed += failed;
-        self.ignored += ignored;
         if passed + failed == 0 {
             return None;
         }
@@ -60,12 +54,6 @@ impl TestsLog {
         let failed = if failed > 0 { format!(", {failed} FAILED") } else { String::new() };
         Some(format!("{:<44} {passed:>4} passed{failed}  {time}", self.target))
     }
-}
-
-/// Reads `test NAME ... ignored, REASON`.
-fn ignored(line: &str) -> Option<(&str, &str)> {
-    let (name, reason) = line.strip_prefix("test ")?.split_once(" ... ignored")?;
-    Some((name, reason.strip_prefix(", ").unwrap_or("no reason is given")))
 }
 
 /// The test target that a line of cargo announces.
@@ -114,8 +102,7 @@ test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; fini
     fn counts_are_summed_over_targets_and_doctests() {
         let mut log = TestsLog::default();
         let shown: Vec<String> = OUTPUT.lines().filter_map(|line| log.line(line)).collect();
-        assert_eq!((log.passed, log.failed, log.ignored), (15, 1, 2));
-        assert_eq!(log.ignored_tests, [("c".to_string(), "needs a quiet machine".to_string())]);
+        assert_eq!((log.passed, log.failed), (15, 1));
         assert_eq!(shown.len(), 3);
         assert!(shown[0].starts_with("d-engine-core ") && shown[0].contains("1 FAILED"), "{}", shown[0]);
         assert!(shown[1].starts_with("tests/guide.rs, guide "), "{}", shown[1]);

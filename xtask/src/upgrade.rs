@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: builds a released version from the history of this repository, and upgrades a cluster of it under load.
+//! `cargo xtask upgrade`: builds each released version from the git history, and upgrades a cluster of it under load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,39 +7,42 @@ use std::process::{Command, Stdio};
 use crate::process::succeeds;
 use crate::{Failed, cargo_path, root, run, target};
 
-/// The released version: its commit.
-const RELEASED: &str = "5db92834a41b6fa82e93870eec49e25d96aa4b4d";
+/// The commits of the released versions.
+const RELEASED: [&str; 2] = ["5db92834a41b6fa82e93870eec49e25d96aa4b4d", "4cd7b4377867f07bcef301e561a26fe1be9ae6cc"];
 
-/// Brings the history that a shallow clone lacks.
-pub(crate) const FETCH: &str = "git fetch --unshallow";
-
-/// Whether the history has the released version.
+/// Whether the history has the released versions, which a shallow clone lacks.
 pub(crate) fn is_in_history() -> bool {
-    let commit = format!("{RELEASED}^{{commit}}");
-    succeeds(Command::new("git").args(["cat-file", "-e", &commit]).current_dir(root()))
+    let exists = |commit: &&str| {
+        succeeds(Command::new("git").args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).current_dir(root()))
+    };
+    RELEASED.iter().all(exists)
 }
 
-/// Upgrades from the released version to the debug build of the binary; `arguments` go to the program of the crate d-engine-chaos.
+/// Upgrades from each released version to the dev build of the binary; `arguments` go to the program `chaos`.
 pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
     let directory = target()?.join("debug");
     let (chaos, todays) = (directory.join("chaos"), directory.join("d-engine"));
     if let Some(missing) = [&chaos, &todays].into_iter().find(|program| !program.exists()) {
-        return Err(Failed::Because(format!("{} does not exist; build it first: cargo build", missing.display())));
+        return Err(Failed::Because(format!(
+            "{} does not exist; build it first: cargo verify --only build",
+            missing.display()
+        )));
     }
     if !is_in_history() {
-        let why = format!("the history of this repository lacks commit {RELEASED}; to get it: {FETCH}");
-        return Err(Failed::Because(why));
+        return Err(Failed::Because("the git history lacks a released version; run git fetch --unshallow".to_owned()));
     }
-    let released = build(&target()?)?;
-    let status = Command::new(chaos).arg("--upgrade-from").arg(released).args(arguments).stdin(Stdio::null()).status();
-    let status = status.map_err(|error| format!("could not start the program chaos: {error}"))?;
-    // It has printed its findings.
-    if status.success() { Ok(()) } else { Err(Failed::Reported) }
+    for commit in RELEASED {
+        println!("upgrading from {}", &commit[..7]);
+        let mut command = Command::new(&chaos);
+        command.arg("--upgrade-from").arg(build(commit, &target()?)?).args(arguments).stdin(Stdio::null());
+        run(&format!("the upgrade from {}", &commit[..7]), &mut command)?;
+    }
+    Ok(())
 }
 
-/// Builds the released binary, unless that has been done before.
-fn build(target: &Path) -> Result<PathBuf, Failed> {
-    let place = target.join("released").join(&RELEASED[..7]);
+/// Builds the binary of a released commit, unless that has been done before.
+fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
+    let place = target.join("released").join(&commit[..7]);
     let (sources, built) = (place.join("sources"), place.join("d-engine"));
     if built.exists() {
         return Ok(built);
@@ -50,13 +53,14 @@ fn build(target: &Path) -> Result<PathBuf, Failed> {
     fs::create_dir_all(&sources).map_err(because)?;
     let archive = place.join("sources.tar");
     let mut export = Command::new("git");
-    run("git archive", export.args(["archive", RELEASED, "--output"]).arg(&archive).current_dir(root()))?;
-    run("tar", Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&sources))?;
+    run("git archive", export.args(["archive", commit, "--output"]).arg(&archive).current_dir(root()))?;
+    // With fresh modification times (-m): both releases have the same version, and cargo would take one for the other.
+    run("tar", Command::new("tar").arg("-xmf").arg(&archive).arg("-C").arg(&sources))?;
     let mut cargo = Command::new(cargo_path());
-    // Other debug information than today's crates of the same names and versions have, so that neither replaces the other.
-    let profile = ["--config", "profile.dev.debug=false"];
-    cargo.args(["build", "--quiet", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"]).args(profile);
-    // Most crates of others are the same: they are taken from this target directory.
+    let profile = ["debug=false", "incremental=false", "opt-level=0", "package.\"*\".opt-level=0"];
+    cargo.args(["build", "--quiet", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"]);
+    cargo.args(profile.map(|setting| format!("--config=profile.dev.{setting}")));
+    // Reuses the dependencies that this target directory already has.
     cargo.current_dir(&sources).env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", place.join("target"));
     run("the build of the released version", &mut cargo)?;
     fs::rename(place.join("target/debug/d-engine"), &built).map_err(because)?;

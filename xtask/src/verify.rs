@@ -1,31 +1,48 @@
-//! `cargo verify`: checks the whole source tree and never writes to it.
+//! `cargo verify`: runs the checks of one or more lanes. It never writes to the source tree and installs nothing.
 //!
-//! Every step prints a title and how long it took, and writes a log to `target/verify/`. When a step fails, the end of its log
-//! is printed, and the steps that do not need it still run. The last line reads `N passed, N failed, N skipped`: each test
-//! counts as one, and so does each step without tests.
+//! Each step prints its title and duration, and writes a log to `target/verify/`. When a step fails, the end of its log is printed,
+//! and the steps that do not depend on it still run. The last line is `N passed, N failed, N skipped`, where each test counts as
+//! one, and so does each step without tests.
 
 use std::time::Instant;
 
 use crate::Failed;
 use run::Run;
-use steps::{STEPS, Step};
+use step::{Lane, Step};
+use steps::STEPS;
 
-mod rocksdb;
+#[cfg(test)]
+mod coverage;
 mod run;
+mod step;
 mod steps;
 
-/// Prints the steps that would run.
-pub(crate) fn list(only: &[String]) -> Result<(), Failed> {
-    for step in chosen(only)? {
-        println!("{:<17}{}", step.name, step.title);
-    }
-    Ok(())
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// The lanes to run [default: everyday]
+    #[arg(value_name = "LANE")]
+    lanes: Vec<Lane>,
+    /// Runs every lane
+    #[arg(long, conflicts_with = "lanes")]
+    all: bool,
+    /// Runs only these steps and the steps that they depend on
+    #[arg(long, value_name = "STEP", value_delimiter = ',', conflicts_with_all = ["lanes", "all"])]
+    only: Vec<String>,
+    /// Leaves out these steps
+    #[arg(long, value_name = "STEP", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// Lists the steps instead of running them; without a lane, lists all of them
+    #[arg(long)]
+    list: bool,
 }
 
-/// Runs the steps named in `only` and those they need; all of them if it is empty.
-pub(crate) fn verify(only: &[String]) -> Result<(), Failed> {
+pub(crate) fn verify(arguments: &Arguments) -> Result<(), Failed> {
     let started = Instant::now();
-    let steps = chosen(only)?;
+    let steps = arguments.steps()?;
+    if arguments.list {
+        steps.iter().for_each(|step| println!("{:<18}{:<10}{}", step.name, step.lane.name(), step.title));
+        return Ok(());
+    }
     let mut run = Run::new()?;
     for (number, step) in steps.iter().enumerate() {
         println!("[{}/{}] {}: {}", number + 1, steps.len(), step.name, step.title);
@@ -34,42 +51,66 @@ pub(crate) fn verify(only: &[String]) -> Result<(), Failed> {
     run.summary(started.elapsed())
 }
 
-fn chosen(only: &[String]) -> Result<Vec<&'static Step>, Failed> {
-    if let Some(unknown) = only.iter().find(|name| all_steps().all(|step| step.name != **name)) {
-        let names: Vec<_> = all_steps().map(|step| step.name).collect();
-        return Err(Failed::Because(format!("there is no step {unknown}; the steps are {}", names.join(", "))));
+impl Arguments {
+    /// The selected steps and those that they depend on, in the order in which they run.
+    fn steps(&self) -> Result<Vec<&'static Step>, String> {
+        let is_unknown = |name: &&String| STEPS.iter().all(|step| step.name != **name);
+        if let Some(unknown) = self.only.iter().chain(&self.skip).find(is_unknown) {
+            return Err(format!("there is no step {unknown}; to list the steps: cargo verify --list"));
+        }
+        let selected = || STEPS.iter().filter(|step| self.selects(step));
+        let is_needed = |name| selected().any(|step| step.name == name || step.needs.contains(&name));
+        Ok(STEPS.iter().filter(|step| is_needed(step.name)).collect())
     }
-    let named = |step: &Step| only.is_empty() || only.iter().any(|name| name == step.name);
-    let needed = |step: &Step| all_steps().any(|other| named(other) && other.needs.contains(&step.name));
-    Ok(all_steps().filter(|step| named(step) || needed(step)).collect())
-}
 
-fn all_steps() -> impl Iterator<Item = &'static Step> {
-    STEPS.iter().chain(rocksdb::STEPS)
+    fn selects(&self, step: &Step) -> bool {
+        let is_in = |names: &[String]| names.iter().any(|name| name == step.name);
+        let is_selected = if !self.only.is_empty() {
+            is_in(&self.only)
+        } else if !self.lanes.is_empty() {
+            self.lanes.contains(&step.lane)
+        } else {
+            self.all || self.list || step.lane == Lane::Everyday
+        };
+        is_selected && !is_in(&self.skip)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
     use super::*;
 
-    #[test]
-    fn a_chosen_step_brings_the_steps_it_needs() {
-        let names = |only: &[&str]| -> Vec<&str> {
-            let only: Vec<String> = only.iter().map(ToString::to_string).collect();
-            chosen(&only).ok().unwrap().iter().map(|step| step.name).collect()
-        };
-        assert_eq!(names(&["tests"]), ["build", "tests"]);
-        assert_eq!(names(&["docs", "format"]), ["format", "docs"]);
-        assert_eq!(names(&[]).len(), all_steps().count());
-        assert!(chosen(&["no-such-step".to_string()]).is_err());
+    fn names(line: &str) -> Result<Vec<&'static str>, String> {
+        let command = Arguments::augment_args(clap::Command::new("verify").no_binary_name(true));
+        let arguments = Arguments::from_arg_matches(&command.get_matches_from(line.split_whitespace())).unwrap();
+        Ok(arguments.steps()?.iter().map(|step| step.name).collect())
     }
 
     #[test]
-    fn steps_need_only_steps_before_them() {
-        let steps: Vec<&Step> = all_steps().collect();
-        for (place, step) in steps.iter().enumerate() {
+    fn a_selected_step_brings_the_steps_it_depends_on() {
+        assert_eq!(names("--only gate").unwrap(), ["build", "gate"]);
+        assert_eq!(names("--only docs,format").unwrap(), ["format", "docs"]);
+        assert_eq!(names("manual").unwrap(), ["build", "pages", "book"]);
+        assert_eq!(names("manual --skip book").unwrap(), ["build", "pages"]);
+        assert!(names("--only no-such-step").is_err() && names("--skip no-such-step").is_err());
+    }
+
+    #[test]
+    fn the_default_is_the_everyday_lane_which_needs_no_other() {
+        let everyday: Vec<_> = STEPS.iter().filter(|step| step.lane == Lane::Everyday).map(|step| step.name).collect();
+        assert_eq!(names("").unwrap(), everyday);
+        assert_eq!(names("--all").unwrap().len(), STEPS.len());
+        assert_eq!(names("--list").unwrap().len(), STEPS.len());
+    }
+
+    #[test]
+    fn steps_depend_only_on_earlier_steps_without_dependencies() {
+        for (position, step) in STEPS.iter().enumerate() {
             for needed in step.needs {
-                assert!(steps[..place].iter().any(|before| before.name == *needed), "{} needs {needed}", step.name);
+                let found = STEPS[..position].iter().any(|before| before.name == *needed && before.needs.is_empty());
+                assert!(found, "{} needs {needed}", step.name);
             }
         }
     }

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 mod folders;
 
 /// Crates that may depend on anything.
-const FREE: &[&str] = &["docs/", "examples/", "benches/", "chaos", "fuzz/", "released", "xtask"];
+const FREE: &[&str] = &["docs/", "examples/", "benches/", "chaos", "fuzz/", "released", "xtask", "xtask/"];
 
 /// Members that take nothing from the workspace, so that a copy of them works elsewhere.
 const STANDS_ALONE: &[&str] = &["examples/custom-storage-engine"];
@@ -340,7 +340,7 @@ fn only_the_tests_of_raft_ask_for_the_feature_that_breaks_rules() {
         let named = features.values().any(|list| list.as_array().is_some_and(|list| list.iter().any(passes)));
         askers.extend(named.then(|| format!("{} in its features", member.name)));
     }
-    assert_eq!(askers, ["d-engine-raft in dev-dependencies"]);
+    assert_eq!(askers, ["d-engine-raft in dev-dependencies", "unify-features in dev-dependencies"]);
 }
 
 /// Features of d-engine-raft in a build of `package`, as cargo resolves them along `edges`.
@@ -359,6 +359,20 @@ fn no_build_of_the_binary_can_break_rules() {
     let tree = features_of_raft("d-engine-cli", "normal,build,features");
     assert!(tree.contains("d-engine-cli v"), "{tree}");
     assert!(!tree.contains(BREAKS) && !tree.contains("simulator"), "{tree}");
+}
+
+#[test]
+fn selecting_unify_features_enables_the_same_features_as_cargo_test() {
+    let crates = |selection: &[&str]| -> BTreeSet<String> {
+        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+        let tree = ["tree", "--locked", "--prefix=none", "--format={p} {f}"];
+        let tree = Command::new(cargo).args(tree).args(selection).current_dir(root()).output().unwrap();
+        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+        String::from_utf8(tree.stdout).unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let (unified, tested) = (crates(&["-p", "unify-features"]), crates(&[]));
+    let different: Vec<_> = unified.difference(&tested).collect();
+    assert!(different.is_empty(), "enable the features that these lack in xtask/unify/Cargo.toml: {different:#?}");
 }
 
 /// Crates that a program with the feature `embedded` of d-engine compiles, itself included, at most.

@@ -112,7 +112,7 @@ pub(crate) fn kv(options: &Measured) -> Result<(), Failed> {
 
 fn build(places: &Places, (package, bench): (&str, &str)) -> Result<(), String> {
     if package == super::ROCKSDB && !libclang::is_ready() {
-        return Err(format!("a tool is missing; to install it: {}", libclang::INSTALL));
+        return Err("RocksDB requires a C++ compiler and libclang; run .ci/install rocksdb".to_owned());
     }
     let mut command = cargo_for(package, &["bench", "--locked", "--no-run", "-p", package, "--bench", bench]);
     places.build(&format!("{bench} of {package}"), &format!("{package}-{bench}"), &mut command)

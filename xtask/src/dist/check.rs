@@ -18,9 +18,6 @@ mod names;
 mod network;
 mod package;
 
-/// What this needs, and which package has it.
-pub(crate) const INSTALL: &str = "apt-get install iproute2 util-linux dpkg, and run it as root";
-
 /// Where everything lies; a file system in memory, which only this process sees.
 const PLACE: &str = "/run/d-engine";
 
@@ -36,9 +33,9 @@ pub(crate) fn can_run() -> bool {
 /// Runs the check in namespaces of its own.
 pub(super) fn check_in_namespaces() -> Result<(), Failed> {
     if !can_run() {
-        return Err(Failed::Because(format!(
-            "network namespaces cannot be made here; to make that possible: {INSTALL}"
-        )));
+        return Err(Failed::Because(
+            "cannot create network namespaces; run .ci/install packages, then retry as root".to_owned(),
+        ));
     }
     let program = std::env::current_exe().map_err(|error| format!("could not find this program: {error}"))?;
     let namespaces = ["--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--mount-proc"];

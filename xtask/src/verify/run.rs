@@ -1,40 +1,29 @@
 //! Runs the steps, counts checks and tests, prints the summary.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::steps::{Probe, Step, TIMED, Tool, Work};
-use crate::libclang;
+use super::step::{HANG_GUARD, Step, Work};
 use crate::process::{self, duration};
 use crate::tests_log::TestsLog;
-use crate::{Failed, cargo_path, root, target};
+use crate::{Failed, cargo_path, libclang, root, target};
 
 /// Lines of a log that are printed when its step fails.
 const TAIL: usize = 30;
 
-/// A run of the steps so far.
+/// The results of the steps so far.
 pub(super) struct Run {
-    /// Cargo's target directory: that of this program.
+    /// Cargo's target directory.
     target: PathBuf,
-    /// Environment variables for cargo, set during the steps that build RocksDB.
-    environment: Vec<(&'static str, OsString)>,
     logs: PathBuf,
-    /// Under continuous integration a missing tool is a failure.
-    ci: bool,
     passed: u64,
     failed: u64,
+    /// Steps that did not run because a step that they depend on failed.
     skipped: u64,
-    /// Tests that `cargo test` ignored, less those that the timed step has run.
-    ignored: u64,
-    /// How many tests were ignored for each reason.
-    reasons: BTreeMap<String, u64>,
-    failed_steps: Vec<&'static str>,
-    /// Steps whose tool is missing, and the steps that need them.
-    skipped_steps: Vec<&'static str>,
+    /// Steps that failed or were skipped.
+    undone: Vec<&'static str>,
     notes: Vec<String>,
 }
 
@@ -50,39 +39,21 @@ impl Run {
         let target = target().map_err(Failed::Because)?;
         let logs = target.join("verify");
         fs::create_dir_all(&logs).map_err(|error| because(&format!("could not create {}", logs.display()), error))?;
-        Ok(Self {
-            target,
-            environment: Vec::new(),
-            logs,
-            ci: std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1"),
-            passed: 0,
-            failed: 0,
-            skipped: 0,
-            ignored: 0,
-            reasons: BTreeMap::new(),
-            failed_steps: Vec::new(),
-            skipped_steps: Vec::new(),
-            notes: Vec::new(),
-        })
+        Ok(Self { target, logs, passed: 0, failed: 0, skipped: 0, undone: Vec::new(), notes: Vec::new() })
     }
 
     pub(super) fn step(&mut self, step: &'static Step) {
-        let undone = |needed: &&&str| self.failed_steps.contains(*needed) || self.skipped_steps.contains(*needed);
-        if let Some(broken) = step.needs.iter().find(undone) {
-            println!("        skipped: needs the step {broken}");
+        if let Some(broken) = step.needs.iter().find(|needed| self.undone.contains(needed)) {
             self.skipped += 1;
-            self.skipped_steps.push(step.name);
-            self.notes.push(format!("skipped {}: needs the step {broken}", step.name));
-            return;
+            return self.give_up(step, format!("skipped {}: it depends on the step {broken}", step.name));
         }
-        if let Some(tool) = step.tool
-            && !self.has(tool)
-        {
-            self.lacks(step, tool);
-            return;
+        if let Some(tool) = step.tool.filter(|tool| !(tool.is_present)()) {
+            self.failed += 1;
+            let install = format!(".ci/install {}", step.lane.name());
+            return self.give_up(step, format!("FAILED {}: it requires {}; run {install}", step.name, tool.name));
         }
         let started = Instant::now();
-        let (counts, ended) = self.work(step, &step.work);
+        let (counts, ended) = self.work(step);
         let took = duration(started.elapsed());
         self.passed += counts.passed;
         self.failed += counts.failed;
@@ -90,152 +61,100 @@ impl Run {
             Ok(()) => println!("        ok, {took}"),
             Err(report) => {
                 println!("{report}");
-                let log = self.log(step);
-                println!("        FAILED after {took}; the whole log: {}", log.display());
-                self.failed_steps.push(step.name);
-                self.notes.push(format!("FAILED {}: {}", step.name, log.display()));
+                self.give_up(step, format!("FAILED {} after {took}; log: {}", step.name, self.log(step).display()));
             }
         }
     }
 
-    fn has(&self, tool: Tool) -> bool {
-        match tool.probe {
-            Probe::Cargo(arguments) => {
-                Command::new(cargo_path()).args(arguments).output().is_ok_and(|output| output.status.success())
-            }
-            Probe::Asks(is_there) => is_there(),
-        }
-    }
-
-    fn lacks(&mut self, step: &'static Step, tool: Tool) {
-        println!("        skipped: a tool is missing; to install it: {}", tool.install);
-        if self.ci && tool.in_ci {
-            self.failed += 1;
-            self.failed_steps.push(step.name);
-            self.notes.push(format!(
-                "FAILED {}: CI is set and a tool is missing; to install it: {}",
-                step.name, tool.install
-            ));
-        } else {
-            self.skipped += 1;
-            self.skipped_steps.push(step.name);
-            self.notes.push(format!("skipped {}: a tool is missing; to install it: {}", step.name, tool.install));
-        }
+    fn give_up(&mut self, step: &'static Step, note: String) {
+        println!("        {note}");
+        self.undone.push(step.name);
+        self.notes.push(note);
     }
 
     fn log(&self, step: &Step) -> PathBuf {
         self.logs.join(format!("{}.log", step.name))
     }
 
-    /// Carries out the step. An error is the text to print.
-    fn work(&mut self, step: &Step, work: &Work) -> (Counts, Result<(), String>) {
-        match work {
-            Work::Cargo(arguments, environment) => {
-                let mut command = self.cargo(arguments);
-                command.envs(environment.iter().copied());
-                let log = self.log(step);
-                let ended = process::run(&mut command, &log, step.limit, |_| None);
-                counted_as_one(&log, ended)
-            }
-            Work::Xtask(arguments) => {
-                // Not `current_exe`: the build step may have replaced that file.
-                let program = self.target.join("debug/xtask");
-                let log = self.log(step);
-                let ended = process::run(Command::new(program).args(*arguments), &log, step.limit, |_| None);
-                counted_as_one(&log, ended)
-            }
-            Work::Programs(programs) => self.programs(step, programs),
-            Work::Tests(arguments) => {
-                let (log, counts, ended) = self.tests(step, arguments);
-                self.ignored += log.ignored;
-                for (name, reason) in log.ignored_tests {
-                    // The timed step runs these.
-                    if !name.contains(TIMED) {
-                        *self.reasons.entry(reason).or_default() += 1;
-                    }
-                }
-                (counts, ended)
-            }
-            Work::IgnoredTests(arguments) => {
-                let (_, counts, ended) = self.tests(step, arguments);
-                self.ignored = self.ignored.saturating_sub(counts.passed + counts.failed);
-                (counts, ended)
-            }
-            Work::OnRocksdb(work) => {
-                let target = self.target.join("rocksdb");
-                let target = std::mem::replace(&mut self.target, target);
-                self.environment = libclang::environment();
-                let done = self.work(step, work);
-                self.environment.clear();
-                self.target = target;
-                done
-            }
-        }
+    /// Runs the step. An error is the text to print.
+    fn work(&self, step: &Step) -> (Counts, Result<(), String>) {
+        let log = self.log(step);
+        let mut command = match step.work {
+            Work::Cargo(line) => self.cargo(line),
+            Work::Xtask(line) => self.program(&format!("xtask {line}")),
+            Work::Programs(lines) => return self.programs(step, lines),
+            Work::Tests(line) => return self.tests(step, line),
+        };
+        counted_as_one(&log, process::run(&mut command, &log, HANG_GUARD, news))
     }
 
-    fn cargo(&self, arguments: &[&str]) -> Command {
+    fn cargo(&self, line: &str) -> Command {
         let mut command = Command::new(cargo_path());
         command
-            .args(arguments)
+            .args(line.split_whitespace())
             .current_dir(root())
             .env("CARGO_TARGET_DIR", &self.target)
             .env("CARGO_TERM_COLOR", "never")
             .env("CARGO_TERM_PROGRESS_WHEN", "never")
-            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+            .envs(libclang::environment());
+        command
+    }
+
+    /// A program of the dev profile, with its arguments.
+    fn program(&self, line: &str) -> Command {
+        let mut words = line.split_whitespace();
+        let mut command = Command::new(self.target.join("debug").join(words.next().unwrap_or_default()));
+        command.args(words);
         command
     }
 
     /// Runs programs in an empty directory. The first one that fails ends the step.
-    fn programs(&self, step: &Step, programs: &[&[&str]]) -> (Counts, Result<(), String>) {
+    fn programs(&self, step: &Step, lines: &[&str]) -> (Counts, Result<(), String>) {
         let directory = self.logs.join("run");
-        // Left by an earlier run, or not there at all.
-        let _ = fs::remove_dir_all(&directory);
-        if let Err(error) = fs::create_dir_all(&directory) {
-            return (Counts { passed: 0, failed: 1 }, Err(format!("{}: {error}", directory.display())));
+        if let Err(why) = crate::package::empty(&directory) {
+            return (Counts { passed: 0, failed: 1 }, Err(why));
         }
         let mut passed = 0;
-        for (number, program) in programs.iter().enumerate() {
+        for (number, line) in lines.iter().enumerate() {
             let log = if number == 0 { self.log(step) } else { self.logs.join(format!("{}-{number}.log", step.name)) };
-            let mut command = Command::new(self.target.join("debug").join(program[0]));
-            command.args(&program[1..]).current_dir(&directory);
-            // Results: JSON, and the last lines of the simulation and the search.
-            let is_news =
-                |line: &str| line.starts_with('{') || line.ends_with("violations") || line.ends_with(" found");
-            let shown = |line: &str| is_news(line).then(|| line.to_string());
-            let ended = process::run(&mut command, &log, step.limit, shown);
+            let ended = process::run(self.program(line).current_dir(&directory), &log, HANG_GUARD, news);
             if let (_, Err(report)) = counted_as_one(&log, ended) {
-                let report = format!("        {} failed:\n{report}", program.join(" "));
-                return (Counts { passed, failed: 1 }, Err(report));
+                return (Counts { passed, failed: 1 }, Err(format!("        {line} failed:\n{report}")));
             }
             passed += 1;
         }
         (Counts { passed, failed: 0 }, Ok(()))
     }
 
-    fn tests(&self, step: &Step, arguments: &[&str]) -> (TestsLog, Counts, Result<(), String>) {
+    fn tests(&self, step: &Step, line: &str) -> (Counts, Result<(), String>) {
         let mut log = TestsLog::default();
-        let ended = process::run(&mut self.cargo(arguments), &self.log(step), step.limit, |line| log.line(line));
-        let mut counts = Counts { passed: log.passed, failed: log.failed };
-        let Err(why) = ended else { return (log, counts, Ok(())) };
-        // A test program that was killed reports no failed test.
-        counts.failed = counts.failed.max(1);
+        let mut cargo = self.cargo(&format!("test --no-fail-fast {line}"));
+        let mut ended = process::run(&mut cargo, &self.log(step), HANG_GUARD, |line| log.line(line));
+        if ended.is_ok() && log.passed == 0 {
+            ended = Err("no test matched the step's filter".to_owned());
+        }
+        let Err(why) = ended else { return (Counts { passed: log.passed, failed: 0 }, Ok(())) };
         let report =
             if log.failures.is_empty() { tail(&self.log(step), &why) } else { indented(log.failures.concat()) };
-        (log, counts, Err(report))
+        // A test program that was killed reports no failed test.
+        (Counts { passed: log.passed, failed: log.failed.max(1) }, Err(report))
     }
 
     pub(super) fn summary(&self, took: Duration) -> Result<(), Failed> {
         println!();
-        for (reason, count) in &self.reasons {
-            println!("skipped {count} tests: {reason}");
-        }
         for note in &self.notes {
             println!("{note}");
         }
         println!("took {}; logs in {}", duration(took), self.logs.display());
-        println!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped + self.ignored);
-        if self.failed == 0 && self.failed_steps.is_empty() { Ok(()) } else { Err(Failed::Reported) }
+        println!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped);
+        if self.undone.is_empty() { Ok(()) } else { Err(Failed::Reported) }
     }
+}
+
+/// Selects the lines of a program's output that are shown even if it succeeds: results, and retries.
+fn news(line: &str) -> Option<String> {
+    let is_result = line.starts_with('{') || line.ends_with("violations") || line.ends_with(" found");
+    (is_result || line.starts_with("flaky:")).then(|| line.to_owned())
 }
 
 fn counted_as_one(log: &Path, ended: Result<(), String>) -> (Counts, Result<(), String>) {
@@ -260,7 +179,7 @@ fn indented(lines: Vec<String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::steps::minutes;
+    use super::super::step::{Lane, Tool};
     use super::*;
 
     #[cfg(unix)]
@@ -272,20 +191,22 @@ mod tests {
         fs::create_dir_all(target.join("debug")).unwrap();
         fs::create_dir_all(target.join("verify")).unwrap();
         std::os::unix::fs::symlink("/bin/sh", target.join("debug/shell")).unwrap();
-        let step = |name, needs, work| -> &'static Step {
-            Box::leak(Box::new(Step { name, title: "", needs, tool: None, limit: minutes(1), work }))
+        let step = |name, needs, tool, work| -> &'static Step {
+            Box::leak(Box::new(Step { name, lane: Lane::Soak, title: "", needs, tool, work }))
         };
-        const GOOD: &[&str] = &["shell", "-c", "pwd"];
-        let first = step("first", &[], Work::Programs(&[GOOD, &["shell", "-c", "echo it is broken; exit 3"], GOOD]));
-        let second = step("second", &["first"], Work::Programs(&[GOOD]));
-        let third = step("third", &[], Work::Programs(&[GOOD]));
+        const GOOD: &str = "shell -c pwd";
+        let first = step("first", &[], None, Work::Programs(&[GOOD, "shell -c it-is-broken", GOOD]));
+        let second = step("second", &["first"], None, Work::Programs(&[GOOD]));
+        let third = step("third", &[], None, Work::Programs(&[GOOD]));
+        let fourth = step("fourth", &[], Some(Tool { name: "a tool", is_present: || false }), Work::Programs(&[GOOD]));
 
         let mut run = Run { target: target.clone(), logs: target.join("verify"), ..Run::new().ok().unwrap() };
-        let (counts, ended) = run.work(first, &first.work);
+        let (counts, ended) = run.work(first);
         assert_eq!((counts.passed, counts.failed), (1, 1));
-        assert!(ended.unwrap_err().contains("it is broken"));
-        [first, second, third].into_iter().for_each(|step| run.step(step));
-        assert_eq!((run.passed, run.failed, run.skipped), (2, 1, 1));
+        assert!(ended.unwrap_err().contains("not found"));
+        [first, second, third, fourth].into_iter().for_each(|step| run.step(step));
+        assert_eq!((run.passed, run.failed, run.skipped), (2, 2, 1));
+        assert_eq!(run.notes[2], "FAILED fourth: it requires a tool; run .ci/install soak");
         assert!(run.summary(Duration::ZERO).is_err());
         fs::remove_dir_all(&target).unwrap();
     }

@@ -1,354 +1,309 @@
 //! The steps of `cargo verify`, in the order in which they run.
+//!
+//! A cargo command that selects packages also selects `unify-features`, so that it reuses the build of `cargo test`.
 
 use std::process::Command;
-use std::time::Duration;
 
-use crate::dist::check;
+use super::step::Lane::{Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soak, Timed};
+use super::step::Work::{Cargo, Programs, Tests, Xtask};
+use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
-use crate::{book, clients, etcd, libclang, upgrade};
+use crate::{book, cargo_path, clients, dist, etcd, libclang, macos, upgrade};
 
-/// Part of the names of tests that measure time.
-pub(super) const TIMED: &str = "performance";
-
-/// One thing to check.
-pub(super) struct Step {
-    pub(super) name: &'static str,
-    pub(super) title: &'static str,
-    /// Steps that must have passed before this one.
-    pub(super) needs: &'static [&'static str],
-    /// A tool that not every machine has; without it the step is skipped.
-    pub(super) tool: Option<Tool>,
-    /// A step that runs longer is killed and has failed.
-    pub(super) limit: Duration,
-    pub(super) work: Work,
+/// Arguments of cargo that select the members outside the product, apart from those with a step of their own.
+macro_rules! tools {
+    () => {
+        " --locked -p unify-features -p cluster-bench -p gate -p d-engine-chaos -p d-engine-guides -p fuzz-targets \
+         -p custom-state-machine -p grow-one-to-three -p quick-start -p recipes -p sled-cluster -p three-nodes \
+         -p three-nodes-embedded -p three-nodes-standalone "
+    };
 }
 
-pub(super) enum Work {
-    /// Cargo with these arguments and environment variables; counts as one check.
-    Cargo(&'static [&'static str], &'static [(&'static str, &'static str)]),
-    /// This program with these arguments; counts as one check.
-    Xtask(&'static [&'static str]),
-    /// Programs from the build step with their arguments, one after the other; each counts as one check.
-    Programs(&'static [&'static [&'static str]]),
-    /// `cargo test` with these arguments; each test counts.
-    Tests(&'static [&'static str]),
-    /// `cargo test` for tests that `Tests` has ignored: they no longer count as skipped.
-    IgnoredTests(&'static [&'static str]),
-    /// Any of these in RocksDB's own target directory, with the environment variables that its build needs.
-    OnRocksdb(&'static Work),
+/// Arguments of cargo that select everything that uses RocksDB. All steps use the same ones, or RocksDB would be compiled again.
+macro_rules! rocksdb {
+    () => {
+        " --locked -p unify-features -p d-engine -p d-engine-cli -p d-engine-rocksdb -p mixed-cluster -p rocksdb-cluster \
+         -p three-nodes-standalone --features=d-engine-cli/rocksdb,three-nodes-standalone/rocksdb "
+    };
 }
 
-/// A tool that does not come with every installation of Rust.
-#[derive(Clone, Copy)]
-pub(super) struct Tool {
-    pub(super) probe: Probe,
-    /// The command that installs it.
-    pub(super) install: &'static str,
-    /// Whether continuous integration fails without it.
-    pub(super) in_ci: bool,
+/// Arguments of `cargo test` that run the ignored tests with `performance` in their names, one at a time.
+macro_rules! timed {
+    () => {
+        " -- --ignored --test-threads=1 performance"
+    };
 }
 
-/// How to find out whether a tool is installed.
-#[derive(Clone, Copy)]
-pub(super) enum Probe {
-    /// By whether cargo succeeds with these arguments.
-    Cargo(&'static [&'static str]),
-    /// By this function.
-    Asks(fn() -> bool),
-}
+pub(super) const STEPS: &[Step] = &[
+    step(Everyday, "format", "the code is formatted", Cargo("fmt --all --check -- --color=never")).with(RUSTFMT),
+    step(Everyday, "tests", "cargo test: the product crates without RocksDB", Tests("--locked")),
+    step(
+        Everyday,
+        "build",
+        "the binary, the examples and the checking programs build",
+        Cargo(concat!(
+            "build",
+            tools!(),
+            "-p custom-storage-engine -p d-engine-cli -p d-engine-raft --lib --bins --examples"
+        )),
+    ),
+    step(Everyday, "tool-tests", "tests of examples, doc snippets, fuzz corpus, chaos and benchmarks", Tests(tools!())),
+    built(
+        Everyday,
+        "released",
+        "programs written against the released versions compile and pass",
+        Tests("--locked -p unify-features -p d-engine-released"),
+    ),
+    step(
+        Everyday,
+        "layout",
+        "rules for dependencies, lanes and wording; the tests of xtask",
+        Tests("--locked -p xtask --bins --test=dependencies --test=house --test=wording"),
+    ),
+    step(
+        Everyday,
+        "lints",
+        "clippy finds nothing",
+        Cargo(
+            "clippy --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
+             --all-targets -- -D warnings",
+        ),
+    )
+    .with(CLIPPY),
+    step(Everyday, "features", "clippy finds nothing with other feature combinations", Xtask("features")).with(CLIPPY),
+    step(
+        Everyday,
+        "docs",
+        "rustdoc builds without warnings",
+        Cargo(
+            "doc --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
+             --no-deps --lib --example=demo --config=build.rustdocflags=['-Dwarnings']",
+        ),
+    ),
+    step(Everyday, "codegen", "the committed gRPC code matches proto/", Xtask("codegen --check")),
+    built(
+        Everyday,
+        "gate",
+        "allocations and system calls stay within benches/gate/figures.json",
+        Programs(&["gate check"]),
+    ),
+    built(
+        Everyday,
+        "simulation",
+        "simulated clusters under faults, 2,000 seeds",
+        Programs(&["examples/simulate --seeds 2000"]),
+    ),
+    built(Everyday, "explore", "exhaustive search of the states of small clusters", Programs(&["examples/explore"])),
+    built(
+        Everyday,
+        "mutants",
+        "the simulation detects each deliberately broken rule within 2,000 seeds",
+        Programs(&["examples/mutants --seeds 2000"]),
+    ),
+    built(
+        Everyday,
+        "examples",
+        "the examples run",
+        Programs(&[
+            "quick-start",
+            "custom-state-machine",
+            "custom-storage-engine",
+            "three-nodes-embedded",
+            "grow-one-to-three",
+            "recipes",
+            "sled-cluster",
+            "three-nodes-standalone --check --engine file",
+            "three-nodes-standalone --check --engine mem",
+            "three-nodes-standalone --check --engine sled",
+        ]),
+    ),
+    built(
+        Everyday,
+        "demo",
+        "three processes survive kill -9 of the leader under load",
+        Programs(&["d-engine demo --json"]),
+    ),
+    // Fixed seeds inject the same faults in every run. `cargo xtask chaos` tries new ones.
+    built(
+        Everyday,
+        "chaos",
+        "three processes under 10 random faults",
+        Programs(&["chaos --json --seed 3 --faults 10"]),
+    ),
+    built(Manual, "pages", "commands print what the manual shows", Xtask("book")),
+    step(Manual, "book", "mdBook builds the manual", Xtask("book --html")).with(MDBOOK),
+    built(
+        Clients,
+        "python",
+        "the Python client: types, requests, and a watch and a lock across a failover",
+        Xtask("python"),
+    )
+    .with(PYTHON),
+    built(Clients, "node", "the same for the TypeScript client; the types of the script in /ui", Xtask("node"))
+        .with(NODE),
+    built(Clients, "go", "the same for the Go client", Xtask("go")).with(GO),
+    step(
+        Clients,
+        "ui",
+        "/ui in a real browser, while nodes stop and restart, and with a token",
+        Tests("--locked -p unify-features -p d-engine-cli --test=it -- --ignored ui::"),
+    )
+    .with(CHROMIUM),
+    built(Clients, "etcd", "etcdctl and the test suites of three etcd clients, compared with etcd", Xtask("etcd"))
+        .with(ETCD),
+    step(
+        Clients,
+        "otel",
+        "spans are exported to OpenTelemetry",
+        Tests("--locked -p unify-features -p d-engine-cli --features=d-engine-cli/otel --lib -- otel"),
+    ),
+    built(
+        Soak,
+        "simulation-long",
+        "simulated clusters under faults, 9,000 more seeds",
+        Programs(&["examples/simulate --first 2000 --seeds 9000"]),
+    ),
+    built(
+        Soak,
+        "chaos-long",
+        "60 faults and 200,000 checked operations; runs with TLS and the etcd API; a planted fault is detected",
+        Programs(&[
+            "chaos --json --seed 1 --operations 200000 --faults 60",
+            "chaos --json --secure --seed=2 --faults=1 --only=kill,killall,replace",
+            "chaos --json --etcd --seed=1 --faults=1 --only=kill,killall,isolate,replace,killsuccessor",
+            "chaos --json --seed 1 --sabotage",
+        ]),
+    ),
+    built(
+        Soak,
+        "bad-traffic",
+        "garbage, floods and slow requests hardly affect a well-behaved client",
+        Programs(&["bad-traffic --json --seconds 3"]),
+    ),
+    built(Soak, "upgrade", "rolling upgrade under load from each released version", Xtask("upgrade --json"))
+        .with(HISTORY),
+    // A fixed seed tries the same inputs in every run. `cargo xtask fuzz` tries new ones.
+    step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed 1")).with(CXX),
+    step(
+        Packages,
+        "packages",
+        "each package builds alone; the README's program runs from a path, git and the packages",
+        Xtask("package"),
+    ),
+    step(
+        Packages,
+        "sqlite",
+        "the SQLite example passes the laws",
+        Tests("--locked -p unify-features -p custom-storage-engine"),
+    ),
+    step(
+        Packages,
+        "standalone",
+        "the template and the SQLite example work outside the checkout",
+        Tests("--locked -p xtask --test=standalone"),
+    ),
+    built(
+        Packages,
+        "machines",
+        "three nodes each from the Debian package, the compose file and the Kubernetes manifests",
+        Xtask("dist --debug --check"),
+    )
+    .with(NAMESPACES),
+    step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
+        .with(MACOS),
+    step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
+    step(
+        Timed,
+        "timed-examples",
+        "the same in the examples",
+        Tests(concat!(tools!(), "-p custom-storage-engine --tests", timed!())),
+    ),
+    step(
+        Timed,
+        "timed-released",
+        "the same in the programs of the released versions",
+        Tests(concat!("--locked -p unify-features -p d-engine-released --tests", timed!())),
+    ),
+    step(
+        Timed,
+        "peers",
+        "the comparison benchmarks build without the other systems, and pass their tests",
+        Tests("--locked --manifest-path=benches/peers/Cargo.toml --no-default-features"),
+    ),
+    // These steps come last, because they replace the binary with one that includes RocksDB.
+    step(
+        Rocksdb,
+        "rocksdb-build",
+        "RocksDB and everything that uses it builds",
+        Cargo(concat!("build", rocksdb!(), "--bins --examples")),
+    )
+    .with(LIBCLANG),
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-lints",
+        "clippy finds nothing in the code that uses RocksDB",
+        Cargo(concat!("clippy", rocksdb!(), "--all-targets -- -D warnings")),
+    )
+    .with(CLIPPY),
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-tests",
+        "tests and laws of the RocksDB backend",
+        Tests("--locked -p unify-features -p d-engine-rocksdb"),
+    ),
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-nodes",
+        "whole nodes and the binary on RocksDB",
+        Tests(concat!(rocksdb!(), "--test=it -- backends:: engines:: log:: released_data::")),
+    ),
+    on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-examples",
+        "the examples run on RocksDB",
+        Programs(&["rocksdb-cluster", "mixed-cluster", "three-nodes-standalone --check --engine rocksdb"]),
+    ),
+    on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),
+    on_rocksdb(
+        Timed,
+        "rocksdb-timed",
+        "tests that assert a speed on RocksDB",
+        Tests(concat!("--locked -p unify-features -p d-engine-rocksdb --tests", timed!())),
+    ),
+];
 
 const RUSTFMT: Tool =
-    Tool { probe: Probe::Cargo(&["fmt", "--version"]), install: "rustup component add rustfmt", in_ci: true };
-pub(super) const CLIPPY: Tool =
-    Tool { probe: Probe::Cargo(&["clippy", "--version"]), install: "rustup component add clippy", in_ci: true };
-const CPLUSPLUS: Tool = Tool { probe: Probe::Asks(cplusplus), install: "apt-get install g++", in_ci: true };
+    Tool { name: "rustfmt", is_present: || succeeds(Command::new(cargo_path()).args(["fmt", "--version"])) };
+const CLIPPY: Tool =
+    Tool { name: "clippy", is_present: || succeeds(Command::new(cargo_path()).args(["clippy", "--version"])) };
+const CXX: Tool = Tool { name: "a C++ compiler", is_present: libclang::has_cxx };
+const LIBCLANG: Tool = Tool { name: "a C++ compiler and libclang", is_present: libclang::is_ready };
+const PYTHON: Tool = Tool { name: "Python and the client's packages", is_present: || clients::PYTHON.is_installed() };
+const NODE: Tool = Tool { name: "Node.js and the client's packages", is_present: || clients::NODE.is_installed() };
+const GO: Tool = Tool { name: "Debian's packages of Go and gRPC", is_present: || clients::GO.is_installed() };
+const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_present: etcd::is_ready };
+const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
+const MDBOOK: Tool = Tool { name: "mdBook", is_present: || book::mdbook().is_some() };
+const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux and dpkg", is_present: dist::check::can_run };
+const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
+const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
 
-const PYTHON: Tool =
-    Tool { probe: Probe::Asks(|| clients::PYTHON.is_ready()), install: "cargo xtask python --install", in_ci: false };
-const NODE: Tool =
-    Tool { probe: Probe::Asks(|| clients::NODE.is_ready()), install: "cargo xtask node --install", in_ci: false };
-const GO: Tool =
-    Tool { probe: Probe::Asks(|| clients::GO.is_ready()), install: "cargo xtask go --install", in_ci: false };
-
-const ETCD: Tool = Tool { probe: Probe::Asks(etcd::is_ready), install: etcd::INSTALL, in_ci: false };
-
-const CHROMIUM: Tool = Tool { probe: Probe::Asks(chromium), install: "apt-get install chromium", in_ci: true };
-
-const MDBOOK: Tool = Tool { probe: Probe::Asks(book::can_build), install: book::INSTALL, in_ci: true };
-
-const NAMESPACES: Tool = Tool { probe: Probe::Asks(check::can_run), install: check::INSTALL, in_ci: true };
-
-/// The commit of the released version, which a shallow clone lacks.
-const HISTORY: Tool = Tool { probe: Probe::Asks(upgrade::is_in_history), install: upgrade::FETCH, in_ci: false };
-
-/// libFuzzer's sources are C++.
-fn cplusplus() -> bool {
-    Command::new("c++").arg("--version").output().is_ok_and(|output| output.status.success())
+const fn step(lane: Lane, name: &'static str, title: &'static str, work: Work) -> Step {
+    Step { name, lane, title, needs: &[], tool: None, work }
 }
 
-/// Continuous integration installs it.
-fn chromium() -> bool {
-    let is_there = || succeeds(Command::new("chromium").arg("--version"));
-    is_there() || clients::is_ci() && libclang::install(&["chromium"]) && is_there()
+/// A step that runs programs from the step `build`.
+const fn built(lane: Lane, name: &'static str, title: &'static str, work: Work) -> Step {
+    Step { needs: &["build"], ..step(lane, name, title, work) }
 }
 
-pub(super) const fn minutes(minutes: u64) -> Duration {
-    Duration::from_secs(60 * minutes)
+const fn on_rocksdb(lane: Lane, name: &'static str, title: &'static str, work: Work) -> Step {
+    Step { needs: &["rocksdb-build"], ..step(lane, name, title, work) }
 }
 
-/// The steps that need no RocksDB; those of [`super::rocksdb`] follow. All build the default members with one profile, because
-/// cargo would compile another choice of packages or profile a second time.
-pub(super) const STEPS: &[Step] = &[
-    Step {
-        name: "format",
-        title: "the code is formatted",
-        needs: &[],
-        tool: Some(RUSTFMT),
-        limit: minutes(5),
-        work: Work::Cargo(&["fmt", "--all", "--check", "--", "--color=never"], &[]),
-    },
-    Step {
-        name: "lints",
-        title: "clippy finds nothing",
-        needs: &[],
-        tool: Some(CLIPPY),
-        limit: minutes(40),
-        work: Work::Cargo(&["clippy", "--locked", "--all-targets", "--", "-D", "warnings"], &[]),
-    },
-    Step {
-        name: "build",
-        title: "everything builds",
-        needs: &[],
-        tool: None,
-        limit: minutes(50),
-        work: Work::Cargo(&["build", "--locked", "--all-targets"], &[]),
-    },
-    Step {
-        name: "features",
-        title: "clippy finds nothing in d-engine and its binary with other features than the default",
-        needs: &["build"],
-        tool: Some(CLIPPY),
-        limit: minutes(20),
-        work: Work::Xtask(&["features"]),
-    },
-    Step {
-        name: "tests",
-        title: "unit tests, laws of storage, simulation, clusters, command line, released interface, doctests",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(40),
-        work: Work::Tests(&["test", "--locked", "--no-fail-fast"]),
-    },
-    Step {
-        name: "gate",
-        title: "hot paths make no more allocations and system calls than benches/gate/figures.json allows",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(5),
-        work: Work::Programs(&[&["gate", "check"]]),
-    },
-    Step {
-        name: "docs",
-        title: "the documentation builds without warnings",
-        needs: &[],
-        tool: None,
-        limit: minutes(20),
-        work: Work::Cargo(&["doc", "--locked", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")]),
-    },
-    Step {
-        name: "packages",
-        title: "each package builds alone; the README's program runs with the engine from a path, from git, from the packages",
-        needs: &[],
-        tool: None,
-        limit: minutes(20),
-        work: Work::Xtask(&["package"]),
-    },
-    Step {
-        name: "machines",
-        title: "the Debian package, the image, compose file and Kubernetes manifests: three nodes of each, in network namespaces",
-        needs: &["build"],
-        tool: Some(NAMESPACES),
-        limit: minutes(15),
-        work: Work::Xtask(&["dist", "--debug", "--check"]),
-    },
-    Step {
-        name: "codegen",
-        title: "the committed gRPC code is what proto/ generates",
-        needs: &[],
-        tool: None,
-        limit: minutes(5),
-        work: Work::Xtask(&["codegen", "--check"]),
-    },
-    Step {
-        name: "simulation",
-        title: "simulated clusters under faults: 10,000 seeds more than the tests run, 100 million steps",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(20),
-        work: Work::Programs(&[&["examples/simulate", "--first", "1000", "--seeds", "10000"]]),
-    },
-    Step {
-        name: "explore",
-        title: "exhaustive search through every state of small clusters: elections, replication, crashes",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(20),
-        work: Work::Programs(&[&["examples/explore"]]),
-    },
-    Step {
-        name: "mutants",
-        title: "each rule of Raft is broken on purpose, and the simulation notices within 2,000 seeds",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(20),
-        work: Work::Programs(&[&["examples/mutants", "--seeds", "2000"]]),
-    },
-    Step {
-        name: "fuzz",
-        title: "libFuzzer runs every fuzz target for 8 seconds",
-        needs: &["build"],
-        tool: Some(CPLUSPLUS),
-        limit: minutes(45),
-        // The same inputs in every run, so that the result depends on the code alone. `cargo xtask fuzz` tries new ones.
-        work: Work::Xtask(&["fuzz", "--seconds", "8", "--seed", "1"]),
-    },
-    Step {
-        name: "examples",
-        title: "the examples run",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(5),
-        work: Work::Programs(&[
-            &["quick-start"],
-            &["custom-state-machine"],
-            &["custom-storage-engine"],
-            &["three-nodes-embedded"],
-            &["grow-one-to-three"],
-            &["recipes"],
-            &["sled-cluster"],
-            &["three-nodes-standalone", "--check", "--engine", "file"],
-            &["three-nodes-standalone", "--check", "--engine", "mem"],
-            &["three-nodes-standalone", "--check", "--engine", "sled"],
-        ]),
-    },
-    Step {
-        name: "demo",
-        title: "three processes, kill -9 of the leader under load, every answer checked",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(10),
-        work: Work::Programs(&[&["d-engine", "demo", "--json"]]),
-    },
-    Step {
-        name: "python",
-        title: "the client in Python: types, calls, watch and lock across kill -9 of the leader",
-        needs: &["build"],
-        tool: Some(PYTHON),
-        limit: minutes(5),
-        work: Work::Xtask(&["python"]),
-    },
-    Step {
-        name: "node",
-        title: "the same in TypeScript for Node.js; the types of the script in the page /ui",
-        needs: &["build"],
-        tool: Some(NODE),
-        limit: minutes(5),
-        work: Work::Xtask(&["node"]),
-    },
-    Step {
-        name: "ui",
-        title: "the page /ui in a real browser, while nodes go and return, and with a token",
-        needs: &["build"],
-        tool: Some(CHROMIUM),
-        limit: minutes(10),
-        work: Work::IgnoredTests(&["test", "--locked", "--test", "ui", "--", "--ignored"]),
-    },
-    Step {
-        name: "go",
-        title: "the same in Go",
-        needs: &["build"],
-        tool: Some(GO),
-        limit: minutes(5),
-        work: Work::Xtask(&["go"]),
-    },
-    Step {
-        name: "etcd",
-        title: "etcdctl and the test suites of three etcd clients: three nodes pass what etcd passes",
-        needs: &["build"],
-        tool: Some(ETCD),
-        limit: minutes(10),
-        work: Work::Xtask(&["etcd"]),
-    },
-    Step {
-        name: "pages",
-        title: "links in the documents lead somewhere, and commands print what the pages show",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(10),
-        work: Work::Xtask(&["book"]),
-    },
-    Step {
-        name: "book",
-        title: "mdBook builds the pages",
-        needs: &["build"],
-        tool: Some(MDBOOK),
-        limit: minutes(20),
-        work: Work::Xtask(&["book", "--html"]),
-    },
-    Step {
-        name: "chaos",
-        title: "three processes under at least 60 random faults, 200,000 operations checked; fewer with TLS and through the etcd API; a planted error must be noticed",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(20),
-        // The same faults in every run, so that the result depends on the code alone. `cargo xtask chaos` tries new ones.
-        work: Work::Programs(&[
-            &["chaos", "--json", "--seed", "1", "--operations", "200000", "--faults", "60"],
-            &["chaos", "--json", "--secure", "--seed=2", "--faults=1", "--only=kill,killall,replace"],
-            &[
-                "chaos",
-                "--json",
-                "--etcd",
-                "--seed=1",
-                "--faults=1",
-                "--only=kill,killall,isolate,replace,killsuccessor",
-            ],
-            &["chaos", "--json", "--seed", "1", "--sabotage"],
-        ]),
-    },
-    Step {
-        name: "upgrade",
-        title: "three nodes of the released version are upgraded one by one under load; one goes back and forth",
-        needs: &["build"],
-        tool: Some(HISTORY),
-        // The first run builds the released version.
-        limit: minutes(30),
-        work: Work::Xtask(&["upgrade", "--json"]),
-    },
-    Step {
-        name: "bad-traffic",
-        title: "garbage, floods, slow and endless requests to three processes; an honest client hardly notices",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(5),
-        work: Work::Programs(&[&["bad-traffic", "--json", "--seconds", "3"]]),
-    },
-    Step {
-        name: "timed",
-        title: "performance tests, one at a time",
-        needs: &["build"],
-        tool: None,
-        limit: minutes(20),
-        // By name: other ignored tests are run by hand, and one of them writes the golden files.
-        work: Work::IgnoredTests(&[
-            "test",
-            "--locked",
-            "--no-fail-fast",
-            "--tests",
-            "--",
-            "--ignored",
-            "--test-threads=1",
-            TIMED,
-        ]),
-    },
-];
+impl Step {
+    const fn with(self, tool: Tool) -> Self {
+        Self { tool: Some(tool), ..self }
+    }
+}

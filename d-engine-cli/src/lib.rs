@@ -114,7 +114,9 @@ enum Command {
     Man(man::ManArguments),
 }
 
-fn main() -> ExitCode {
+/// Runs the command line of this process. The library exists only for the binary and has no stable API.
+#[doc(hidden)]
+pub fn main() -> ExitCode {
     common::names::use_built_in_lookup();
     let matches = Arguments::command()
         .try_get_matches()

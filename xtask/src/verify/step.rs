@@ -1,0 +1,66 @@
+//! The description of a step of `cargo verify`: its lane, its work, and the tools that it requires.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+/// One check.
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    pub(super) lane: Lane,
+    pub(super) title: &'static str,
+    /// Steps that must have passed before this one.
+    pub(super) needs: &'static [&'static str],
+    /// The step fails at once if this tool is missing.
+    pub(super) tool: Option<Tool>,
+    pub(super) work: Work,
+}
+
+/// A step that runs longer than this is killed and fails. The slowest step compiles RocksDB.
+pub(super) const HANG_GUARD: Duration = Duration::from_secs(60 * 60);
+
+/// A named group of steps. `.ci/install LANE` installs its tools.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(super) enum Lane {
+    /// Tests, lints and short simulations; requires only Rust and a C compiler
+    Everyday,
+    /// Everything that uses RocksDB; requires a C++ compiler and libclang
+    Rocksdb,
+    /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler and the git history
+    Soak,
+    /// Clients in other languages, the test suites of etcd's clients, the browser and OpenTelemetry
+    Clients,
+    /// Crate packages, the adaptor template, the SQLite example, the Debian package and containers; requires root
+    Packages,
+    /// The transcripts in the manual, and its HTML build
+    Manual,
+    /// Tests that assert a speed; requires an idle machine
+    Timed,
+    /// Type-checks all targets for macOS
+    Macos,
+}
+
+impl Lane {
+    pub(super) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+/// Command lines are split at whitespace.
+pub(super) enum Work {
+    /// A cargo command; counts as one check.
+    Cargo(&'static str),
+    /// A command of this program; counts as one check.
+    Xtask(&'static str),
+    /// Programs from a build step, one after the other; each counts as one check.
+    Programs(&'static [&'static str]),
+    /// `cargo test` with these arguments; each test counts.
+    Tests(&'static str),
+}
+
+/// Something that not every machine has.
+#[derive(Clone, Copy)]
+pub(super) struct Tool {
+    pub(super) name: &'static str,
+    pub(super) is_present: fn() -> bool,
+}
