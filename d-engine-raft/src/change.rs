@@ -71,13 +71,13 @@ pub enum Change {
 #[non_exhaustive]
 pub enum ChangeError {
     /// Another change is not finished.
-    #[error("another membership change is in progress (entry {index}); wait until it is finished")]
+    #[error("another membership change is in progress (entry {index}); wait for it to finish")]
     InProgress {
         /// Index of the configuration that has not committed.
         index: u64,
     },
     /// The caller looked at another configuration than the present one.
-    #[error("the membership has changed meanwhile: it is the one of entry {found}, not of {expected}; look again")]
+    #[error("the membership has changed: it is now at entry {found}, not {expected}; check it and try again")]
     BaseMoved {
         /// The index that the caller named.
         expected: u64,
@@ -85,28 +85,28 @@ pub enum ChangeError {
         found: u64,
     },
     /// The leader has not committed in its term yet.
-    #[error("the leader is new and has not committed an entry yet; try again")]
+    #[error("the new leader has not committed an entry yet; try again")]
     LeaderIsNew,
     /// No such member.
-    #[error("node {node} is no member")]
+    #[error("node {node} is not a member")]
     UnknownMember {
         /// The node.
         node: NodeId,
     },
     /// There is such a member already, and not as asked.
-    #[error("node {node} is a member already, but not as asked; remove or replace it first")]
+    #[error("node {node} is already a member with a different address or data directory; remove or replace it first")]
     AlreadyMember {
         /// The node.
         node: NodeId,
     },
     /// Everything is as asked for already, and committed: a caller that missed the answer to an earlier try has it here.
-    #[error("nothing to change: the membership of entry {index} is as asked")]
+    #[error("nothing to change: the membership at entry {index} already matches the request")]
     NoChange {
         /// Index of the present configuration.
         index: u64,
     },
     /// Nobody could vote any more.
-    #[error("no voter would be left; a cluster needs at least one")]
+    #[error("the change would leave no voters; a cluster needs at least one")]
     NoVoters,
     /// The learner's log is not there yet.
     #[error("node {node} has {matched} of {last} entries; promote it when it has caught up")]
@@ -119,7 +119,7 @@ pub enum ChangeError {
         last: u64,
     },
     /// The node does not understand what the cluster uses.
-    #[error("node {node} understands feature level {offers}, the cluster uses {needs}; upgrade the node first")]
+    #[error("node {node} supports feature level {offers}, but the cluster uses level {needs}; upgrade the node first")]
     TooOld {
         /// The node.
         node: NodeId,

@@ -97,10 +97,11 @@ impl Config {
             errors.push(ConfigError::new("node.id", "must be 1 or more"));
         }
         if beat.is_zero() {
-            errors.push(ConfigError::new("raft.heartbeat_interval_ms", "must be more than 0 ms"));
+            errors.push(ConfigError::new("raft.heartbeat_interval_ms", "must be greater than 0 ms"));
         }
         if min < beat * 3 {
-            let why = format!("must be at least 3 heartbeats: {} ms < 3 × {} ms", min.as_millis(), beat.as_millis());
+            let why =
+                format!("must be at least 3 heartbeat intervals: {} ms < 3 × {} ms", min.as_millis(), beat.as_millis());
             errors.push(ConfigError::new("raft.election_timeout_min_ms", why));
         }
         if self.clock_drift_ppm > 400_000 {
@@ -108,15 +109,21 @@ impl Config {
             errors.push(ConfigError::new("raft.clock_drift_ppm", why));
         }
         if max <= min {
-            let why =
-                format!("must be more than election_timeout_min_ms: {} ms ≤ {} ms", max.as_millis(), min.as_millis());
+            let why = format!(
+                "must be greater than election_timeout_min_ms: {} ms ≤ {} ms",
+                max.as_millis(),
+                min.as_millis()
+            );
             errors.push(ConfigError::new("raft.election_timeout_max_ms", why));
         }
         if self.max_inflight_messages == 0 || self.max_inflight_bytes == 0 || self.max_message_bytes == 0 {
-            errors.push(ConfigError::new("raft.max_inflight_messages", "windows must be more than 0"));
+            errors.push(ConfigError::new(
+                "raft.max_inflight_messages",
+                "must be greater than 0, as must max_inflight_bytes and max_message_bytes",
+            ));
         }
         if !self.founders.is_empty() && !self.founders.iter().any(|(node, _)| *node == self.node) {
-            errors.push(ConfigError::new("cluster.peers", format!("must list this node, {}", self.node)));
+            errors.push(ConfigError::new("cluster.peers", format!("must include this node (id {})", self.node)));
         }
         errors
     }

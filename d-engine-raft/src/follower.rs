@@ -52,8 +52,8 @@ impl Raft {
         let last = self.log.last();
         (acknowledged > last.index).then(|| {
             format!(
-                "this node acknowledged entries up to {acknowledged} in term {}, but its log ends at {last}: an older copy of \
-                 its directory was put back, or its disk lost what it had reported as synced",
+                "this node acknowledged entries up to {acknowledged} in term {}, but its log ends at {last}: either its \
+                 data directory was restored from an older copy, or its disk lost data after an fsync",
                 self.term
             )
         })
@@ -85,8 +85,8 @@ impl Raft {
         let at_boundary = append.entries.iter().find(|entry| entry.index == purged.index);
         if let Some(entry) = at_boundary.filter(|entry| entry.term != purged.term) {
             return Err(Refusal::Fork(format!(
-                "the leader of term {} holds {} where this node's log was purged up to {purged}: two histories exist. Stop \
-                 the cluster and compare the logs",
+                "the leader of term {} has entry {}, which conflicts with this node's log, purged up to {purged}: the \
+                 logs have diverged. Stop the cluster and compare the logs",
                 self.term,
                 entry.id()
             )));
@@ -118,8 +118,8 @@ impl Raft {
         if from <= self.commit {
             let commit = self.commit;
             return Err(Refusal::Fork(format!(
-                "the leader of term {} wants to replace entry {from} (after {prev}), but everything up to {commit} is \
-                 committed here: two histories exist. Stop the cluster and compare the logs",
+                "the leader of term {} tried to overwrite entry {from} (after {prev}), but this node has committed all \
+                 entries up to {commit}: the logs have diverged. Stop the cluster and compare the logs",
                 self.term
             )));
         }

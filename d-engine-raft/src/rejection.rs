@@ -7,19 +7,19 @@ use crate::{ChangeError, NodeId};
 #[non_exhaustive]
 pub enum Rejection {
     /// Another node leads, or none.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// Who does, if known.
         leader: Option<NodeId>,
     },
     /// Too much is under way.
-    #[error("too much is under way; try again")]
+    #[error("too many requests are in flight; try again")]
     Busy,
     /// The leader has stopped taking requests that change anything, so that its successor can catch up (§3.10).
-    #[error("leadership is being handed to another node; try again")]
+    #[error("leadership is being transferred to another node; try again")]
     HandingOver,
     /// The command is too large.
-    #[error("the command has {bytes} bytes; at most {limit} are allowed")]
+    #[error("the command is {bytes} bytes, but the maximum is {limit}")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -38,13 +38,15 @@ pub enum Rejection {
         why: String,
     },
     /// The disk is full, or the system lacks something else that a write takes.
-    #[error("the leader can store nothing just now: {why}. Reads go on; writes are taken again as soon as it can")]
+    #[error(
+        "the leader cannot write to its storage: {why}. Reads still work, and writes resume automatically once this is resolved"
+    )]
     StorageFull {
         /// What the storage said.
         why: String,
     },
     /// The node does not take part.
-    #[error("this node does not take part: {why}")]
+    #[error("this node is not participating in the cluster: {why}")]
     Unavailable {
         /// Why not.
         why: String,

@@ -110,7 +110,7 @@ impl Restored {
         let run = log.runs.iter().rev().find(|run| run.index <= applied.index);
         let term = run.map_or(log.purged.term, |run| run.term);
         if applied.index > 0 && term != applied.term {
-            let found = format!("has term {term} there");
+            let found = format!("has term {term} at that index");
             return Err(StartError::LogBehindState { applied, log: found });
         }
         Ok(())
@@ -140,85 +140,93 @@ pub struct Boot {
 }
 
 /// What to do about a directory that is not whole.
-const ADVICE: &str = "Nothing was changed. Do not put an older copy back: it may lack what this node has promised. The \
-                      cluster goes on without this node while a majority of the others runs";
+const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the directory: it may lack votes or entries that this node \
+     has acknowledged. The cluster remains available without this node as long as a majority of the voters is running";
 
-/// Why a directory cannot be started. Nothing has been changed.
+/// The reason why a node cannot start from its data directory. The directory has not been changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The directory belongs to another node.
     #[error(
-        "the data directory belongs to node {found}, but this node's id is {expected}; start it with --id {found}, or give it the directory of node {expected}"
+        "the data directory belongs to node {found}, but this node's id is {expected}; start it with --id {found}, or \
+         use the data directory of node {expected}"
     )]
     OtherNode {
-        /// Id in the directory.
+        /// The node id stored in the directory.
         found: u64,
-        /// Id in the configuration.
+        /// The node id in the configuration.
         expected: u64,
     },
-    /// There is a log but no hard state.
-    #[error("the hard state is missing although the log holds entries up to {last}; the directory is incomplete: this node may have voted and forgotten it. {advice}", advice = ADVICE)]
+    /// The log has entries, but the hard state is missing.
+    #[error("the hard state is missing, but the log has entries up to {last}; the data directory is incomplete, and this \
+         node may have forgotten a vote. {advice}", advice = ADVICE)]
     HardStateLost {
-        /// Last entry of the log.
+        /// The last entry in the log.
         last: LogId,
     },
-    /// There is a log, and a hard state from before there was one.
-    #[error("the hard state belongs to no cluster although the log holds entries up to {last}; an old hard state was put back: this node may have voted and forgotten it. {advice}", advice = ADVICE)]
+    /// The log has entries, but the hard state dates from before the node belonged to a cluster.
+    #[error("the hard state belongs to no cluster, but the log has entries up to {last}; the hard state was restored from \
+         an older copy, and this node may have forgotten a vote. {advice}", advice = ADVICE)]
     HardStateUnformed {
-        /// Last entry of the log.
+        /// The last entry in the log.
         last: LogId,
     },
-    /// Log and hard state are of different clusters.
-    #[error("the log belongs to cluster {log:032x}, but the hard state to cluster {hard_state:032x}; files of two directories were mixed. {advice}", advice = ADVICE)]
+    /// The log and the hard state belong to different clusters.
+    #[error("the log belongs to cluster {log:032x}, but the hard state belongs to cluster {hard_state:032x}; files from two \
+         data directories were mixed. {advice}", advice = ADVICE)]
     OtherCluster {
-        /// Cluster in the log.
+        /// The cluster id in the log.
         log: u128,
-        /// Cluster in the hard state.
+        /// The cluster id in the hard state.
         hard_state: u128,
     },
-    /// There is a formed hard state but no log.
-    #[error("the log is missing although this node belongs to cluster {cluster:032x}; the directory is incomplete: entries it acknowledged are gone. {advice}", advice = ADVICE)]
+    /// The hard state belongs to a cluster, but the log is missing.
+    #[error("the log is missing, but this node belongs to cluster {cluster:032x}; the data directory is incomplete, and \
+         entries that this node acknowledged are lost. {advice}", advice = ADVICE)]
     LogLost {
-        /// Cluster in the hard state.
+        /// The cluster id in the hard state.
         cluster: u128,
     },
     /// The state machine is ahead of the log.
     #[error("the state machine has applied {applied}, but the log {log}; the log was lost or replaced. {advice}", advice = ADVICE)]
     LogBehindState {
-        /// Last applied entry.
+        /// The last applied entry.
         applied: LogId,
-        /// What the log holds instead.
+        /// A description of what the log contains instead.
         log: String,
     },
-    /// The log begins after the state machine's state, and there is no snapshot.
-    #[error("the log begins after {purged}, but the state machine has applied only {applied} and there is no snapshot between them. {advice}", advice = ADVICE)]
+    /// The state machine is behind the start of the log, and no snapshot covers the gap.
+    #[error("the log starts after {purged}, but the state machine has only applied {applied}, and no snapshot covers the \
+         gap. {advice}", advice = ADVICE)]
     StateBehindLog {
-        /// Purge boundary of the log.
+        /// The last entry purged from the log.
         purged: LogId,
-        /// Last applied entry.
+        /// The last applied entry.
         applied: LogId,
     },
-    /// The log begins after the newest snapshot: the configuration of the entries between them is lost.
-    #[error("the log begins after {purged}, but the newest snapshot is of {snapshot}; a snapshot was removed or an older one put back. {advice}", advice = ADVICE)]
+    /// The latest snapshot is older than the start of the log, so any membership changes in between are lost.
+    #[error("the log starts after {purged}, but the latest snapshot is at {snapshot}; a snapshot was deleted or replaced \
+         with an older one. {advice}", advice = ADVICE)]
     SnapshotLost {
-        /// Purge boundary of the log.
+        /// The last entry purged from the log.
         purged: LogId,
-        /// Last entry of the newest snapshot; the default if there is none.
+        /// The last entry in the latest snapshot, or the default value if there is no snapshot.
         snapshot: LogId,
     },
-    /// The hard state's term is older than the log's.
-    #[error("the hard state is of term {term}, but the log holds entries of term {last}; an old hard state was put back. {advice}", advice = ADVICE)]
+    /// The term in the hard state is lower than that of the last log entry.
+    #[error("the hard state is at term {term}, but the log has entries from term {last}; the hard state was restored from \
+         an older copy. {advice}", advice = ADVICE)]
     HardStateOld {
-        /// Term in the hard state.
+        /// The term in the hard state.
         term: u64,
-        /// Term of the last entry.
+        /// The term of the last log entry.
         last: u64,
     },
-    /// The log holds no membership.
-    #[error("the log holds no membership and there is no snapshot that has one; the directory is incomplete. {advice}", advice = ADVICE)]
+    /// Neither the log nor a snapshot contains a membership.
+    #[error("neither the log nor a snapshot contains a membership; the data directory is incomplete. {advice}", advice = ADVICE)]
     NoMembership,
-    /// The configuration contradicts itself.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
 }

@@ -183,8 +183,8 @@ impl Raft {
         match &self.role {
             RoleState::Failed(why) => Some(why.clone()),
             RoleState::Unformed(formation) if !formation.refused_by.is_empty() => Some(format!(
-                "this data directory is empty, and {} already belong to a cluster that was formed without it. If it is the \
-                 wiped directory of a member, the cluster goes on without it; it cannot come back under its old identity",
+                "this data directory is empty, but the cluster of {} was already formed without it. If a member lost \
+                 its data, the cluster continues without that member, which cannot rejoin until it is replaced",
                 nodes(&formation.refused_by)
             )),
             _ => None,
