@@ -1,6 +1,6 @@
-//! The configuration of one node: what may be set, the defaults, and what contradicts what.
+//! Node configuration: keys, defaults and validation.
 //!
-//! Reading it from a file, the environment and flags is [`load`](NodeConfig::load)'s business; nothing here does I/O.
+//! Build a [`NodeConfig`] in code, or use [`load`](NodeConfig::load) to read one from a file, environment variables and flags.
 
 mod check;
 mod compression;
@@ -41,10 +41,10 @@ pub use tls::TlsMode;
 
 use keys::CLOCK_DRIFT_PPM;
 
-/// Settings of one node, in the sections of the configuration file.
+/// The configuration of one node. Each field corresponds to a section of the configuration file.
 ///
-/// Made in code ([`NodeConfig::new`] and the setters), or read from a file, the environment and flags
-/// ([`NodeConfig::load`]).
+/// Build it in code with [`NodeConfig::new`] and the setters, or read it from a file, environment variables and flags with
+/// [`NodeConfig::load`].
 ///
 /// ```
 /// let config = d_engine::NodeConfig::new(1, "./n1")
@@ -57,34 +57,34 @@ use keys::CLOCK_DRIFT_PPM;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// The node: its id, directory and addresses.
+    /// The node's id, data directory and addresses.
     pub node: NodeSection,
-    /// The cluster it founds or joins.
+    /// The cluster to bootstrap or join.
     pub cluster: ClusterSection,
-    /// Consensus.
+    /// Raft timing and flow control.
     pub raft: RaftSection,
-    /// What callers may ask for.
+    /// Limits on requests and connections.
     pub limits: LimitsSection,
-    /// The log and the data.
+    /// Storage for the log and the data.
     pub storage: StorageSection,
-    /// Snapshots, which let the log be purged and bring a lagging replica up to date.
+    /// Snapshots, which allow the log to be purged and lagging replicas to catch up.
     pub snapshot: SnapshotSection,
-    /// TLS between nodes and for clients.
+    /// TLS for peer and client connections.
     pub tls: TlsSection,
-    /// HTTP for probes, scrapers and browsers.
+    /// HTTP endpoints for probes, metrics scrapers and browsers.
     pub http: HttpSection,
     /// The etcd v3 API.
     pub etcd: EtcdSection,
 }
 
-/// Made in code.
+/// Constructors and setters.
 impl NodeConfig {
-    /// Defaults for node `id`, which stores under `data_dir` and has no network.
+    /// Returns the default configuration for node `id`, with its data in `data_dir` and no network.
     pub fn new(id: NodeId, data_dir: impl Into<PathBuf>) -> Self {
         Self::default().id(id).data_dir(data_dir)
     }
 
-    /// The embedded default: node 1, a cluster of one, no network.
+    /// Returns the configuration of an embedded single-node cluster: node 1, with its data in `data_dir` and no network.
     pub fn for_dir(data_dir: impl Into<PathBuf>) -> Self {
         Self::new(1, data_dir)
     }
@@ -117,14 +117,14 @@ impl NodeConfig {
         self
     }
 
-    /// Sets `cluster.peers`: the founding members, this node included.
+    /// Sets `cluster.peers`, the initial members of the cluster, including this node.
     #[must_use]
     pub fn peers<A: Into<String>>(mut self, peers: impl IntoIterator<Item = (NodeId, A)>) -> Self {
         self.cluster.peers = peers.into_iter().map(|(node, address)| (node, address.into())).collect();
         self
     }
 
-    /// Sets `cluster.join`: a node of the cluster that this one asks to be added to.
+    /// Sets `cluster.join`, the address of any node in the existing cluster that this node should join.
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.cluster.join = Some(address.into());
@@ -138,7 +138,7 @@ impl NodeConfig {
         self
     }
 
-    /// Sets the bounds of election timeouts, in milliseconds.
+    /// Sets the minimum and maximum election timeout, in milliseconds.
     #[must_use]
     pub fn election_timeout_ms(mut self, min: u64, max: u64) -> Self {
         self.raft.election_timeout_min_ms = min;
@@ -160,15 +160,16 @@ impl NodeConfig {
         self
     }
 
-    /// Sets `tls.cert`, `tls.key` and `tls.ca`: the node's certificate, its key, and the authority of the nodes'
-    /// certificates. Connections without TLS are then refused, unless `tls.mode` says otherwise.
+    /// Sets `tls.cert`, `tls.key` and `tls.ca`: the node's certificate, its private key, and the CA that signs node certificates.
+    ///
+    /// The node then refuses plaintext connections, unless `tls.mode` allows them.
     #[must_use]
     pub fn tls(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
         (self.tls.cert, self.tls.key, self.tls.ca) = (Some(cert.into()), Some(key.into()), Some(ca.into()));
         self
     }
 
-    /// Sets `tls.client_ca`: clients need a certificate that an authority in this file has signed.
+    /// Sets `tls.client_ca`, which requires clients to present a certificate signed by a CA in this file.
     #[must_use]
     pub fn tls_client_ca(mut self, ca: impl Into<PathBuf>) -> Self {
         self.tls.client_ca = Some(ca.into());
@@ -182,14 +183,14 @@ impl NodeConfig {
         self
     }
 
-    /// Sets `storage.engine`, for a new directory; [`open`](crate::open()) finds out with which one a directory was made.
+    /// Sets `storage.engine` for a new data directory. [`open`](crate::open()) detects the engine of an existing directory.
     #[must_use]
     pub fn engine(mut self, engine: Engine) -> Self {
         self.storage.engine = Some(engine);
         self
     }
 
-    /// Sets `http.listen`: a second port that answers HTTP/1.1 without TLS and without tokens, for probes and scrapers.
+    /// Sets `http.listen`, a second port that serves HTTP/1.1 without TLS or tokens, for probes and metrics scrapers.
     #[must_use]
     pub fn http_listen(mut self, address: impl Into<String>) -> Self {
         self.http.listen = Some(address.into());
@@ -204,14 +205,14 @@ impl NodeConfig {
     }
 }
 
-/// Seen by the node.
+/// Derived values.
 impl NodeConfig {
-    /// Deadline of every call.
+    /// Returns the timeout that applies to every request, `limits.request_timeout_ms`.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.limits.request_timeout_ms)
     }
 
-    /// Address for peers and clients; empty without a network.
+    /// Returns the address advertised to peers and clients: `node.advertise`, or else `node.listen`. Empty if neither is set.
     pub fn advertised(&self) -> String {
         self.node.advertise.clone().or_else(|| self.node.listen.clone()).unwrap_or_default()
     }

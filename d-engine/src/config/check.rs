@@ -17,10 +17,10 @@ const REQUEST_BATCH_BYTES: usize = 1 << 20;
 const HEADER_BYTES_MIN: u32 = 1 << 10;
 
 impl NodeConfig {
-    /// Every contradiction between the settings.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// All of them at once.
+    /// Returns every value that is out of range or conflicts with another setting.
     pub fn check(&self) -> Result<(), ConfigErrors> {
         let problems = self.problems(&BTreeSet::new());
         let problems: Vec<_> = problems.into_iter().map(|(key, why)| ConfigProblem::new(key, why)).collect();
@@ -55,8 +55,8 @@ impl NodeConfig {
         let (min, max) = (self.raft.election_timeout_min_ms, self.raft.election_timeout_max_ms);
         if max > min && max - min < ELECTION_SPREAD_MIN_MS {
             let why = format!(
-                "must be at least {ELECTION_SPREAD_MIN_MS} ms more than election_timeout_min_ms, so that two nodes seldom ask \
-                 for votes at once: {max} ms < {min} + {ELECTION_SPREAD_MIN_MS} ms"
+                "must exceed election_timeout_min_ms by at least {ELECTION_SPREAD_MIN_MS} ms to avoid split votes: \
+                 {max} ms < {min} + {ELECTION_SPREAD_MIN_MS} ms"
             );
             problems.push(("raft.election_timeout_max_ms".into(), why));
         }
@@ -67,7 +67,8 @@ impl NodeConfig {
         ] {
             if bytes < command {
                 let why = format!(
-                    "must hold the largest command, {command} bytes for limits.max_value_bytes = {value}: {bytes} < {command}"
+                    "must be at least the maximum command size, which is {command} bytes for limits.max_value_bytes = \
+                     {value}; found {bytes}"
                 );
                 problems.push((key.into(), why));
             }
@@ -84,8 +85,8 @@ impl NodeConfig {
         let value = limits.max_value_bytes;
         if command > COMMAND_LEN_MAX {
             let why = format!(
-                "is too large for the network: with limits.max_value_bytes = {value} the largest command has {command} bytes, \
-                 and the wire carries {COMMAND_LEN_MAX}"
+                "is too large for the network protocol: a value of {value} bytes allows commands of {command} bytes, \
+                 but the maximum is {COMMAND_LEN_MAX}"
             );
             problems.push(("limits.max_value_bytes".into(), why));
         }
@@ -97,23 +98,23 @@ impl NodeConfig {
         ] {
             if bytes < longest {
                 let why = format!(
-                    "must hold the longest request, {longest} bytes for limits.max_value_bytes = {value}: {bytes} < {longest}"
+                    "must be at least the maximum request size, which is {longest} bytes for limits.max_value_bytes = \
+                     {value}; found {bytes}"
                 );
                 problems.push((key.into(), why));
             }
         }
         if limits.max_header_bytes < HEADER_BYTES_MIN {
             let why = format!(
-                "must be at least {HEADER_BYTES_MIN}, which gRPC's own headers may take, found {}",
+                "must be at least {HEADER_BYTES_MIN} to fit the standard gRPC headers, found {}",
                 limits.max_header_bytes
             );
             problems.push(("limits.max_header_bytes".into(), why));
         }
         let message = self.raft.max_message_bytes;
         if message > ENTRIES_LEN_MAX {
-            let why = format!(
-                "is too large for the network: {message} > {ENTRIES_LEN_MAX}, which is what one message carries"
-            );
+            let why =
+                format!("is too large for the network protocol: the maximum is {ENTRIES_LEN_MAX}, found {message}");
             problems.push(("raft.max_message_bytes".into(), why));
         }
     }
@@ -125,24 +126,25 @@ impl NodeConfig {
                 Ok(address) if address.ip().is_unspecified() && node.advertise.is_none() => problems.push((
                     "node.advertise".into(),
                     format!(
-                        "is needed because node.listen is {listen}, which is an address of every machine: set the \
-                         host:port under which peers reach this one"
+                        "is required because node.listen is the wildcard address {listen}; set it to the host:port at \
+                         which peers can reach this node"
                     ),
                 )),
                 Ok(_) => {}
                 Err(_) => problems.push((
                     "node.listen".into(),
-                    format!("\"{listen}\" is no address to listen on; write ip:port, such as 127.0.0.1:9081"),
+                    format!("\"{listen}\" is not a valid listen address; use ip:port, such as 127.0.0.1:9081"),
                 )),
             }
         }
         problems.extend(self.etcd.problems());
         if let Some(http) = &self.http.listen {
             let why = match (http.parse::<SocketAddr>(), &node.listen) {
-                (Err(_), _) => format!("\"{http}\" is no address to listen on; write ip:port, such as 127.0.0.1:9091"),
-                (Ok(_), None) => "is of no use without node.listen: this node has no network".to_owned(),
+                (Err(_), _) => format!("\"{http}\" is not a valid listen address; use ip:port, such as 127.0.0.1:9091"),
+                (Ok(_), None) => "requires node.listen; without it, this node has no network".to_owned(),
                 (Ok(address), Some(listen)) if listen == http && address.port() != 0 => {
-                    "is the address of node.listen, which answers HTTP as well; set another one, or none".to_owned()
+                    "is the same as node.listen, which already serves HTTP; use a different address or remove this key"
+                        .to_owned()
                 }
                 _ => String::new(),
             };
@@ -163,14 +165,14 @@ impl NodeConfig {
                 problems.push(("cluster.join".into(), why));
             }
             if !self.cluster.peers.is_empty() {
-                let why = "cannot be set together with cluster.peers: a node either founds a cluster or joins one";
+                let why = "cannot be set together with cluster.peers: a node either bootstraps a cluster or joins one";
                 problems.push(("cluster.join".into(), why.into()));
             }
         }
         let peers = &self.cluster.peers;
         for (place, (node, address)) in peers.iter().enumerate() {
             if *node == 0 {
-                problems.push(("cluster.peers".into(), "node ids are 1 or more, found 0".into()));
+                problems.push(("cluster.peers".into(), "contains node id 0; node ids must be 1 or more".into()));
             }
             if let Err(why) = check_host_port(address) {
                 problems.push(("cluster.peers".into(), format!("node {node}: {why}")));
@@ -193,7 +195,7 @@ impl NodeConfig {
 fn check_host_port(address: &str) -> Result<(), String> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() {
-            Err(format!("{address} is an address of every machine; write the one under which this node is reached"))
+            Err(format!("{address} is a wildcard address; use an address at which others can reach the node"))
         } else {
             Ok(())
         };
@@ -201,7 +203,7 @@ fn check_host_port(address: &str) -> Result<(), String> {
     let good = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && !host.contains(':') && port.parse::<u16>().is_ok());
-    if good { Ok(()) } else { Err(format!("\"{address}\" is no address; write host:port, such as node1:9081")) }
+    if good { Ok(()) } else { Err(format!("\"{address}\" is not a valid address; use host:port, such as node1:9081")) }
 }
 
 #[cfg(test)]
@@ -222,13 +224,13 @@ mod tests {
             .request_timeout_ms(0);
         let text = config.check().unwrap_err().to_string();
         for part in [
-            "raft.election_timeout_min_ms must be at least 3 heartbeats: 200 ms < 3 × 100 ms",
-            "raft.election_timeout_max_ms must be more than election_timeout_min_ms: 200 ms ≤ 200 ms",
-            "node.advertise is needed because node.listen is 0.0.0.0:9081",
-            "cluster.peers must list this node, 4",
+            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals: 200 ms < 3 × 100 ms",
+            "raft.election_timeout_max_ms must be greater than election_timeout_min_ms: 200 ms ≤ 200 ms",
+            "node.advertise is required because node.listen is the wildcard address 0.0.0.0:9081",
+            "cluster.peers must include this node (id 4)",
             "nodes 1 and 2 have the same address, a:1",
             "lists node 2 twice",
-            "\"nowhere\" is no address",
+            "\"nowhere\" is not a valid address",
             "limits.request_timeout_ms must be 1 or more",
         ] {
             assert!(text.contains(part), "missing: {part}\n{text}");
@@ -239,7 +241,7 @@ mod tests {
     fn election_timeouts_that_hardly_differ_are_refused() {
         let check = |max| NodeConfig::for_dir("x").election_timeout_ms(500, max).check();
         let text = check(501).unwrap_err().to_string();
-        assert!(text.contains("must be at least 2 ms more than election_timeout_min_ms"), "{text}");
+        assert!(text.contains("must exceed election_timeout_min_ms by at least 2 ms"), "{text}");
         check(502).unwrap();
     }
 
@@ -252,8 +254,8 @@ mod tests {
         let text = config.clone().listen("127.0.0.1:9081").check().unwrap_err().to_string();
         for part in [
             "limits.max_value_bytes is too large for the network",
-            "limits.max_value_bytes = 8388608 the largest command has 16842816 bytes, and the wire carries 16777216",
-            "raft.max_message_bytes is too large for the network: 33554433 > 33554432",
+            "a value of 8388608 bytes allows commands of 16842816 bytes, but the maximum is 16777216",
+            "raft.max_message_bytes is too large for the network protocol: the maximum is 33554432, found 33554433",
         ] {
             assert!(text.contains(part), "missing: {part}\n{text}");
         }
@@ -267,13 +269,13 @@ mod tests {
         let mut config = NodeConfig::for_dir("x");
         config.limits.max_inflight_bytes = 1 << 20;
         let text = config.check().unwrap_err().to_string();
-        assert!(text.contains("limits.max_inflight_bytes must hold the largest command"), "{text}");
+        assert!(text.contains("limits.max_inflight_bytes must be at least the maximum command size"), "{text}");
     }
 
     #[test]
     fn an_unspecified_address_is_never_advertised() {
         let config = NodeConfig::for_dir("x").listen("0.0.0.0:9081").advertise("[::]:9081");
-        assert!(config.check().unwrap_err().to_string().contains("an address of every machine"));
+        assert!(config.check().unwrap_err().to_string().contains("is a wildcard address"));
         let config = NodeConfig::for_dir("x").listen("0.0.0.0:9081").advertise("node1:9081");
         config.check().unwrap();
         assert_eq!(config.advertised(), "node1:9081");

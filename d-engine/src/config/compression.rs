@@ -6,15 +6,15 @@ use std::str::FromStr;
 use d_engine_core::snapshot::SnapshotCompression;
 use serde::{Deserialize, Serialize};
 
-/// How the snapshots that this node makes are stored. What other nodes made is read whatever this says.
+/// The compression of snapshots that this node takes. Snapshots from other nodes can be read regardless of this setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Compression {
-    /// As they are.
+    /// No compression.
     #[default]
     None,
-    /// Compressed with LZ4, block by block.
+    /// LZ4 block compression.
     Lz4,
 }
 

@@ -5,28 +5,29 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a node keeps its log and its data.
+/// A built-in storage engine, which stores a node's log and data.
 ///
-/// Every build knows the names; [`open`](crate::open()) says which feature an engine needs that is not there.
+/// All variants exist in every build. If an engine was not compiled in, [`open`](crate::open()) fails with an error that names the Cargo
+/// feature to enable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Engine {
-    /// Files; the data are in memory as well.
+    /// Stores the log and the data in files, and keeps all data in memory as well.
     File,
-    /// Memory: a restart loses everything.
+    /// Keeps everything in memory. A restart loses all data.
     Mem,
-    /// RocksDB for data larger than memory, and files for the log.
+    /// Stores the data in RocksDB, so it can be larger than memory, and the log in files.
     Rocksdb,
-    /// sled, experimental: a loss of power may lose data.
+    /// Stores the log and the data in sled. Experimental: a power failure can lose data.
     Sled,
 }
 
 impl Engine {
-    /// All of them.
+    /// All engines, including those that were not compiled in.
     pub const ALL: &[Self] = &[Self::File, Self::Mem, Self::Rocksdb, Self::Sled];
 
-    /// As files and flags have it.
+    /// Returns the name used in configuration files and flags.
     pub fn name(self) -> &'static str {
         match self {
             Self::File => "file",
@@ -36,7 +37,7 @@ impl Engine {
         }
     }
 
-    /// Whether this program was built with it.
+    /// Returns whether the engine was compiled into this program.
     pub fn is_available(self) -> bool {
         match self {
             Self::File => cfg!(feature = "embedded"),

@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 use super::EtcdSection;
 
 impl EtcdSection {
-    /// What is wrong or missing, as key and reason.
+    /// Validates the section and returns each problem as a `(key, reason)` pair.
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();
         let mut add = |key: &str, why: String| problems.push((format!("etcd.{key}"), why));
         if let Some(listen) = self.listen.as_ref().filter(|listen| listen.parse::<SocketAddr>().is_err()) {
-            add("listen", format!("\"{listen}\" is no address to listen on; write ip:port, such as 127.0.0.1:2379"));
+            add("listen", format!("\"{listen}\" is not a valid listen address; use ip:port, such as 127.0.0.1:2379"));
         }
         for url in self.advertise.iter().flat_map(|urls| urls.split(',')).map(str::trim) {
             if !url
                 .split_once("://")
                 .is_some_and(|(scheme, host)| matches!(scheme, "http" | "https") && !host.is_empty())
             {
-                add("advertise", format!("\"{url}\" is no URL; write http://host:port or https://host:port"));
+                add("advertise", format!("\"{url}\" is not a valid URL; use http://host:port or https://host:port"));
             }
         }
         let (cert, key) = (("cert_file", self.cert_file.is_some()), ("key_file", self.key_file.is_some()));
@@ -25,7 +25,7 @@ impl EtcdSection {
             (("trusted_ca_file", self.trusted_ca_file.is_some()), ("client_cert_auth", self.client_cert_auth));
         for ((given, is_given), (needed, is_there)) in [(cert, key), (key, cert), (ca, cert), (auth, ca)] {
             if is_given && !is_there {
-                add(needed, format!("is needed because etcd.{given} is set"));
+                add(needed, format!("is required because etcd.{given} is set"));
             }
         }
         problems

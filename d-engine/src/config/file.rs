@@ -59,7 +59,7 @@ impl File<'_> {
         };
         let statement = statement_at(rest, start_of(error));
         if rest[statement.clone()].trim().is_empty() || content.unread.len() == BROKEN_MAX {
-            let why = format!("from here on, this is no configuration in TOML: {}", error.message());
+            let why = format!("the rest of the file is not valid TOML: {}", error.message());
             content.problems.push(ConfigProblem::new("", why).at(Some(self.place(error.span().unwrap_or_default()))));
             return None;
         }
@@ -73,7 +73,7 @@ impl File<'_> {
         let key = self.key_at(statement.start);
         let (why, span) = match slips::find(text) {
             Some((why, at)) => (why, statement.start + at.start..statement.start + at.end),
-            None => (format!("is no TOML: {}", error.message()), error.span().unwrap_or(statement)),
+            None => (format!("is not valid TOML: {}", error.message()), error.span().unwrap_or(statement)),
         };
         let why = if key.is_some() { why } else { format!("this line {why}") };
         let key = key.unwrap_or_default();
@@ -107,7 +107,7 @@ impl File<'_> {
         let line = line_at(self.text, at);
         let Some(section) = section_of(&self.text[line.clone()]) else {
             let key = self.key_at(line.start).unwrap_or_default();
-            return ConfigProblem::new(key, "is set a second time").at(Some(self.place(line)));
+            return ConfigProblem::new(key, "is set more than once").at(Some(self.place(line)));
         };
         let begins = |line: &str| {
             section_of(line) == Some(section)
@@ -115,7 +115,7 @@ impl File<'_> {
         };
         let first = self.text[..line.start].lines().position(begins).map_or(0, |line| line + 1);
         let why = format!(
-            "this line begins the section [{section}] again; put its keys together, where it begins in line {first}"
+            "this line repeats the section [{section}]; move its keys to the first occurrence, on line {first}"
         );
         ConfigProblem::new("", why).at(Some(self.place(line)))
     }
@@ -225,7 +225,7 @@ fn plain(value: &Spanned<DeValue<'_>>) -> Value {
             pairs.sort_by_key(|(key, _)| key.span().start);
             Value::Table(pairs.into_iter().map(|(key, value)| (key.get_ref().to_string(), plain(value))).collect())
         }
-        DeValue::Float(_) => Value::Other("a fraction"),
+        DeValue::Float(_) => Value::Other("a floating-point number"),
         DeValue::Datetime(_) => Value::Other("a date"),
     }
 }

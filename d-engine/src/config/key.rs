@@ -5,7 +5,7 @@ use super::unit::Unit;
 use super::value::{SettingValue, Value};
 use super::{NodeConfig, TlsSection};
 
-/// What may be set, and what is to be known about it.
+/// The description of one configuration key: its name, meaning, type, unit, range and default.
 #[derive(Debug)]
 pub struct Key {
     pub(super) name: &'static str,
@@ -61,17 +61,17 @@ impl Facts {
     }
 }
 
-/// Every key, section by section.
+/// Returns all configuration keys, grouped by section.
 pub fn keys() -> &'static [Key] {
     KEYS
 }
 
-/// The key `section.name`, whatever the case of its letters.
+/// Looks up a key by its full name, `section.name`, ignoring case.
 pub fn key(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
-/// What a section is about, in one sentence.
+/// Returns a one-line description of a section, or `None` if there is no such section.
 pub fn section_about(section: &str) -> Option<&'static str> {
     SECTIONS.iter().find(|(name, _)| *name == section).map(|(_, text)| first_line(text))
 }
@@ -81,48 +81,48 @@ fn first_line(text: &'static str) -> &'static str {
 }
 
 impl Key {
-    /// `section.name`.
+    /// Returns the full name, `section.name`.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// The section in which it stands.
+    /// Returns the name of the key's section.
     pub fn section(&self) -> &'static str {
         self.name.split_once('.').map_or("", |(section, _)| section)
     }
 
-    /// Its name within the section.
+    /// Returns the name without the section.
     pub fn name_in_section(&self) -> &'static str {
         self.name.split_once('.').map_or(self.name, |(_, name)| name)
     }
 
-    /// The variable of the environment that sets it.
+    /// Returns the name of the environment variable that sets the key.
     pub fn variable(&self) -> String {
         format!("D_ENGINE__{}", self.name.to_uppercase().replace('.', "__"))
     }
 
-    /// What it means, in one line without a full stop.
+    /// Returns a one-line description without a trailing full stop.
     pub fn about(&self) -> &'static str {
         first_line(self.text).trim_end_matches('.')
     }
 
-    /// What else is to be known about it; often nothing.
+    /// Returns the rest of the description, which may be empty.
     pub fn details(&self) -> String {
         let lines: Vec<&str> = self.text.lines().skip(1).map(str::trim).filter(|line| !line.is_empty()).collect();
         lines.join(" ")
     }
 
-    /// What a value looks like, such as `a whole number`.
+    /// Returns the type of the value in words, such as `a whole number`.
     pub fn form(&self) -> &'static str {
         (self.form)()
     }
 
-    /// The unit of a number.
+    /// Returns the unit of a numeric key, if it has one.
     pub fn unit(&self) -> Option<&'static str> {
         self.facts.unit.map(Unit::name)
     }
 
-    /// The least and the greatest value, as in `1 or more`; `None`: any that the form allows.
+    /// Returns the allowed range in words, such as `1 or more`, or `None` if any value of the type is allowed.
     pub fn bounds(&self) -> Option<String> {
         let Facts { least, most, .. } = self.facts;
         match (least, most) {
@@ -133,24 +133,24 @@ impl Key {
         }
     }
 
-    /// The default as flags take it; `None`: it is not set.
+    /// Returns the default in command-line syntax, or `None` if the key is unset by default.
     pub fn default_value(&self) -> Option<String> {
         let config = NodeConfig::default();
         let value = (self.value)(&config);
         Some(value.shown()).filter(|shown| !value.is_unset() && !shown.is_empty())
     }
 
-    /// A value, for a key without a default.
+    /// Returns an example value for a key that has no default.
     pub fn example(&self) -> Option<&'static str> {
         self.facts.example
     }
 
-    /// A value of this key for people: `16777216` is `16 MiB`. `None` if it is as readable as it is.
+    /// Formats a value of this key with a larger unit, such as `16 MiB` for `16777216`. Returns `None` if no larger unit fits.
     pub fn readable(&self, value: &str) -> Option<String> {
         self.facts.unit?.readable(value.parse().ok()?)
     }
 
-    /// Keys whose values say what this one may be.
+    /// Returns the keys that constrain the value of this one.
     pub fn related(&self) -> &'static [&'static str] {
         self.facts.related
     }

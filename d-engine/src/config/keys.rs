@@ -4,9 +4,9 @@
 //! `d-engine config`, the commented file of `d-engine config init`, the help of `d-engine serve`, and the page
 //! docs/configuration.md, which `cargo xtask book --update` writes.
 //!
-//! To add a key, add its row. The first line of its comment stands in lists; what follows an empty line is for those who ask for
-//! more. A number takes its unit from `MS`, `SECONDS`, `BYTES`…, and its bounds from `from` and `to`. What two keys must be to each
-//! other is checked in `check.rs`, and `with` names the other one.
+//! To add a key, add its row. The first line of its comment is the summary shown in lists; the text after an empty line is shown on
+//! request. A number gets its unit from `MS`, `SECONDS`, `BYTES`…, and its bounds from `from` and `to`. Constraints between two keys are
+//! checked in `check.rs`, and `with` names the other key.
 
 use std::path::PathBuf;
 
@@ -23,217 +23,221 @@ use super::{Compression, Engine, TlsMode};
 pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
 
 sections! {
-    /// The node: its id, directory and addresses.
+    /// The node's id, data directory and addresses.
     node: NodeSection {
         /// Node id, unique in the cluster.
         id: NodeId = 1, PLAIN.from(1);
-        /// Directory of everything the node stores.
+        /// Directory in which the node stores its data.
         ///
-        /// A program that gives a node other stores finds only the node's snapshots there, in `snapshots`; with storage in memory not
-        /// even these.
+        /// If an application supplies its own stores, the node uses this directory only for snapshots, in the subdirectory `snapshots`.
+        /// With in-memory storage it is not used at all.
         data_dir: PathBuf = PathBuf::from("data");
-        /// Address to serve on, as ip:port.
+        /// Address to listen on, as ip:port.
         ///
-        /// Without one there is no network; `d-engine serve` then takes 127.0.0.1:9081.
+        /// If unset, an embedded node has no network, and `d-engine serve` listens on 127.0.0.1:9081.
         listen: Option<String> = None, PLAIN.like("10.0.0.1:9081");
-        /// Address for peers and clients, as host:port.
+        /// Address advertised to peers and clients, as host:port.
         ///
-        /// Without one it is the address to serve on. It is needed where that is an address of every machine, such as 0.0.0.0, and
-        /// where others reach this node under a name or through a forwarded port.
+        /// Defaults to the listen address. Set it if the node listens on a wildcard address such as 0.0.0.0, or is reached through a host
+        /// name or a forwarded port.
         advertise: Option<String> = None, PLAIN.like("node1.example:9081").with(&["node.listen"]);
     }
 
-    /// The cluster this node founds or joins.
+    /// The cluster to bootstrap or join.
     cluster: ClusterSection {
-        /// The founding members, this node included; ignored once the directory is formed.
+        /// Initial members of a new cluster, including this node.
         ///
-        /// A list of id=host:port, the same on every node. Empty: a cluster of one. Later the list only helps to find the others.
+        /// A list of id=host:port that must be the same on every node. An empty list bootstraps a single-node cluster. After bootstrap, the
+        /// list does not affect the membership and is only used to find the other nodes.
         peers: Vec<(NodeId, String)> as "super::value::peer_map" = Vec::new(),
             PLAIN.like("1=10.0.0.1:9081,2=10.0.0.2:9081,3=10.0.0.3:9081").with(&["node.id"]);
-        /// A node of an existing cluster, as host:port, at which an empty directory asks to be added.
+        /// Address of any node in an existing cluster to join, as host:port.
         ///
-        /// Such a node founds no cluster.
+        /// A node with an empty data directory asks that cluster to add it, instead of bootstrapping a new one.
         join: Option<String> = None, PLAIN.like("10.0.0.1:9081").with(&["cluster.peers"]);
-        /// Lets storage that does not survive a power cut vote in a cluster of more than one node.
+        /// Allow a node whose storage can lose data in a power failure to vote in a multi-node cluster.
         ///
-        /// Such a node forgets what it has promised, and the cluster may then lose acknowledged writes.
+        /// Such a node can forget its votes and log entries, which can cause the cluster to lose acknowledged writes.
         allow_unsafe_voters: bool = false;
     }
 
-    /// Consensus.
+    /// Raft timing and flow control.
     raft: RaftSection {
-        /// Lower bound of election timeouts.
+        /// Minimum election timeout.
         ///
-        /// After the loss of a leader, writes wait for about this time and an election. 5 to 10 heartbeats are a good value, 3 are the
-        /// least. The leader shares its own with the cluster, so that it can be changed by restarting one node after the other,
-        /// once all of them run the same version.
+        /// When the leader fails, writes stall for about this long, plus the time for an election. It must be at least 3 heartbeat
+        /// intervals; 5 to 10 are recommended. The leader shares its value with the cluster, so you can change it with a rolling restart
+        /// once all nodes run the same version.
         election_timeout_min_ms: u64 = 500, MS.with(&["raft.heartbeat_interval_ms"]);
-        /// Upper bound of election timeouts.
+        /// Maximum election timeout.
         ///
-        /// About twice the lower one, so that two nodes seldom ask for votes at once.
+        /// Set it to about twice the minimum to make split votes unlikely.
         election_timeout_max_ms: u64 = 1000, MS.with(&["raft.election_timeout_min_ms"]);
-        /// Time between heartbeats of an idle leader.
+        /// Interval between heartbeats from an idle leader.
         ///
-        /// More than the round trip between the two nodes that are farthest apart.
+        /// It should be longer than the longest round-trip time between any two nodes.
         heartbeat_interval_ms: u64 = 100, MS.from(1);
-        /// How much faster or slower than true time a clock may run, for leases.
+        /// Maximum clock drift that leader leases tolerate.
         ///
-        /// chrony corrects a clock by up to 100,000 parts per million.
+        /// The default covers chrony, which slews a clock by up to 100,000 parts per million.
         clock_drift_ppm: u32 = CLOCK_DRIFT_PPM, PPM.to(400_000);
-        /// Lets this node, while it leads, answer reads that ask for it by its lease.
+        /// Serve lease reads while this node is the leader.
         ///
-        /// Such a read takes no round of messages, at the price of trusting that clocks differ by `clock_drift_ppm` at most and do
-        /// not stop. Without it, these reads are answered as linearizable ones.
+        /// A lease read needs no network round trip, but is only correct if clocks never stop and drift by no more than `clock_drift_ppm`.
+        /// If this is off, lease reads are served as linearizable reads.
         lease_reads: bool = false;
-        /// Messages under way to one follower, at most.
+        /// Maximum number of messages in flight to one follower.
         max_inflight_messages: usize = 64, PLAIN.from(1);
-        /// Bytes of entries under way to one follower, at most.
+        /// Maximum size of the entries in flight to one follower.
         ///
-        /// At least bandwidth times round trip.
+        /// For full throughput, set it to at least the bandwidth multiplied by the round-trip time.
         max_inflight_bytes: usize = 16 << 20, BYTES.from(1);
-        /// Bytes of entries in one message.
+        /// Maximum size of the entries in one message.
         ///
-        /// Less on slow lines, where a heartbeat would wait behind them.
+        /// Reduce it on slow links, where large messages delay heartbeats.
         max_message_bytes: usize = 1 << 20, BYTES.from(1);
-        /// Bytes of entries that are not applied yet, at most; beyond, writes are refused as busy.
+        /// Maximum size of the entries waiting to be applied; further writes are rejected as busy.
         max_unapplied_bytes: usize = 64 << 20, BYTES.with(&["limits.max_value_bytes"]);
     }
 
-    /// What callers may ask for.
+    /// Limits on requests and connections.
     limits: LimitsSection {
-        /// Bytes of one value.
+        /// Maximum size of a value.
         max_value_bytes: usize = 1 << 20, BYTES.from(1);
-        /// Writes and reads under way, at most; beyond, callers are refused as busy at once.
+        /// Maximum number of reads and writes in flight; further requests are rejected as busy.
         ///
-        /// Counted from the call to its answer, also while no leader is known.
+        /// A request counts from its arrival until its response, including any time spent waiting for a leader.
         max_inflight_proposals: usize = 1 << 16, PLAIN.from(1);
-        /// Bytes of the commands and queries of calls under way, at most; beyond, callers are refused as busy.
+        /// Maximum size of the commands and queries in flight; further requests are rejected as busy.
         max_inflight_bytes: usize = 256 << 20, BYTES.with(&["limits.max_value_bytes"]);
-        /// Messages of peers that wait to be handled, at most; beyond, they are dropped, which Raft tolerates.
+        /// Maximum number of queued messages from peers; further messages are dropped, which Raft tolerates.
         max_waiting_messages: usize = 1 << 14, PLAIN.from(1);
-        /// Deadline of every call.
+        /// Timeout for each request.
         ///
-        /// Several elections, so that calls outlast the loss of a leader.
+        /// Allow time for several elections, so that requests survive a leader failure.
         request_timeout_ms: u64 = 5000, MS.from(1);
-        /// Connections of all clients, at most.
+        /// Maximum number of client connections.
         ///
-        /// Further ones are refused, as with every limit that follows: the refusal names the key.
+        /// Further connections are refused. For this and the following limits, the error names the key that was exceeded.
         max_connections: usize = ServerLimits::default().connections, PLAIN.from(1);
-        /// Connections from one IP address, at most.
+        /// Maximum number of connections from one IP address.
         max_connections_per_address: usize = ServerLimits::default().connections_per_address, PLAIN.from(1);
-        /// Calls and watches that one connection may have open; half of them may be watches.
+        /// Maximum number of concurrent requests and watches per connection; up to half may be watches.
         max_streams_per_connection: u32 = ServerLimits::default().streams_per_connection, PLAIN.from(1);
-        /// Watches of all clients, at most.
+        /// Maximum number of watches across all clients.
         max_watches: usize = ServerLimits::default().watches;
-        /// Bytes of the headers of one call.
+        /// Maximum size of the headers of one request.
         max_header_bytes: u32 = ServerLimits::default().header_bytes, BYTES;
-        /// Bytes of one request, or of one batch of pipelined ones.
+        /// Maximum size of one request, or of one batch of pipelined requests.
         max_request_bytes: usize = ServerLimits::default().request_bytes, BYTES.with(&["limits.max_value_bytes"]);
-        /// Bytes of requests that have arrived in part, at most; beyond, the one that began first is refused.
+        /// Maximum total size of partially received requests; above it, the oldest one is rejected.
         max_partial_bytes: usize = ServerLimits::default().partial_bytes, BYTES.with(&["limits.max_value_bytes"]);
-        /// Bytes of answers that clients have not taken yet, at most.
+        /// Maximum total size of the responses that clients have not read yet.
         ///
-        /// Beyond, the connection that leaves most of them unread is closed.
+        /// Above this limit, the connection with the most unread data is closed.
         max_unread_bytes: usize = ServerLimits::default().unread_bytes, BYTES;
-        /// Time in which a request must arrive, from its first byte to its last.
+        /// Time allowed to receive a request, from its first byte to its last.
         receive_timeout_ms: u64 = ServerLimits::default().receive_timeout.as_millis() as u64, MS.from(1);
-        /// Requests from one IP address in a second; 0: any number.
+        /// Maximum number of requests per second from one IP address; 0 means unlimited.
         max_requests_per_s: u32 = ServerLimits::default().requests_per_s;
     }
 
-    /// The log and the data.
+    /// Storage for the log and the data.
     storage: StorageSection {
-        /// Storage engine: where the node keeps its log and its data.
+        /// Storage engine for the log and the data.
         ///
-        /// `file`: files, with the data in memory as well. `rocksdb`: the log in files, and data that may be larger than memory in RocksDB.
-        /// `mem`: memory; a restart loses everything. `sled`: experimental; a loss of power may lose data. A directory stays with the engine
-        /// that it was made with, and is started with that one if this key is not set. A new directory is then made with `file`.
+        /// `file` stores both in files and keeps all data in memory as well. `rocksdb` stores the log in files and the data in RocksDB, so
+        /// the data can be larger than memory. `mem` loses everything on restart. `sled` is experimental and can lose data in a power
+        /// failure. The engine of a data directory cannot be changed. If this key is unset, an existing directory keeps its engine and a
+        /// new one uses `file`.
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
-        /// Bytes of memory for data that are read again, with the engines rocksdb and sled.
+        /// Size of the read cache of the rocksdb and sled engines.
         ///
-        /// More makes reads of data larger than memory faster. RocksDB takes up to 64 MiB more for fresh writes.
+        /// A larger cache speeds up reads when the data does not fit in memory. RocksDB uses up to 64 MiB more for write buffers.
         cache_bytes: u64 = 256 << 20, BYTES.from(1 << 20);
-        /// Bytes of recent entries kept in memory for followers and for applying.
+        /// Size of the in-memory cache of recent log entries, used to replicate and apply them.
         tail_bytes: usize = 16 << 20, BYTES;
-        /// Bytes read from the log at once, where the entries are no longer in memory.
+        /// Size of each read from the log when the entries are no longer in memory.
         read_chunk_bytes: usize = 1 << 20, BYTES.from(1);
-        /// Bytes of the log's longest segment.
+        /// Maximum size of a log segment.
         ///
-        /// Purging frees whole segments, so less saves space and costs more changes of file.
+        /// Purging frees whole segments, so smaller segments save disk space but the log switches files more often.
         segment_bytes_max: u64 = 64 << 20, BYTES;
     }
 
-    /// Snapshots, which let the log be purged and bring a lagging replica up to date.
+    /// Snapshots, which allow the log to be purged and lagging replicas to catch up.
     ///
-    /// One is built in the background once the log has grown by any of the thresholds since the last one.
+    /// The node takes a snapshot in the background whenever one of the thresholds is reached.
     snapshot: SnapshotSection {
-        /// Entries applied since the last snapshot that make another one due.
+        /// Number of applied entries that triggers a snapshot.
         entries: u64 = 1_000_000, PLAIN.from(1);
-        /// Bytes of entries applied since the last snapshot that make another one due.
+        /// Total size of applied entries that triggers a snapshot.
         ///
-        /// Never fewer than the last snapshot has, so that a large state is not written more often than the log.
+        /// If the previous snapshot is larger, its size is used instead, so that snapshots of a large state do not write more data than the
+        /// log does.
         bytes: u64 = 256 << 20, BYTES.from(1);
-        /// Time since the last snapshot that makes another one due, if anything was applied; 0: time does not matter.
+        /// Time since the last snapshot that triggers a new one, if any entries were applied; 0 disables this.
         interval_s: u64 = 0, SECONDS;
-        /// How many snapshots are kept on disk.
+        /// Number of snapshots to keep on disk.
         kept: usize = 2, PLAIN.from(1);
-        /// Entries that stay in the log behind a snapshot, at most, for replicas that still need them.
+        /// Maximum number of log entries retained before a snapshot for lagging replicas.
         ///
-        /// A replica that needs more gets a snapshot instead.
+        /// A replica that is further behind receives a snapshot instead.
         max_entries_behind: u64 = 1 << 20;
-        /// Bytes of a snapshot sent to one replica in a second, at most.
+        /// Maximum rate at which a snapshot is sent to one replica.
         ///
-        /// More lets an empty node catch up sooner, and takes bandwidth from writes.
+        /// A higher rate lets a new node catch up sooner, but leaves less bandwidth for writes.
         transfer_bytes_per_s: u64 = 32 << 20, BYTES_PER_S.from(1);
-        /// How snapshots are stored.
+        /// Compression of snapshots.
         ///
-        /// Heeded by the built-in key-value machine where the node opens it. What other nodes made is read whatever this says.
+        /// Applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from other nodes
+        /// can be read regardless of this setting.
         compression: Compression = Compression::None;
     }
 
-    /// TLS between nodes and for clients. Files are PEM or DER, and may be replaced while the node runs.
+    /// TLS for peer and client connections. Files are PEM or DER, and can be replaced while the node is running.
     tls: TlsSection {
-        /// Whether connections are encrypted; by default required with certificates, off without.
+        /// Whether connections use TLS; defaults to required if a certificate is set, and to off otherwise.
         ///
-        /// `optional` is for the time in which a running cluster is moved to TLS or back, node by node.
+        /// Use `optional` while you turn TLS on or off in a running cluster with a rolling restart.
         mode: Option<TlsMode> = None, PLAIN.like("required").with(&["tls.cert"]);
-        /// The node's certificate, with those between it and its authority.
+        /// The node's certificate, followed by any intermediate certificates.
         cert: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem");
-        /// The certificate's private key.
+        /// The private key of the node's certificate.
         key: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["tls.cert"]);
-        /// The authorities that sign nodes' certificates.
+        /// The CAs that sign node certificates.
         ca: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/nodes-ca.pem").with(&["tls.cert"]);
-        /// The authorities that sign clients' certificates; without them, clients need none.
+        /// The CAs that sign client certificates; if unset, clients do not need a certificate.
         client_ca: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["tls.cert"]);
     }
 
-    /// HTTP for probes, scrapers and browsers, which the node's port answers as well.
+    /// HTTP endpoints for probes, metrics scrapers and browsers. The node's main port also serves them.
     http: HttpSection {
-        /// Address of a second port, as ip:port, for HTTP/1.1 alone: without TLS and without tokens.
+        /// Address of a second port that serves only HTTP/1.1, without TLS or tokens, as ip:port.
         ///
-        /// For probes and scrapers that have no certificate. Keep it inside a network that you trust.
+        /// Intended for probes and scrapers that have no certificate. Expose it only to a trusted network.
         listen: Option<String> = None, PLAIN.like("127.0.0.1:9091").with(&["node.listen"]);
     }
 
-    /// The etcd v3 API, which `d-engine serve` and the crate d-engine-etcd serve on a separate port.
+    /// The etcd v3 API, served on a separate port by `d-engine serve` and the d-engine-etcd crate.
     etcd: EtcdSection {
-        /// Address to serve the etcd v3 API on, as ip:port.
+        /// Address to listen on for the etcd v3 API, as ip:port.
         ///
-        /// Turns history on for the cluster. Every member must be of a version that has this key.
+        /// Setting it turns on history for the whole cluster. Every member must run a version that supports this key.
         listen: Option<String> = None, PLAIN.like("127.0.0.1:2379");
-        /// URLs at which etcd clients reach this node, separated by commas.
+        /// Comma-separated URLs advertised to etcd clients.
         ///
-        /// Without them it is the address to serve on; for 0.0.0.0, the host of `node.advertise` with that port.
+        /// Defaults to the listen address. If that is 0.0.0.0, the host of `node.advertise` is used with the etcd port.
         advertise: Option<String> = None, PLAIN.like("https://node1.example:2379").with(&["etcd.listen"]);
-        /// The certificate of the etcd port, which then takes only TLS.
+        /// The certificate of the etcd port; if set, the port accepts only TLS.
         ///
-        /// The section `tls` does not apply to this port.
+        /// The `tls` section does not apply to this port.
         cert_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem").with(&["etcd.key_file"]);
         /// The private key of the etcd port's certificate.
         key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["etcd.cert_file"]);
-        /// The authorities that sign etcd clients' certificates; with them, every client needs one.
+        /// The CAs that sign etcd client certificates; if set, every client must present a certificate.
         trusted_ca_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["etcd.cert_file"]);
-        /// Takes an etcd client without a token for the user that the common name of its certificate names.
+        /// Authenticate an etcd client that sends no token as the user named by its certificate's common name.
         client_cert_auth: bool = false, PLAIN.with(&["etcd.trusted_ca_file"]);
     }
 }

@@ -13,40 +13,42 @@ use crate::util::text::decode;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
 
-/// One setting, its value, and where the value came from.
+/// A setting with its effective value and the source of that value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Explained {
     /// The key, as `section.name`.
     pub key: &'static str,
-    /// What it means.
+    /// A one-line description of the key.
     pub about: &'static str,
-    /// The value in effect.
+    /// The effective value.
     pub value: String,
-    /// Where it came from.
+    /// The source of the value.
     pub origin: Origin,
 }
 
-/// Where a value came from.
+/// The source of a setting's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Origin {
-    /// It is not set.
+    /// The key was not set, so the default applies.
     Default,
-    /// A line of the file, from 1.
+    /// The configuration file, at this line (starting at 1).
     File(usize),
-    /// The environment variable of this name.
+    /// The environment variable with this name.
     Environment(String),
-    /// A flag, or code.
+    /// An override, such as a command-line flag.
     Override,
 }
 
 impl NodeConfig {
-    /// Reads `path`, then the variables `D_ENGINE__SECTION__KEY` of `environment`, then `overrides` (`section.key`, value);
-    /// later ones win. Other variables are not looked at.
+    /// Loads a configuration from a file, environment variables and overrides.
+    ///
+    /// Later sources take precedence: first the file at `path`, then the `D_ENGINE__SECTION__KEY` variables in `environment`, then
+    /// `overrides`, which are `(section.key, value)` pairs. Other environment variables are ignored.
     ///
     /// # Errors
-    /// Everything that is wrong, at once: unreadable file, unknown keys, wrong types, contradictions.
+    /// Returns all problems at once: an unreadable file, unknown keys, values of the wrong type and conflicting settings.
     pub fn load(
         path: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -55,20 +57,20 @@ impl NodeConfig {
         Self::load_explained(path, environment, overrides).map(|(config, _)| config)
     }
 
-    /// Reads the text of a configuration file, which errors call `name`.
+    /// Parses a configuration from TOML text. `name` is the file name shown in errors.
     ///
     /// # Errors
-    /// As [`load`](NodeConfig::load).
+    /// Same as [`load`](NodeConfig::load).
     pub fn from_toml(name: &str, text: &str) -> Result<Self, ConfigErrors> {
         let mut loader = Loader::default();
         loader.read_text(name, text.into());
         loader.finish().map(|(config, _)| config)
     }
 
-    /// [`load`](NodeConfig::load), with every setting's value and origin.
+    /// Like [`load`](NodeConfig::load), but also returns the value and source of every setting.
     ///
     /// # Errors
-    /// As [`load`](NodeConfig::load).
+    /// Same as [`load`](NodeConfig::load).
     pub fn load_explained(
         path: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -105,9 +107,7 @@ impl Loader {
         let name = path.display().to_string();
         match std::fs::read(path) {
             Ok(bytes) => self.read_text(&name, bytes),
-            Err(error) => {
-                self.problems.push(ConfigProblem::new("", format!("the file {name} cannot be read: {error}")))
-            }
+            Err(error) => self.problems.push(ConfigProblem::new("", format!("cannot read {name}: {error}"))),
         }
     }
 
@@ -122,7 +122,7 @@ impl Loader {
         for (name, value, place) in content.settings {
             // Two keys in TOML, if they differ in case.
             if let Some(Place::File { line, .. }) = key(&name).and_then(|key| self.places.get(key.name)) {
-                let why = format!("is set a second time; the first is line {line}");
+                let why = format!("is set more than once; it was first set on line {line}");
                 self.problems.push(ConfigProblem::new(name, why).at(Some(place)));
             } else {
                 self.set(&name, &value, place);
@@ -183,15 +183,15 @@ impl Loader {
 fn unknown(name: &str) -> String {
     let section = name.to_ascii_lowercase();
     if section_about(&section).is_some() {
-        return format!("is a section: write [{section}], and its keys below it");
+        return format!("is a section: write [{section}] with its keys below it");
     }
     match nearest(name) {
         Some(near) if !name.contains('.') && near.ends_with(&format!(".{}", name.to_ascii_lowercase())) => {
             let (section, key) = near.split_once('.').unwrap_or((near, near));
-            format!("stands outside of its section; write it below [{section}], or as {section}.{key}")
+            format!("is outside its section; write it below [{section}], or as {section}.{key}")
         }
-        Some(near) => format!("is no known key; did you mean {near}?"),
-        None => "is no known key".to_owned(),
+        Some(near) => format!("is not a known key; did you mean {near}?"),
+        None => "is not a known key".to_owned(),
     }
 }
 
@@ -257,12 +257,12 @@ id = 1
         for part in [
             "the configuration has 6 errors:",
             "node.id must be a whole number, 0 or more, found \"one\"\n    --> node.toml:2:1\n      |\n    2 | id = \"one\"\n      | ^^^^^^^^^^\n",
-            "raft.electon_timeout_min_ms is no known key; did you mean raft.election_timeout_min_ms?\n    --> node.toml:4:1",
+            "raft.electon_timeout_min_ms is not a known key; did you mean raft.election_timeout_min_ms?\n    --> node.toml:4:1",
             "    4 | electon_timeout_min_ms = 300\n      | ^^^^^^^^^^^^^^^^^^^^^^\n",
-            "raft.election_timeout_min_ms must be at least 3 heartbeats: 500 ms < 3 × 200 ms\n    --> node.toml:5:1",
+            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals: 500 ms < 3 × 200 ms\n    --> node.toml:5:1",
             "limits.request_timeout_ms must be a whole number, 0 or more, found the integer -1\n    --> node.toml:7:1",
-            "nod.id is no known key; did you mean node.id?",
-            "raft.max_message_bytes must be a whole number, 0 or more, found \"many\"; write bytes, or a text such as \"64KiB\" or \
+            "nod.id is not a known key; did you mean node.id?",
+            "raft.max_message_bytes must be a whole number, 0 or more, found \"many\"; use bytes, or a string such as \"64KiB\" or \
              \"16MiB\"\n    --> given as a flag",
         ] {
             assert!(shown.contains(part), "missing: {part}\n{shown}");
@@ -323,7 +323,7 @@ max_conections = 7
         for part in [
             "node.id has two equals signs",
             "node.listen needs quotes: \"127.0.0.1:9081\"",
-            "cluster.peers is a list whose ] is missing",
+            "cluster.peers is missing the closing ]",
             "raft.heartbeat_interval_ms needs an equals sign",
             "raft.max_inflight_messages must be 1 or more, found 0",
             "did you mean limits.max_connections?",
@@ -336,16 +336,19 @@ max_conections = 7
     fn a_broken_list_ends_where_the_next_key_begins() {
         let (lines, shown) = wrong_lines("[cluster]\npeers = [\n  \"1=a:1\"\n  \"2=b:2\",\n]\njon = \"c:3\"\n");
         assert_eq!(lines.len(), 2, "{shown}");
-        assert!(shown.contains("cluster.jon is no known key"), "{shown}");
+        assert!(shown.contains("cluster.jon is not a known key"), "{shown}");
     }
 
     #[test]
     fn a_section_or_a_key_that_comes_twice_is_named_with_its_first_place() {
         let (lines, shown) = wrong_lines("[raft]\nlease_reads = true\n[node]\nid = 1\n[raft]\nlease_reads = true\n");
         assert_eq!(lines, [5, 6], "{shown}");
-        assert!(shown.contains("begins the section [raft] again") && shown.contains("begins in line 1"), "{shown}");
+        assert!(
+            shown.contains("repeats the section [raft]") && shown.contains("first occurrence, on line 1"),
+            "{shown}"
+        );
         let (lines, shown) = wrong_lines("[node]\nid = 1\n[Node]\nID = 2\n");
-        assert!(lines == [4] && shown.contains("is set a second time; the first is line 2"), "{shown}");
+        assert!(lines == [4] && shown.contains("is set more than once; it was first set on line 2"), "{shown}");
     }
 
     #[test]
@@ -362,7 +365,10 @@ max_conections = 7
     #[test]
     fn what_follows_from_a_wrong_value_is_no_further_mistake() {
         let (_, shown) = wrong_lines("[raft]\nelection_timeout_min_ms = 200\nheartbeat_interval_ms = 5O\n");
-        assert!(shown.contains("has an error") && shown.contains("raft.heartbeat_interval_ms is no number"), "{shown}");
+        assert!(
+            shown.contains("has an error") && shown.contains("raft.heartbeat_interval_ms is not a number"),
+            "{shown}"
+        );
     }
 
     #[test]
@@ -374,6 +380,6 @@ max_conections = 7
     #[test]
     fn a_file_of_another_kind_is_given_up_soon() {
         let (lines, shown) = wrong_lines(&"<p>no configuration</p>\n".repeat(2000));
-        assert!(lines.len() < 30 && shown.contains("from here on, this is no configuration"), "{shown}");
+        assert!(lines.len() < 30 && shown.contains("the rest of the file is not valid TOML"), "{shown}");
     }
 }

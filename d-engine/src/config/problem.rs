@@ -6,47 +6,47 @@ use std::fmt;
 const SHOWN_MAX: usize = 160;
 const SHOWN_BEFORE: usize = 40;
 
-/// Everything that is wrong with a configuration.
+/// All problems found in a configuration. The `Display` output shows each one with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
     problems: Vec<ConfigProblem>,
 }
 
-/// One thing that is wrong.
+/// One problem in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConfigProblem {
-    /// The key, as `section.name`; empty where a file cannot be read at all.
+    /// The key, as `section.name`. Empty if the problem does not concern one key, as with an unreadable file.
     pub key: String,
-    /// What is wrong, with the values involved.
+    /// A description of the problem, including the values involved.
     pub why: String,
-    /// Where it was set; `None`: nowhere, or in code.
+    /// Where the key was set. `None` if it was not set, or was set in code.
     pub place: Option<Place>,
 }
 
-/// Where a setting stands.
+/// The location at which a key was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Place {
-    /// In a file.
+    /// A configuration file.
     File {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Column in characters, from 1.
+        /// The column in characters, starting at 1.
         column: usize,
-        /// How many characters it takes.
+        /// The length of the offending text, in characters.
         width: usize,
-        /// The line itself.
+        /// The text of the line.
         text: String,
     },
-    /// In the environment.
+    /// An environment variable.
     Environment {
-        /// The variable.
+        /// The name of the variable.
         variable: String,
     },
-    /// On the command line or in code.
+    /// An override, such as a command-line flag.
     Override,
 }
 
@@ -55,7 +55,7 @@ impl ConfigErrors {
         Self { problems }
     }
 
-    /// The problems, in the order in which they were found.
+    /// Returns the individual problems.
     pub fn problems(&self) -> &[ConfigProblem] {
         &self.problems
     }

@@ -15,22 +15,23 @@ pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
     let line = code.lines().next().unwrap_or_default().trim_end();
     let whole = begin..begin + line.len();
     if let Some(mark) = [";", "//", "--"].into_iter().find(|mark| code.starts_with(mark)) {
-        return Some((format!("begins with \"{mark}\": a comment begins with #"), begin..begin + mark.len()));
+        return Some((format!("starts with \"{mark}\", but TOML comments start with #"), begin..begin + mark.len()));
     }
     if let Some((at, char)) = statement.char_indices().find(|(_, char)| QUOTES.contains(*char)) {
-        let why = format!("has the quote {char}, as a word processor makes it; write \" or '");
+        let why = format!("contains the typographic quote {char}; use \" or '");
         return Some((why, at..at + char.len_utf8()));
     }
     let is_odd = |char: char| INVISIBLE.contains(char) || char.is_whitespace() && !char.is_ascii();
     if let Some((at, char)) = statement.char_indices().find(|(_, char)| is_odd(*char)) {
         let why = format!(
-            "has a character that looks like a space and is none (U+{:04X}), as text from a web page does; type a space",
+            "contains an invisible character or non-ASCII space (U+{:04X}), often copied from a web page; replace it \
+             with a plain space",
             u32::from(char)
         );
         return Some((why, at..at + char.len_utf8()));
     }
     if code.starts_with('[') {
-        return (!line.contains(']')).then(|| ("lacks the ] at the end of a section's name".to_owned(), whole));
+        return (!line.contains(']')).then(|| ("is missing the ] after the section name".to_owned(), whole));
     }
     let Some((name, value)) = line.split_once('=') else {
         let why = match line.split_once(':') {
@@ -50,11 +51,11 @@ fn of_value(value: &str, statement: &str) -> Option<String> {
         None | Some('#') => Some("has no value".to_owned()),
         Some('=') => Some("has two equals signs".to_owned()),
         // It may go on in other lines.
-        Some('[') => (!statement.contains(']')).then(|| "is a list whose ] is missing".to_owned()),
+        Some('[') => (!statement.contains(']')).then(|| "is missing the closing ] of its list".to_owned()),
         Some(quote @ ('"' | '\'')) => match value[1..].split_once(quote) {
-            None => Some(format!("lacks the {quote} at the end of its text")),
+            None => Some(format!("is missing the closing {quote} of its string")),
             Some((text, _)) if quote == '"' && text.contains('\\') => {
-                Some(format!("has a backslash, which has a meaning of its own in \"…\"; write '{text}'"))
+                Some(format!("contains a backslash, which starts an escape sequence in double quotes; write '{text}'"))
             }
             Some((_, after)) if after.trim_start().starts_with([';', '/']) => Some(of_comment()),
             Some(_) => None,
@@ -64,7 +65,7 @@ fn of_value(value: &str, statement: &str) -> Option<String> {
 }
 
 fn of_comment() -> String {
-    "has a comment that does not begin with #".to_owned()
+    "has a comment that does not start with #".to_owned()
 }
 
 /// A value without quotes.
@@ -73,7 +74,7 @@ fn of_bare_value(value: &str) -> Option<String> {
         return Some(of_comment());
     }
     if value.contains('=') {
-        return Some("shares its line with another key; give each its own".to_owned());
+        return Some("is on the same line as another key; put each key on its own line".to_owned());
     }
     let digits: String = value.chars().filter(|char| !",.' ".contains(*char)).collect();
     let written = match value.to_lowercase().as_str() {
@@ -90,10 +91,10 @@ fn of_bare_value(value: &str) -> Option<String> {
     }
     Some(match written {
         "" if value.starts_with(|char: char| char.is_ascii_digit()) && value.chars().all(char::is_alphanumeric) => {
-            format!("is no number; a text needs quotes: \"{value}\"")
+            format!("is not a number; if it is a string, quote it: \"{value}\"")
         }
         "" => format!("needs quotes: \"{value}\""),
-        written => format!("is written {written} in TOML"),
+        written => format!("must be written as {written} in TOML"),
     })
 }
 
@@ -114,25 +115,25 @@ mod tests {
     #[test]
     fn what_people_often_write_is_named_with_its_place() {
         for (statement, why, at) in [
-            ("; the node", "a comment begins with #", ";"),
-            ("id = 1 // the node", "a comment that does not begin with #", "1 // the node"),
-            ("listen = “127.0.0.1:9081”", "the quote “, as a word processor makes it", "“"),
-            ("id =\u{a0}1", "looks like a space and is none (U+00A0)", "\u{a0}"),
-            ("[raft", "lacks the ]", "[raft"),
+            ("; the node", "TOML comments start with #", ";"),
+            ("id = 1 // the node", "a comment that does not start with #", "1 // the node"),
+            ("listen = “127.0.0.1:9081”", "the typographic quote “", "“"),
+            ("id =\u{a0}1", "non-ASCII space (U+00A0)", "\u{a0}"),
+            ("[raft", "is missing the ]", "[raft"),
             ("id: 3", "needs an equals sign: id = 3", "id: 3"),
             ("id", "has no value; write KEY = VALUE", "id"),
             ("id = # the node", "has no value", "# the node"),
             ("id = = 3", "two equals signs", "= 3"),
             ("listen = 127.0.0.1:9081 # here", "needs quotes: \"127.0.0.1:9081\"", "127.0.0.1:9081 # here"),
-            ("lease_reads = True", "is written true in TOML", "True"),
-            ("lease_reads = yes", "is written true in TOML", "yes"),
-            ("bytes = 1,000,000", "is written 1000000 in TOML", "1,000,000"),
-            ("bytes = 16MiB", "is no number; a text needs quotes: \"16MiB\"", "16MiB"),
-            ("id = 007", "is written 7 in TOML", "007"),
+            ("lease_reads = True", "must be written as true in TOML", "True"),
+            ("lease_reads = yes", "must be written as true in TOML", "yes"),
+            ("bytes = 1,000,000", "must be written as 1000000 in TOML", "1,000,000"),
+            ("bytes = 16MiB", "is not a number; if it is a string, quote it: \"16MiB\"", "16MiB"),
+            ("id = 007", "must be written as 7 in TOML", "007"),
             ("data_dir = \"C:\\data\"", "write 'C:\\data'", "\"C:\\data\""),
-            ("data_dir = \"data", "lacks the \" at the end", "\"data"),
-            ("peers = [\"1=a:1\",", "a list whose ] is missing", "[\"1=a:1\","),
-            ("id = 1 listen = 2", "shares its line with another key", "1 listen = 2"),
+            ("data_dir = \"data", "is missing the closing \"", "\"data"),
+            ("peers = [\"1=a:1\",", "is missing the closing ]", "[\"1=a:1\","),
+            ("id = 1 listen = 2", "is on the same line as another key", "1 listen = 2"),
         ] {
             let (found, place) = find(statement).unwrap_or_else(|| panic!("{statement}"));
             assert!(found.contains(why), "{statement}: {found}");

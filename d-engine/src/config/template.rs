@@ -8,16 +8,17 @@ use super::value::Value;
 const WIDTH: usize = 110;
 
 const HEAD: &str = "\
-# Configuration of a d-engine node. It is used by: d-engine serve --config FILE
+# Configuration of a d-engine node. Use it with: d-engine serve --config FILE
 #
-# Every key stands here with its default. To set one, take away the # before it. Variables of the environment
-# (D_ENGINE__NODE__ID=2) and flags (--set node.id=2) count more than this file.
-# `d-engine config check FILE` finds mistakes, `d-engine config explain KEY` says where a value comes from.
+# Every key is listed with its default. To set a key, remove the # in front of it. Environment variables
+# (D_ENGINE__NODE__ID=2) and flags (--set node.id=2) override this file.
+# `d-engine config check FILE` validates it; `d-engine config explain KEY` shows where a value comes from.
 ";
 
 impl NodeConfig {
-    /// A configuration file with every key, its meaning, unit, bounds and default. Keys with another value than the default are
-    /// set in it, all others are comments.
+    /// Returns a configuration file that lists every key with its description, unit, range and default.
+    ///
+    /// Keys that differ from their default are set; all others are commented out.
     pub fn to_commented_toml(&self) -> String {
         let mut file = HEAD.to_owned();
         let mut section = "";

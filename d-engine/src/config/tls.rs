@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::TlsSection;
 
-/// Whether connections are encrypted.
+/// Whether connections use TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Never.
+    /// TLS is never used.
     Off,
-    /// Where the other side speaks TLS; for the time in which a running cluster is moved to it or back, node by node.
+    /// TLS is used if the other side supports it. Intended for turning TLS on or off in a running cluster with a rolling restart.
     Optional,
-    /// Always; anything else is refused.
+    /// TLS is always used, and plaintext connections are refused.
     Required,
 }
 
@@ -46,7 +46,7 @@ impl FromStr for TlsMode {
 }
 
 impl TlsSection {
-    /// The mode in effect.
+    /// Returns `tls.mode` if it is set. Otherwise the mode is `Required` if `tls.cert` is set, and `Off` if not.
     pub fn effective_mode(&self) -> TlsMode {
         self.mode.unwrap_or(if self.cert.is_some() { TlsMode::Required } else { TlsMode::Off })
     }
@@ -66,8 +66,8 @@ impl TlsSection {
         };
         for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {
             let why = format!(
-                "is needed because {because}: TLS takes the node's certificate (tls.cert), its key (tls.key) and the \
-                 authority of the nodes' certificates (tls.ca); `d-engine certs dev DIR HOST` makes a set"
+                "is required because {because}: TLS needs the node's certificate (tls.cert), its private key (tls.key) \
+                 and the CA that signs node certificates (tls.ca); `d-engine certs dev DIR HOST` generates all three"
             );
             problems.push(((*key).to_owned(), why));
         }
@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn what_is_missing_is_named_with_the_reason() {
         let text = NodeConfig::for_dir("x").tls_mode(TlsMode::Required).check().unwrap_err().to_string();
-        for part in ["tls.cert is needed because tls.mode is \"required\"", "tls.key is", "tls.ca is", "certs dev DIR"]
+        for part in
+            ["tls.cert is required because tls.mode is \"required\"", "tls.key is", "tls.ca is", "certs dev DIR"]
         {
             assert!(text.contains(part), "missing: {part}\n{text}");
         }
@@ -101,7 +102,7 @@ mod tests {
         config.tls.cert = Some("n.pem".into());
         let text = config.check().unwrap_err().to_string();
         assert!(
-            text.contains("tls.key is needed because tls.cert is set") && !text.contains("tls.cert is needed"),
+            text.contains("tls.key is required because tls.cert is set") && !text.contains("tls.cert is required"),
             "{text}"
         );
     }

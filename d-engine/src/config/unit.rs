@@ -29,10 +29,10 @@ impl Unit {
     /// What to write in place of a text that says no number.
     pub(super) fn advice(self) -> &'static str {
         match self {
-            Self::Milliseconds => "write milliseconds, or a text such as \"500ms\" or \"2s\"",
-            Self::Seconds => "write seconds, or a text such as \"90s\" or \"10min\"",
-            Self::Bytes | Self::BytesPerSecond => "write bytes, or a text such as \"64KiB\" or \"16MiB\"",
-            Self::PartsPerMillion => "write parts per million",
+            Self::Milliseconds => "use milliseconds, or a string such as \"500ms\" or \"2s\"",
+            Self::Seconds => "use seconds, or a string such as \"90s\" or \"10min\"",
+            Self::Bytes | Self::BytesPerSecond => "use bytes, or a string such as \"64KiB\" or \"16MiB\"",
+            Self::PartsPerMillion => "use parts per million",
         }
     }
 

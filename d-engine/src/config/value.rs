@@ -47,7 +47,7 @@ impl Value {
     }
 
     fn string(&self) -> Result<String, String> {
-        self.text().map(str::to_owned).ok_or_else(|| format!("must be a text in quotes, found {}", self.describe()))
+        self.text().map(str::to_owned).ok_or_else(|| format!("must be a quoted string, found {}", self.describe()))
     }
 }
 
@@ -138,7 +138,7 @@ impl SettingValue for bool {
 
 impl SettingValue for String {
     fn form() -> &'static str {
-        "a text"
+        "a string"
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -213,7 +213,7 @@ impl<T: SettingValue> SettingValue for Option<T> {
 /// Members: a table `1 = "host:port"`, a list of `"1=host:port"`, or such a list in one text, with commas.
 impl SettingValue for Vec<(NodeId, String)> {
     fn form() -> &'static str {
-        "a list of texts"
+        "a list of strings"
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -243,12 +243,12 @@ impl SettingValue for Vec<(NodeId, String)> {
 fn member(text: &str) -> Result<(NodeId, String), String> {
     let (node, address) = text
         .split_once('=')
-        .ok_or_else(|| format!("\"{text}\" is no member; write id=host:port, such as 1=h1:9081"))?;
+        .ok_or_else(|| format!("\"{text}\" is not a valid member; use id=host:port, such as 1=h1:9081"))?;
     Ok((node_id(node)?, address.trim().to_owned()))
 }
 
 fn node_id(text: &str) -> Result<NodeId, String> {
-    text.trim().parse().map_err(|_| format!("\"{text}\" is no node id; ids are whole numbers, 1 or more"))
+    text.trim().parse().map_err(|_| format!("\"{text}\" is not a valid node id; ids are whole numbers, 1 or more"))
 }
 
 /// A text as TOML has it.
