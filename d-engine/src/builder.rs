@@ -11,7 +11,7 @@ use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
 use crate::{NodeConfig, StartupError};
 
-/// Puts a node together.
+/// Builds a [`Node`] from a configuration, a storage engine and a state machine.
 ///
 /// ```no_run
 /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
@@ -38,9 +38,9 @@ pub struct NodeBuilder {
     clock: Arc<dyn Clock>,
 }
 
-/// A shared state machine: an `Arc` of one, also of a `dyn StateMachine`. Nothing else implements it.
+/// An `Arc` of a state machine, including `Arc<dyn StateMachine>`. This trait is sealed.
 pub trait SharedStateMachine: sealed::Sealed {
-    /// The machine without its type.
+    /// Converts the state machine into a trait object.
     fn into_dyn(self) -> Arc<dyn StateMachine>;
 }
 
@@ -62,16 +62,16 @@ mod sealed {
 }
 
 impl NodeBuilder {
-    /// Begins a node.
+    /// Creates a builder for a node with the given configuration.
     ///
-    /// When `shutdown` changes, the node ends as with [`Node::shutdown`]; so it does when the sender is dropped while the
-    /// node runs, because then nothing is left to end it. A sender that is gone before the start does nothing: such a node
-    /// runs until it is shut down or dropped.
+    /// The node shuts down, as with [`Node::shutdown`], when a value is sent on `shutdown` or when the sender is dropped while the node is
+    /// running. If the sender is dropped before the node starts, the channel is ignored, and the node runs until it is shut down or
+    /// dropped.
     pub fn new(config: NodeConfig, shutdown: watch::Receiver<()>) -> Self {
         Self { config, shutdown, storage: None, machine: None, router: None, clock: Arc::new(BootClock) }
     }
 
-    /// Where the log and the hard state are kept; required.
+    /// Sets the storage engine, which stores the log and the hard state. Required.
     #[must_use]
     pub fn storage_engine(mut self, engine: Arc<impl StorageEngine>) -> Self {
         self.storage = Some(Storage {
@@ -84,38 +84,43 @@ impl NodeBuilder {
         self
     }
 
-    /// The two parts of a storage engine on their own; durable ones.
+    /// Sets the log store and the metadata store separately, as an alternative to [`storage_engine`](NodeBuilder::storage_engine).
+    ///
+    /// Both stores must be durable: the node assumes that they survive a power failure.
     #[must_use]
     pub fn storage_parts(mut self, log: Arc<dyn LogStore>, meta: Arc<dyn MetaStore>) -> Self {
         self.storage = Some(Storage { log, meta, is_volatile: false, never_waits: false, survives_power_loss: true });
         self
     }
 
-    /// What committed entries do; required. The machine is flushed and stopped when the node ends.
+    /// Sets the state machine that applies committed entries. Required.
+    ///
+    /// The node flushes and stops the state machine when it shuts down.
     #[must_use]
     pub fn state_machine(mut self, machine: impl SharedStateMachine) -> Self {
         self.machine = Some(machine.into_dyn());
         self
     }
 
-    /// Joins the node with others of this process instead of a network; for tests.
+    /// Connects the node to other nodes in this process through `router` instead of the network. Intended for tests.
     #[must_use]
     pub fn in_process(mut self, router: &LocalRouter) -> Self {
         self.router = Some(router.clone());
         self
     }
 
-    /// The clock that consensus goes by; for tests.
+    /// Sets the clock used for Raft timeouts and leader leases. Intended for tests.
     #[must_use]
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// Checks that nothing is missing or contradicts itself. Nothing is started.
+    /// Validates the builder without starting the node.
     ///
     /// # Errors
-    /// The missing part, every contradiction of the configuration, or storage that must not vote.
+    /// Fails if the storage engine or the state machine is missing, if the configuration is invalid, or if the storage engine is not
+    /// durable enough for a voter in a multi-node cluster.
     pub fn build(self) -> Result<Assembled, StartupError> {
         let missing = |part, method| StartupError::MissingPart { part, method };
         let storage = self.storage.ok_or(missing("storage engine", "storage_engine"))?;
@@ -126,10 +131,10 @@ impl NodeBuilder {
         Ok(Assembled(Setup { config, shutdown, storage, machine, router, clock }))
     }
 
-    /// [`build`](NodeBuilder::build) and [`Assembled::start`].
+    /// Validates the builder and starts the node.
     ///
     /// # Errors
-    /// As these two.
+    /// Returns the errors of [`build`](NodeBuilder::build) and [`Assembled::start`].
     pub async fn start(self) -> Result<Node, StartupError> {
         self.build()?.start().await
     }
@@ -145,8 +150,8 @@ pub(crate) fn check_voter(
     let joined = if config.cluster.join.is_some() { 2 } else { 0 };
     let members = config.cluster.peers.len().max(joined);
     let what = match () {
-        () if is_volatile => "forgets everything when its process ends",
-        () if !survives_power_loss => "does not survive a loss of power",
+        () if is_volatile => "loses all data when the process exits",
+        () if !survives_power_loss => "can lose data in a power failure",
         () => return Ok(()),
     };
     if members > 1 && !config.cluster.allow_unsafe_voters {
@@ -155,15 +160,18 @@ pub(crate) fn check_voter(
     Ok(())
 }
 
-/// Everything that a node needs, checked and not started.
+/// A validated node that has not been started yet. Returned by [`NodeBuilder::build`].
 pub struct Assembled(Setup);
 
 impl Assembled {
-    /// Starts the node; call it within a tokio runtime, which must outlive the node. Elections may still be ahead:
-    /// [`Node::wait_ready`] waits for them.
+    /// Starts the node.
+    ///
+    /// Must be called within a tokio runtime that outlives the node. The cluster may not have a leader yet when this returns; use
+    /// [`Node::wait_ready`] to wait for one.
     ///
     /// # Errors
-    /// The listen address is taken, the storage cannot be read, or the directory's state forbids it; nothing runs then.
+    /// Fails if the listen address is in use, the storage cannot be read, or the data directory is inconsistent or belongs to another node.
+    /// Nothing is left running after an error.
     pub async fn start(self) -> Result<Node, StartupError> {
         let (core, shutdown) = start(self.0).await?;
         Ok(Node::new(core, shutdown))

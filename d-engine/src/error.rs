@@ -5,97 +5,100 @@ use d_engine_raft::StartError;
 use crate::ConfigErrors;
 use crate::config::Engine;
 
-/// Why a node does not start. Nothing runs then, and what was stored is as it was.
+/// An error from starting a node, waiting for it to become ready, or shutting it down.
+///
+/// If a start fails, nothing is left running and the stored data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartupError {
-    /// The builder was not given everything.
-    #[error("the node has no {part}; give it one with NodeBuilder::{method}(..)")]
+    /// A required part was not passed to the builder.
+    #[error("the node has no {part}; set one with NodeBuilder::{method}(..)")]
     MissingPart {
-        /// What is missing.
+        /// The missing part.
         part: &'static str,
-        /// The builder's method that takes it.
+        /// The builder method that sets it.
         method: &'static str,
     },
-    /// The configuration contradicts itself.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigErrors),
-    /// The storage forgets what a voter must remember.
+    /// The storage engine is not durable enough for a voter in a multi-node cluster.
     #[error(
-        "the storage engine {what}, so this node must not vote in a cluster of {members} nodes: after a loss of power it \
-         could break a promise and the cluster lose acknowledged writes. Choose a durable storage engine, or set \
-         cluster.allow_unsafe_voters = true if the data may be lost"
+        "the storage engine {what}, so this node must not vote in a cluster of {members} nodes: the cluster could lose \
+         acknowledged writes. Choose a durable storage engine, or set cluster.allow_unsafe_voters = true if data loss \
+         is acceptable"
     )]
     UnsafeVoter {
-        /// What the engine does.
+        /// How the engine can lose data.
         what: &'static str,
-        /// Founding members.
+        /// The number of initial members, or 2 for a node that joins a cluster.
         members: usize,
     },
     /// Another process has the data directory open.
     #[error("the data directory {path} is in use by another process; stop it or choose another data directory")]
     Locked {
-        /// The directory.
+        /// The data directory.
         path: String,
     },
     /// The storage cannot be opened or read.
     #[error("{doing}: {source}")]
     Storage {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// What failed.
+        /// The underlying error.
         source: d_engine_core::Error,
     },
-    /// The directory was made with another storage engine than the one that is asked for.
+    /// The data directory was created with a different storage engine than the configured one.
     #[error(
-        "{path} was made with the storage engine {found}, not {wanted}, and stays with it: leave storage.engine (--engine) out, or \
-         choose another data directory. To move this node to {wanted}, replace it by one with an empty directory"
+        "{path} was created with the storage engine {found}, not {wanted}, and its engine cannot be changed: omit \
+         storage.engine (--engine) or choose another data directory. To move this node to {wanted}, replace it with a \
+         node that has an empty data directory"
     )]
     OtherEngine {
-        /// The directory.
+        /// The data directory.
         path: String,
-        /// What it was made with.
+        /// The engine that the directory was created with.
         found: Engine,
-        /// What the configuration names.
+        /// The configured engine.
         wanted: Engine,
     },
-    /// This program was built without the storage engine.
+    /// The storage engine was not compiled into this program.
     #[error(
-        "this program was built without the storage engine {engine}: add the feature `{engine}` to its dependency d-engine{}",
-        if *.engine == Engine::Rocksdb { ", which takes a C++ compiler and libclang" } else { "" }
+        "this program was built without the storage engine {engine}: enable the `{engine}` feature of its d-engine \
+         dependency{}",
+        if *.engine == Engine::Rocksdb { ", which requires a C++ compiler and libclang" } else { "" }
     )]
     NoEngine {
-        /// The engine, whose name is that of the feature.
+        /// The engine. Its Cargo feature has the same name.
         engine: Engine,
     },
-    /// The data directory cannot be used by this node.
+    /// The data directory is inconsistent or belongs to another node.
     #[error(transparent)]
     Directory(#[from] StartError),
-    /// The directory was being made from an archive or for a recovery, and that did not come to its end.
+    /// A restore or recovery into the data directory is still running or was interrupted.
     #[error(
-        "{path} is half made: the file RESTORING in it says that it is being made from an archive or for a recovery, or that \
-         this was interrupted. Nothing in it was ever in service; if nothing is at work any more, remove all of it and begin \
-         anew"
+        "{path} is incomplete: its RESTORING file shows that a restore or recovery is still running or was interrupted. \
+         No node has used this directory; if the operation is no longer running, delete the directory and start again"
     )]
     HalfMade {
-        /// The directory.
+        /// The data directory.
         path: String,
     },
-    /// A recovery has made a new cluster from this directory.
+    /// A recovery has replaced this data directory with that of a new cluster.
     #[error(
-        "{path} was replaced: the file REPLACED in it says which new cluster was made from it. If it still has its old name, the \
-         recovery was interrupted: run it again. Going back to the old cluster means to give up the new one, and then to \
-         remove that file"
+        "{path} was replaced by a recovery; its REPLACED file names the new cluster. If the directory still has its \
+         original name, the recovery was interrupted: run it again. To return to the old cluster, abandon the new one \
+         and then delete that file"
     )]
     Replaced {
-        /// The directory.
+        /// The data directory.
         path: String,
     },
-    /// The listen address cannot be used.
+    /// The node cannot bind its listen address.
     #[error(
         "cannot listen on {address}: {source}{}",
         if .source.kind() == std::io::ErrorKind::AddrInUse {
-            "; another process uses it, stop that or choose another node.listen"
+            "; stop the process that is using the address, or choose another node.listen"
         } else {
             ""
         }
@@ -103,51 +106,51 @@ pub enum StartupError {
     Listen {
         /// The address.
         address: String,
-        /// What the operating system said.
+        /// The operating system error.
         source: std::io::Error,
     },
-    /// The configuration needs a network, and the program was built without one.
+    /// The configuration requires a network, but the program was built without the `server` feature.
     #[error(
-        "{setting}, but this program was built without a network: add the feature `server` to its dependency d-engine, or \
-         join the nodes of one process with NodeBuilder::in_process(..)"
+        "{setting}, but this program was built without network support: enable the `server` feature of its d-engine \
+         dependency, or connect nodes within one process with NodeBuilder::in_process(..)"
     )]
     NoNetwork {
-        /// The setting that needs it, as in `node.listen is set`.
+        /// The setting that requires a network, such as `node.listen is set`.
         setting: &'static str,
     },
-    /// The files for TLS cannot be used.
+    /// The TLS certificate, key or CA files cannot be used.
     #[error("TLS: {why}")]
     Tls {
-        /// Which file, why, and how to mend it.
+        /// The file, the problem and how to fix it.
         why: String,
     },
-    /// The operating system refused something else.
+    /// Another operating system call failed.
     #[error("{doing}: {source}")]
     System {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// What the operating system said.
+        /// The operating system error.
         source: std::io::Error,
     },
-    /// The node had failed before it ended.
-    #[error("the node had stopped taking part: {why}")]
+    /// The node had already failed when it was shut down.
+    #[error("the node had failed before shutdown: {why}")]
     Failed {
         /// The cause.
         why: String,
     },
-    /// The node has stopped, but threads of it hang.
+    /// The node has stopped, but some of its threads are still blocked on storage.
     #[error(
-        "the node has stopped, but its threads {threads} have not ended: the storage that they wait for hangs, and stays \
-         open until the process ends"
+        "the node has stopped, but its threads {threads} are still blocked on storage; the storage stays open until the \
+         process exits"
     )]
     StillRunning {
-        /// Their names.
+        /// The names of the threads.
         threads: String,
     },
-    /// The node started but was not ready in time.
-    #[error("the node was not ready in time: {why}")]
+    /// The node started but did not become ready in time.
+    #[error("the node did not become ready in time: {why}")]
     NotReady {
-        /// What it waits for.
+        /// What the node is waiting for.
         why: String,
     },
 }
@@ -166,7 +169,7 @@ impl StartupError {
     }
 }
 
-/// So that `?` works in functions that return the storage contract's error, as the published guides do.
+/// Allows `?` on a [`StartupError`] in functions that return the storage error type.
 impl From<StartupError> for d_engine_core::Error {
     fn from(error: StartupError) -> Self {
         match error {

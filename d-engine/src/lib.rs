@@ -1,8 +1,8 @@
-//! A Raft consensus engine that applications embed, with storage that anyone can plug in.
+//! An embeddable Raft consensus engine with pluggable storage.
 //!
 //! # One node
 //!
-//! One dependency and a few lines make a process one replica of a linearizable, durable key-value store:
+//! This example runs a durable, linearizable key-value store inside the current process:
 //!
 //! ```
 //! # #[cfg(feature = "embedded")]
@@ -20,12 +20,12 @@
 //! # fn main() {}
 //! ```
 //!
-//! [`Node`] has the calls of [`KeyValue`], and so has [`Client`], for a cluster elsewhere: code that takes a `&KeyValue` works with both.
-//! Their requests and responses are in [`key_value`].
+//! [`Node`] and [`Client`], which connects to a remote cluster, both provide the methods of [`KeyValue`], so code that takes a `&KeyValue`
+//! works with either. The request and response types are in [`key_value`].
 //!
 //! # Three nodes
 //!
-//! The same program on three machines; only the id and the address to listen on differ:
+//! Run the same program on three machines, changing only the node id and the listen address:
 //!
 //! ```no_run
 //! # #[cfg(feature = "embedded")]
@@ -35,19 +35,19 @@
 //! let config = NodeConfig::new(1, "./n1")
 //!     .listen("10.0.0.1:9081")
 //!     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
-//! let (_stop, shutdown) = tokio::sync::watch::channel(()); // ends the node when it fires or is dropped
+//! let (_stop, shutdown) = tokio::sync::watch::channel(()); // sending or dropping shuts the node down
 //! let node = d_engine::open(config, shutdown).await?.start().await?;
 //! node.wait_ready(std::time::Duration::from_secs(30)).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Members join, leave and are replaced while the cluster serves: [`Node::add_learner`], [`Node::remove`], [`Node::replace`], and
-//! [`cluster`].
+//! You can add, remove and replace members while the cluster is serving requests. See [`Node::add_learner`], [`Node::remove`],
+//! [`Node::replace`] and the [`cluster`] module.
 //!
 //! # Configuration
 //!
-//! [`NodeConfig`] is made in code, as above, or read from a file, the environment and flags:
+//! Build a [`NodeConfig`] in code, as above, or load it from a file, environment variables and flags:
 //!
 //! ```
 //! let config = d_engine::NodeConfig::from_toml("node.toml", "[node]\nid = 1\ndata_dir = './n1'\n[raft]\nlease_reads = true")?;
@@ -55,10 +55,10 @@
 //! # Ok::<(), d_engine::ConfigErrors>(())
 //! ```
 //!
-//! # A state machine of your own
+//! # Custom state machines
 //!
-//! What committed entries do is up to a [`StateMachine`]. If its state fits in memory, this is enough; here, commands are counted
-//! by their length:
+//! A [`StateMachine`] defines the effect of committed commands. If the state fits in memory, implementing
+//! [`InMemoryState`](state_machine::InMemoryState) is enough. This example adds up the lengths of all commands:
 //!
 //! ```
 //! use d_engine::state_machine::{Bytes, Error, InMemory, InMemoryState, Result};
@@ -99,35 +99,44 @@
 //! # fn main() {}
 //! ```
 //!
+//! # Retries
+//!
+//! A write that fails with [`ClientError::Unknown`] may or may not have been applied. [`Client`] retries key-value writes within a session,
+//! so the built-in store applies each of them at most once. This guarantee does not extend to custom state machines: a command that is
+//! submitted again can be applied twice, so make commands idempotent or deduplicate them in the state machine.
+//!
 //! # Locks and elections
 //!
-//! [`KeyValue::lock`] waits for a lock that one process in the cluster holds at a time; [`coordination`] has it, leader election among
-//! the processes of an application, and a registry of services.
+//! [`KeyValue::lock`] acquires a distributed lock. The [`coordination`] module provides locks, leader election among your application's
+//! processes, and a service registry.
 //!
-//! # Tests under faults
+//! # Fault injection
 //!
-//! With the feature `testing`, `testing::Cluster` runs whole nodes in one process, kills them and cuts their network by a seed.
+//! With the `testing` feature, `testing::Cluster` runs complete nodes in one process, and kills and partitions them on a schedule derived
+//! from a seed.
 //!
 //! # Storage
 //!
-//! [`open`](fn@open) takes the engine that the configuration names, [`config::Engine`], if its feature is on: `file` (default), `mem`,
-//! `rocksdb` (data larger than memory), `sled` (experimental). [`NodeBuilder`] takes any [`StorageEngine`]. The traits for adaptors are in [`storage`]; adaptor authors depend on `d-engine-core` alone, and test with
+//! [`open`](fn@open) uses the [`config::Engine`] named in the configuration, provided that its feature is enabled: `file` (the default),
+//! `mem`, `rocksdb` (for data larger than memory) or `sled` (experimental). [`NodeBuilder`] accepts any [`StorageEngine`].
+//!
+//! The traits for storage adaptors are in [`storage`]. An adaptor crate only needs to depend on `d-engine-core`, and can be tested with
 //! `d-engine-test-suite`.
 //!
 //! # Features
 //!
-//! | feature | brings |
-//! |---|---|
-//! | `embedded` | storage in files, [`start`](fn@start), [`open`](fn@open): for a single node, and for several in one process |
-//! | `client` | [`Client`], which calls a cluster over gRPC |
-//! | `file` (default) | `embedded` and `client` |
-//! | `server` (default) | the network between nodes, and for clients; and `client` |
-//! | `mem`, `rocksdb`, `sled` | other storage; and `client` |
-//! | `prometheus` | `metrics::install`: the server answers `/metrics`; and `server` |
-//! | `testing` | clusters in one process, for tests of applications; and `file` |
-//! | `test-suite` | the tests of storage adaptors; and `client` |
+//! | feature | provides | also enables |
+//! |---|---|---|
+//! | `embedded` | file storage, [`start`](fn@start) and [`open`](fn@open), for one or more nodes in a single process | |
+//! | `client` | [`Client`], which connects to a cluster with plain frames and falls back to gRPC | |
+//! | `file` (default) | | `embedded`, `client` |
+//! | `server` (default) | networking between nodes and for clients | `client` |
+//! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |
+//! | `prometheus` | `metrics::install`, which makes nodes serve `/metrics` | `server` |
+//! | `testing` | in-process clusters for application tests | `file` |
+//! | `test-suite` | conformance tests for storage adaptors | `client` |
 //!
-//! Half of the crates that a first build compiles belong to gRPC. A program whose nodes need no network does without them:
+//! gRPC accounts for half of the crates in a default build. If your nodes do not need a network, you can leave it out:
 //!
 //! ```toml
 //! d-engine = { path = "…", default-features = false, features = ["embedded"] }
@@ -174,7 +183,7 @@ pub use transport::in_process::LocalRouter;
 pub use util::clock::{BootClock, Clock};
 pub use view::Leadership;
 
-/// Commands, outcomes, queries and watches of the built-in key-value machine, and their bytes.
+/// Commands, outcomes, queries and watches of the built-in key-value store, and their encoding.
 pub use d_engine_core::command;
 
 /// Requests and responses of [`KeyValue`].
@@ -187,17 +196,17 @@ pub mod key_value {
     };
 }
 
-/// Locks, elections and a registry of services, over any [`KeyValue`]: that of a [`Node`] or of a client.
+/// Distributed locks, leader election and a service registry, built on the [`KeyValue`] of a [`Node`] or a client.
 #[doc(inline)]
 pub use d_engine_net::coordination;
 
-/// Access control: users, their rights and tokens. The calls are those of [`KeyValue`].
+/// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`].
 pub mod access {
     pub use d_engine_core::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
     pub use d_engine_net::{AccessList, AccessToken};
 }
 
-/// Members of a cluster: what changes them, and what a node says about them.
+/// Cluster membership changes and status reports.
 pub mod cluster {
     pub use crate::Leadership;
     #[cfg(feature = "server")]
@@ -209,15 +218,15 @@ pub mod cluster {
     };
 }
 
-/// Traces of requests through a cluster: `tracing` spans of the target [`REQUESTS`](trace::REQUESTS).
+/// Distributed tracing of requests, as `tracing` spans with the target [`REQUESTS`](trace::REQUESTS).
 ///
-/// Nodes and clients pass the ids of a trace on to the nodes that they call. A program whose traces have ids already, as with
-/// OpenTelemetry, gives them to its nodes and clients by [`set_trace_ids`](trace::set_trace_ids).
+/// Nodes and clients propagate trace ids to the nodes that they call. If your program already has trace ids, for example from
+/// OpenTelemetry, supply them with [`set_trace_ids`](trace::set_trace_ids).
 pub mod trace {
     pub use d_engine_net::{REQUESTS, TraceContext, TraceIds, set_trace_ids};
 }
 
-/// What a state machine implements, and the built-in one.
+/// Traits and types for implementing a state machine, and the built-in key-value state machine.
 pub mod state_machine {
     pub use d_engine_core::{
         ApplyResult, Bytes, ChecksumWriter, Entry, EntryKind, Error, InMemory, InMemoryState, LogId, Reader, Result,
@@ -226,7 +235,7 @@ pub mod state_machine {
     pub use d_engine_kv::{KvStateMachine, SnapshotContent};
 }
 
-/// What a storage adaptor implements.
+/// Traits and types for implementing a storage adaptor.
 pub mod storage {
     pub use crate::lifecycle::renewed::open_renewed;
     pub use d_engine_core::{
@@ -235,7 +244,7 @@ pub mod storage {
     };
 }
 
-/// New clusters from an archive, or from the directory of a node that has survived its majority.
+/// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
     pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore};
     pub use d_engine_net::{SnapshotHead, SnapshotSource};
@@ -277,13 +286,13 @@ pub use d_engine_file as file;
 /// Volatile storage in memory.
 #[cfg(feature = "mem")]
 pub use d_engine_mem as mem;
-/// Storage on RocksDB, for data larger than memory. It is built from its sources, which takes a C++ compiler and libclang.
+/// RocksDB storage, for data larger than memory. RocksDB is built from source, which requires a C++ compiler and libclang.
 #[cfg(feature = "rocksdb")]
 pub use d_engine_rocksdb as rocksdb;
-/// Experimental storage on sled; read about its weaknesses first.
+/// Experimental storage on sled. Read its limitations before you use it.
 #[cfg(feature = "sled")]
 pub use d_engine_sled as sled;
-/// The laws of storage adaptors as tests.
+/// Conformance tests for storage adaptors and state machines.
 #[cfg(feature = "test-suite")]
 pub use d_engine_test_suite::{Ext4, state_machine_test, storage_engine_test};
 

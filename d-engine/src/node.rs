@@ -22,18 +22,23 @@ use crate::{NodeConfig, StartupError};
 /// Between two questions whether the node can serve.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
-/// A running node. Clones are handles of the same node.
+/// A handle to a running node. Clones refer to the same node.
 ///
-/// The typed calls of the built-in key-value machine (`put`, `get`, `txn`, `watch`, …) are those of [`KeyValue`], the same as a
-/// [`Client`](crate::Client)'s; [`propose`](Node::propose) and [`read`](Node::read) are for any machine.
+/// `Node` dereferences to [`KeyValue`], which provides the methods of the built-in key-value store (`put`, `get`, `txn`, `watch`, …), just
+/// as [`Client`](crate::Client) does. [`propose`](Node::propose) and [`read`](Node::read) work with any state machine.
 ///
-/// Every call has a deadline (`limits.request_timeout_ms`): a write whose fate is not known then is
-/// [`ClientError::Unknown`], any other call that no node served is [`ClientError::Unavailable`] and had no effect. Calls
-/// may be made on any node: one that does not lead passes a write on, once, and reads its own copy after asking the
-/// leader for the read index. While no leader is known, calls wait for one.
+/// You can send requests to any node. A follower forwards writes to the leader, and serves linearizable reads from its own state after
+/// getting the read index from the leader. If no leader is known, requests wait for one.
 ///
-/// The node ends with [`shutdown`](Node::shutdown), when the builder's watch fires, or when the last handle is dropped,
-/// which blocks until its threads have ended. Only `shutdown` lets calls that are under way finish first.
+/// # Timeouts
+///
+/// Every request times out after `limits.request_timeout_ms`. A write whose outcome is still unknown at that point fails with
+/// [`ClientError::Unknown`]. Any other request that times out fails with [`ClientError::Unavailable`] and has had no effect.
+///
+/// # Shutdown
+///
+/// The node stops when you call [`shutdown`](Node::shutdown), when the builder's shutdown channel fires, or when the last handle is
+/// dropped. Dropping the last handle does not wait for requests in flight, and blocks for up to 10 seconds while the node's threads exit.
 #[derive(Clone)]
 pub struct Node {
     core: Arc<NodeCore>,
@@ -47,22 +52,24 @@ impl Node {
         Self { core, shutdown, key_value }
     }
 
-    /// Its node id.
+    /// Returns the node id.
     pub fn id(&self) -> NodeId {
         self.core.id()
     }
 
-    /// The address that it listens on, with the port that the system chose where port 0 was asked for; `None` without a network.
+    /// Returns the listen address, or `None` if the node has no network.
+    ///
+    /// If port 0 was configured, the address contains the port that the operating system assigned.
     pub fn listen_address(&self) -> Option<&str> {
         self.core.config.node.listen.as_deref()
     }
 
-    /// The address of the second port for HTTP (`http.listen`), if there is one.
+    /// Returns the address of the separate HTTP port (`http.listen`), if one is configured.
     pub fn http_address(&self) -> Option<&str> {
         self.core.config.http.listen.as_deref()
     }
 
-    /// The configuration that it runs with.
+    /// Returns the configuration that the node is running with.
     pub fn config(&self) -> &NodeConfig {
         &self.core.config
     }
@@ -79,191 +86,234 @@ impl Node {
         self.core.ask_leader(query).await
     }
 
-    /// Bytes that its directory takes on disk. Blocks while it looks at every file.
+    /// Returns the disk space used by the data directory, in bytes.
+    ///
+    /// This blocks while it reads the size of every file.
     pub fn size_on_disk(&self) -> u64 {
         size_on_disk(&self.core.config.node.data_dir)
     }
 
-    /// Proposes a command to the state machine; answers once it is committed and applied.
+    /// Proposes a command and returns the state machine's response once the command is committed and applied.
+    ///
+    /// A committed command is durable on a quorum of voters, provided that their storage engine is durable.
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] if the command may have been or may still be applied; every other error says that it was
-    /// not and will not be. Dropping the future does not take the command back.
+    /// [`ClientError::Unknown`] means that the command may have been applied, or may be applied later. Proposing it again can apply it
+    /// twice, unless the state machine deduplicates commands. Any other error means that the command was not applied and never will be.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not withdraw the command, which may still be applied.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply> {
         self.core.propose(command.into(), false).await
     }
 
-    /// Asks the state machine ([`StateMachine::read_at`](crate::StateMachine::read_at)); the answer includes every write
-    /// that was answered before the call.
+    /// Performs a linearizable read by passing `query` to [`StateMachine::read_at`](crate::StateMachine::read_at).
+    ///
+    /// The response reflects every write that completed before this call.
     ///
     /// # Errors
-    /// All of them had no effect; what is not `Rejected` may be asked again.
+    /// A failed read has no effect. You can retry after any error except `Rejected`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, as are the other read methods.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Reply> {
         self.read_in_mode(query, ReadMode::Linearizable).await
     }
 
-    /// Asks the state machine, as fresh as `mode` says. With [`ReadMode::Lease`] on a leader whose lease is valid
-    /// ([`NodeConfig::lease_reads`](crate::NodeConfig::lease_reads)), the calling thread reads the state machine at once.
+    /// Queries the state machine with the consistency given by `mode`.
+    ///
+    /// With [`ReadMode::Lease`] on a leader that holds a valid lease (see [`NodeConfig::lease_reads`](crate::NodeConfig::lease_reads)), the
+    /// query runs immediately on the calling thread.
     ///
     /// # Errors
-    /// As [`read`](Node::read).
+    /// Same as [`read`](Node::read).
     pub async fn read_in_mode(&self, query: impl Into<Bytes>, mode: ReadMode) -> Result<Reply> {
         self.core.read(query.into(), mode).await
     }
 
-    /// Asks this node's own copy, which may be old; costs no message.
+    /// Queries this node's state machine without contacting other nodes. The response may be stale.
     ///
     /// # Errors
-    /// As [`read`](Node::read).
+    /// Same as [`read`](Node::read).
     pub async fn read_local(&self, query: impl Into<Bytes>) -> Result<Reply> {
         self.read_in_mode(query, ReadMode::Local).await
     }
 
-    /// The value of a key of any state machine ([`StateMachine::get`](crate::StateMachine::get)), as fresh as with
-    /// [`read`](Node::read).
+    /// Performs a linearizable read of one key through [`StateMachine::get`](crate::StateMachine::get).
+    ///
+    /// This works with any state machine.
     ///
     /// # Errors
-    /// As [`read`](Node::read).
+    /// Same as [`read`](Node::read).
     pub async fn read_key(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
         self.read_key_in_mode(key, ReadMode::Linearizable).await
     }
 
-    /// The value of a key of any state machine, as fresh as `mode` says; by a valid lease it costs a lookup.
+    /// Reads one key from any state machine with the consistency given by `mode`.
+    ///
+    /// A lease read on a leader with a valid lease costs only a local lookup.
     ///
     /// # Errors
-    /// As [`read`](Node::read).
+    /// Same as [`read`](Node::read).
     pub async fn read_key_in_mode(&self, key: impl AsRef<[u8]>, mode: ReadMode) -> Result<Option<Bytes>> {
         self.core.read_bytes(key.as_ref(), mode).await
     }
 
-    /// What the node knows about itself and its cluster; never waits.
+    /// Returns this node's current view of itself and its cluster, without contacting other nodes.
     pub fn status(&self) -> NodeStatus {
         self.core.status()
     }
 
-    /// Whether the node can serve at the moment: it belongs to a cluster, knows the leader, has nearly caught up, and nothing has
-    /// failed. Never waits; `/readyz` and gRPC health say the same.
+    /// Checks whether the node is ready to serve requests, without contacting other nodes.
+    ///
+    /// A node is ready if it belongs to a cluster, knows the leader, has nearly caught up and has not failed. `/readyz` and the gRPC health
+    /// service use the same check.
     ///
     /// # Errors
-    /// Why it cannot, in one line.
+    /// Returns a one-line reason if the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.core.readiness()
     }
 
-    /// The metrics of this process in the format of Prometheus, as the server answers `/metrics`; `None`: they are not collected, or by a
-    /// recorder of the program's own (see [`metrics`](crate::metrics)).
+    /// Returns the metrics of this process in Prometheus format, as served at `/metrics`.
+    ///
+    /// Returns `None` unless the built-in recorder is installed; see [`metrics`](crate::metrics).
     pub fn metrics_text(&self) -> Option<String> {
         self.core.metrics_text()
     }
 
-    /// Who leads, as this node knows it; changes are seen in order, though not every one.
+    /// Returns a channel that tracks the current term and leader as seen by this node.
+    ///
+    /// Changes arrive in order, but a slow receiver may miss intermediate ones.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.core.view.leadership()
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Returns whether this node believes that it is the leader. A newer leader may already have been elected.
     pub fn is_leader(&self) -> bool {
         self.core.view.leader() == Some(self.id())
     }
 
-    /// Adds the node at `address` to the cluster: first without a vote, and with one as soon as it has caught up, as long
-    /// as the leader stays the same. Answers once it is a member; [`status`](Node::status) of the leader shows how far it is.
+    /// Adds the node at `address` to the cluster as a learner, and promotes it to a voter once it has caught up.
     ///
-    /// The node must run and wait to be added ([`NodeConfig::join`](crate::NodeConfig::join)), or have been a member before. One
-    /// that is a member with this address and its present directory stays as it is.
+    /// This returns as soon as the node is a member; the leader's [`status`](Node::status) shows its progress. If the leader changes before
+    /// the learner has caught up, call [`promote`](Node::promote) yourself.
+    ///
+    /// The new node must be running, and must either be waiting to join (see [`NodeConfig::join`](crate::NodeConfig::join)) or be a former
+    /// member. Adding a node that is already a member with the same address and data directory succeeds without changing the membership.
     ///
     /// # Errors
-    /// `Rejected` with a [`MembershipError`](crate::MembershipError): nothing has changed.
-    /// [`ClientError::Unknown`] if the change may have been made: ask again, and what has been done is answered as done.
+    /// `Rejected` with a [`MembershipError`](crate::MembershipError) means that nothing changed. [`ClientError::Unknown`] means that the
+    /// change may have been made. Membership changes are idempotent, so it is safe to retry.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still take effect.
     pub async fn add_learner(&self, node: NodeId, address: impl Into<String>) -> Result<Operated> {
         self.operate(Operation::AddLearner { node, address: address.into(), promote: true }).await
     }
 
-    /// Lets a learner vote that has caught up; one that votes already stays as it is.
+    /// Promotes a learner that has caught up to a voter. Succeeds without a change if the node is already a voter.
     ///
     /// # Errors
-    /// As [`add_learner`](Node::add_learner).
+    /// Same as [`add_learner`](Node::add_learner).
     pub async fn promote(&self, node: NodeId) -> Result<Operated> {
         self.operate(Operation::Promote { node }).await
     }
 
-    /// Removes a member, which then stops serving. For a node that is no member there is nothing to do.
+    /// Removes a member, which then stops serving requests. Succeeds without a change if the node is not a member.
     ///
     /// # Errors
-    /// As [`add_learner`](Node::add_learner); refused if the voters that are left could not decide anything.
+    /// Same as [`add_learner`](Node::add_learner). The removal is rejected if too few of the remaining voters are reachable to form a
+    /// quorum.
     pub async fn remove(&self, node: NodeId) -> Result<Operated> {
         self.operate(Operation::Remove { node }).await
     }
 
-    /// Takes the member `old`, dead or wiped, out and the node at `address` in, in one step; the new one votes once it has
-    /// caught up. With the same id for both, a wiped directory comes back. Nothing is left to do if that has happened already.
+    /// Replaces the member `old` with the node at `address` in a single membership change.
+    ///
+    /// Use this when a member has failed permanently or lost its data directory. The new node starts as a learner and is promoted once it
+    /// has caught up. To bring a member back with an empty data directory, pass the same id for `old` and `node`. Succeeds without a change
+    /// if the replacement has already happened.
     ///
     /// # Errors
-    /// As [`remove`](Node::remove).
+    /// Same as [`remove`](Node::remove).
     pub async fn replace(&self, old: NodeId, node: NodeId, address: impl Into<String>) -> Result<Operated> {
         self.operate(Operation::Replace { old, node, address: address.into(), promote: true }).await
     }
 
-    /// What the node at `address` says about itself, asked as one node asks another.
+    /// Fetches the status of the node at `address`, connecting to it as a peer.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it does not answer, or this node has no network.
+    /// Returns [`ClientError::Unavailable`] if that node does not respond or this node has no network.
     pub async fn status_at(&self, address: &str) -> Result<NodeStatus> {
         const ANY: NodeId = 0;
         self.core.transport.ask_status(ANY, address).await.map_err(ClientError::unavailable)
     }
 
-    /// The whole cluster, judged by what its members say: who takes part, who is behind, how many more may fail. Waits 0.3 s at most
-    /// for members that are slow; calls within a second share the answers.
+    /// Queries all members and summarizes the cluster: which members are participating, which are lagging, and how many more failures it
+    /// can tolerate.
+    ///
+    /// This waits up to 300 ms for slow members. The result is cached for just under a second.
     pub async fn cluster_view(&self) -> Arc<ClusterView> {
         self.core.cluster_view().await
     }
 
-    /// When this node's certificate for TLS expires, in seconds since 1970; `None` without TLS.
+    /// Returns the expiry time of this node's TLS certificate in seconds since the Unix epoch, or `None` if TLS is off.
     pub fn certificate_expires_at(&self) -> Option<u64> {
         self.core.transport.certificate_expires_at()
     }
 
-    /// Hands leadership over to a voter. Writes are refused as busy meanwhile, for an election timeout at most.
+    /// Transfers leadership to the voter `to`.
+    ///
+    /// Writes are rejected as busy during the transfer, which takes at most one election timeout.
     ///
     /// # Errors
-    /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred): the old leader leads on.
+    /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred) means that the transfer failed; the
+    /// error gives the reason.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<Operated> {
         self.operate(Operation::Transfer { to }).await
     }
 
-    /// Any of the above, and more.
+    /// Performs any administrative [`Operation`], including those that have no method of their own.
     ///
     /// # Errors
-    /// As [`add_learner`](Node::add_learner).
+    /// Same as [`add_learner`](Node::add_learner).
     pub async fn operate(&self, operation: Operation) -> Result<Operated> {
         self.core.operate(operation, false).await
     }
 
-    /// Makes a snapshot of this node's state now and waits until it is durable; answers with the last entry that it
-    /// includes. The node makes snapshots by itself as well (section `snapshot` of the configuration), and purges its log
-    /// up to them as far as no replica needs it.
+    /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.
+    ///
+    /// The node also takes snapshots automatically, as configured in the `snapshot` section. After a snapshot, it purges the log entries
+    /// that the snapshot covers and that no replica still needs.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it could not be made, with the cause; the node goes on without it.
+    /// Returns [`ClientError::Unavailable`] with the cause if the snapshot fails. The node keeps running.
     pub async fn snapshot(&self) -> Result<LogId> {
         self.core.snapshot().await
     }
 
-    /// Makes a snapshot of this node's state, to be kept elsewhere: [`archive::save`](crate::archive::save) writes it into a
-    /// file. Without `local` it includes every write that was answered before the call; with it, the state is this node's as
-    /// it is, which needs no quorum.
+    /// Takes a snapshot for a backup and returns its contents as a stream, which [`archive::save`](crate::archive::save) can write to a
+    /// file.
+    ///
+    /// If `local` is false, the snapshot includes every write that completed before this call. If it is true, the snapshot contains this
+    /// node's current state, which may be stale, and no quorum is required.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it could not be made, or a leader with a quorum is needed and not known.
+    /// Returns [`ClientError::Unavailable`] if the snapshot fails, or if `local` is false and no leader has a quorum.
     pub async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
         self.core.fetch_snapshot(local).await
     }
 
-    /// Waits until the node can serve: a leader is known and confirmed, and everything committed by then is applied here.
+    /// Waits until the node is ready to serve requests, for at most `deadline`.
+    ///
+    /// The node is ready once a quorum has confirmed the leader and this node has applied every entry committed up to that point.
     ///
     /// # Errors
-    /// [`StartupError::NotReady`] with what it still waits for.
+    /// Returns [`StartupError::NotReady`] with the reason if the time runs out, or if the node fails or shuts down.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn wait_ready(&self, deadline: Duration) -> Result<(), StartupError> {
         let ready = async {
             loop {
@@ -292,15 +342,20 @@ impl Node {
         }
     }
 
-    /// Ends the node: takes no more calls, gives those under way a short time, then stops and joins every thread and
-    /// task, flushes state machine and log and gives the storage up, so that the directory can be opened again. Calls
-    /// that are cut off get errors: writes `Unknown`, reads `ShuttingDown`.
+    /// Shuts the node down gracefully.
     ///
-    /// Calling it again, on any handle, waits for the same end.
+    /// The node stops accepting requests and gives those in flight up to one second to finish. A leader then tries to transfer leadership.
+    /// Finally, the node stops its threads and tasks, flushes the state machine and the log, and closes the storage, so that the data
+    /// directory can be opened again. Unfinished writes fail with `Unknown`, and unfinished reads with `ShuttingDown`.
+    ///
+    /// Further calls on any handle wait for the same shutdown.
     ///
     /// # Errors
-    /// The node had failed before, with the cause; it has ended all the same. Or a thread of it waits for storage that
-    /// hangs: that is not waited for longer than 30 s.
+    /// Returns [`StartupError::Failed`] if the node had failed earlier; it is shut down nevertheless. Returns
+    /// [`StartupError::StillRunning`] if a thread is still blocked on storage after 30 seconds.
+    ///
+    /// # Cancel safety
+    /// Once started, the shutdown continues in the background even if the future is dropped.
     pub async fn shutdown(&self) -> Result<(), StartupError> {
         let hanging = self.shutdown.shut_down().await;
         if !hanging.is_empty() {
@@ -313,7 +368,7 @@ impl Node {
     }
 }
 
-/// A node is the key-value store of its cluster, and more. With another state machine, those calls answer `Rejected`.
+/// Provides the key-value methods on a node. With a custom state machine, they fail with `Rejected`.
 impl Deref for Node {
     type Target = KeyValue;
 

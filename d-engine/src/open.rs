@@ -18,11 +18,12 @@ use stores::Stores;
 /// How long the one node of its cluster may take until it can serve.
 const READY: Duration = Duration::from_secs(30);
 
-/// Starts one node with the built-in key-value machine in `dir`, a cluster of one, ready to write when this returns. A new
-/// directory is made with files. The node has no network, and runs until it is shut down or its last handle is dropped.
+/// Starts a single-node cluster with the built-in key-value store in `dir`, and waits until it accepts writes.
+///
+/// A new directory uses the `file` storage engine. The node has no network, and runs until it is shut down or its last handle is dropped.
 ///
 /// # Errors
-/// The directory is in use, damaged or of another node.
+/// Fails if the directory is in use, is corrupt or belongs to another node, or if the node is not ready within 30 seconds.
 pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
     // The node ends only when it is shut down: a sender that is dropped before the start does nothing.
     let (_, shutdown) = watch::channel(());
@@ -31,9 +32,10 @@ pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
     Ok(node)
 }
 
-/// A builder with the built-in key-value machine on the storage engine that the configuration names, in its data directory: the
-/// log and the hard state in `log`, the machine in `kv`. Without a name it is the engine that the directory was made with, and
-/// files for a new one.
+/// Opens the configured data directory and returns a builder for a node with the built-in key-value store.
+///
+/// The log and the hard state are stored in the subdirectory `log`, and the key-value data in `kv`. If `storage.engine` is unset, an
+/// existing directory keeps its engine and a new one uses `file`.
 ///
 /// ```
 /// # #[cfg(feature = "mem")]
@@ -46,8 +48,8 @@ pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
 /// ```
 ///
 /// # Errors
-/// The configuration contradicts itself; the directory is in use, damaged, or was made with another engine; or this program was
-/// built without the engine.
+/// Fails if the configuration is invalid, if the directory is in use, is corrupt or was created with a different engine, or if the engine
+/// was not compiled in.
 pub async fn open(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<NodeBuilder, StartupError> {
     config.check()?;
     // Before anything in the directory is opened, which changes it: it stays with its engine.
@@ -61,8 +63,10 @@ pub async fn open(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<N
     Ok(stores.compressed(compression.into()).build(config, shutdown))
 }
 
-/// The stores of a data directory as [`open`] has them, for [`restore`](crate::restore()) and [`Survivor`](crate::Survivor).
-/// Without `engine`, those that the directory was made with.
+/// Opens the stores in a data directory the way [`open`] does, for use with [`restore`](crate::restore()) and
+/// [`Survivor`](crate::Survivor).
+///
+/// If `engine` is `None`, an existing directory keeps its engine and a new one uses `file`.
 ///
 /// ```no_run
 /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
@@ -73,17 +77,17 @@ pub async fn open(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<N
 /// ```
 ///
 /// # Errors
-/// As [`open`].
+/// Same as [`open`].
 pub fn stores(dir: &Path, engine: Option<Engine>) -> Result<NodeStores, d_engine_core::Error> {
     let storage = NodeConfig::default().storage;
     let storage = crate::config::StorageSection { engine, ..storage };
     Ok(Stores::open(dir, &storage)?.into_node_stores())
 }
 
-/// [`stores`](stores()) on files.
+/// Calls [`stores`](stores()) with the `file` engine.
 ///
 /// # Errors
-/// The directory is in use, damaged, or was made with another engine.
+/// Fails if the directory is in use, is corrupt or was created with a different engine.
 pub fn file_stores(dir: &Path) -> Result<NodeStores, d_engine_core::Error> {
     stores(dir, Some(Engine::File))
 }

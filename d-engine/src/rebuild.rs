@@ -24,7 +24,7 @@ use crate::{NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, Survivor};
 pub use restore::{NewCluster, Restore, restore};
 
-/// What a node keeps its state in, opened in one data directory.
+/// The open storage engine and state machine of one data directory.
 pub struct NodeStores {
     log: Arc<dyn LogStore>,
     meta: Arc<dyn MetaStore>,
@@ -33,7 +33,7 @@ pub struct NodeStores {
 }
 
 impl NodeStores {
-    /// A storage engine and a state machine, as [`NodeBuilder`](crate::NodeBuilder) takes them.
+    /// Combines a storage engine and a state machine, in the form that [`NodeBuilder`](crate::NodeBuilder) accepts.
     pub fn new(engine: Arc<impl StorageEngine>, machine: impl SharedStateMachine) -> Self {
         Self {
             log: engine.log_store(),
@@ -47,60 +47,60 @@ impl NodeStores {
 /// Opens the stores of a data directory. Called again for another directory by a recovery.
 pub(crate) type OpenStores = dyn Fn(&Path) -> Result<NodeStores, Error> + Send + Sync;
 
-/// Why no new cluster was made. What was there is as it was.
+/// An error from a restore or a recovery. Existing data is preserved.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
-    /// The directory is in use, or holds something.
+    /// The target directory is not empty.
     #[error(
-        "{dir} is not empty, it holds {found}; a cluster is restored only into a directory that is empty or does not \
-         exist. Nothing was changed"
+        "{dir} is not empty (it contains {found}); restore into a directory that is empty or does not exist. Nothing \
+         was changed"
     )]
     NotEmpty {
-        /// The directory.
+        /// The target directory.
         dir: String,
-        /// One of the things in it.
+        /// The name of one entry in the directory.
         found: String,
     },
-    /// The members of the new cluster cannot be these.
-    #[error("the members of the new cluster: {why}")]
+    /// The member list of the new cluster is invalid.
+    #[error("invalid member list for the new cluster: {why}")]
     Members {
-        /// What is wrong.
+        /// The problem with the list.
         why: String,
     },
-    /// The state is of a newer version's cluster.
+    /// The archive comes from a cluster with a higher feature level than this build supports.
     #[error(
-        "the archive comes from a cluster that uses feature level {found}, this build knows {known}; use a newer version of \
-         d-engine"
+        "the archive comes from a cluster at feature level {found}, but this build supports only up to level {known}; \
+         use a newer version of d-engine"
     )]
     TooNew {
-        /// Level of the archive.
+        /// The feature level of the archive.
         found: u32,
-        /// Newest level of this build.
+        /// The highest feature level that this build supports.
         known: u32,
     },
-    /// There is nothing to recover, or nothing that can be.
-    #[error("{dir} cannot become a cluster of its own: {why}. Nothing was changed")]
+    /// The directory contains no state from which a cluster can be recovered.
+    #[error("cannot recover a cluster from {dir}: {why}. Nothing was changed")]
     NotRecoverable {
-        /// The directory.
+        /// The data directory.
         dir: String,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// The new directory is complete, but could not take the old one's place.
+    /// The new data directory is complete, but could not be swapped with the old one.
     #[error(
-        "the new cluster's directory is complete in {made}, but could not take the place of {dir}: {source}. Start the node \
-         with {made} as its data directory, or put it in place by hand; {dir} is the old directory"
+        "the new cluster's data directory is complete in {made}, but could not be moved to {dir}: {source}. Start the \
+         node with {made} as its data directory, or move it into place manually; {dir} is still the old directory"
     )]
     NotInPlace {
         /// The new directory.
         made: String,
-        /// The old one.
+        /// The old directory.
         dir: String,
-        /// What the operating system said.
+        /// The operating system error.
         source: std::io::Error,
     },
-    /// The directory cannot be read, or not be written.
+    /// The directory cannot be read or written.
     #[error(transparent)]
     Startup(#[from] StartupError),
 }
@@ -114,9 +114,9 @@ impl RebuildError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RebuildError> + Send + 'static,
 ) -> Result<T, RebuildError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(StartupError::system("making the directory")(std::io::Error::other(error)).into()))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+        Err(StartupError::system("creating the directory")(std::io::Error::other(error)).into())
+    })
 }
 
 /// A directory that is being made, and the node that it is to become.
@@ -138,14 +138,14 @@ impl Making<'_> {
     fn keep(&self, snapshots: &SnapshotStore, at: LogId, sum: SnapshotChecksum) -> Result<Arc<Record>, Error> {
         let configuration = Configuration { index: at.index, membership: self.membership.clone() };
         snapshots.keep_built(at, &configuration, sum)?;
-        snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is not in its store"))
+        snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
     }
 
     /// Turns access control off, in an entry of its own; gives that entry.
     fn turn_access_off(&self) -> Result<LogId, Error> {
         let machine = &self.stores.machine;
         if machine.access_control().is_none() {
-            return Err(Error::invalid("the state machine has no access control that could be turned off"));
+            return Err(Error::invalid("cannot turn access control off: the state machine does not support it"));
         }
         let last = machine.last_applied();
         let off = KvCommand::Access(AccessChange::Off).encode();
@@ -164,11 +164,12 @@ impl Making<'_> {
         let (purged, last, applied) = (log.purged(), log.last_index(), machine.last_applied());
         if (purged, last, applied) != (at, at.index, at) {
             return Err(Error::invalid(format!(
-                "the log is purged up to {purged} and ends at {last}, the state is that of {applied}; all should be {at}"
+                "the log is purged up to {purged} and ends at {last}, and the state machine is at {applied}; all three \
+                 should be at {at}"
             )));
         }
         let member = self.membership.member(self.node);
-        let incarnation = member.ok_or_else(|| Error::invalid("the node is no member"))?.incarnation;
+        let incarnation = member.ok_or_else(|| Error::invalid("the node is not a member"))?.incarnation;
         let identity = Identity::unformed(self.node, incarnation).form(self.membership.cluster);
         meta.save_hard_state(&HardState::new(term.max(at.term), None, Some(identity)))?;
         meta.flush()?;
@@ -181,12 +182,12 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
     if marker::is_set(dir, RESTORING) {
         return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
     }
-    make_dir_all(dir).map_err(RebuildError::storage("making the new data directory"))?;
+    make_dir_all(dir).map_err(RebuildError::storage("creating the new data directory"))?;
     if let Some(found) = content(dir)?.into_iter().next() {
         return Err(RebuildError::NotEmpty { dir: dir.display().to_string(), found });
     }
-    let why = "A directory for a new cluster is being made here. If nothing is at work any more, it was interrupted:\n\
-               nothing in this directory was ever in service; remove all of it and begin anew.\n";
+    let why = "A restore or recovery is creating this directory. If it is no longer running, it was interrupted.\n\
+               No node has used this directory; delete it and start again.\n";
     match marker::set(dir, RESTORING, why).map_err(RebuildError::storage("marking the new data directory"))? {
         true => Ok(()),
         // Another process was faster.
@@ -218,6 +219,6 @@ fn abandon(dir: &Path, has_existed: bool) {
         if has_existed { Ok(()) } else { std::fs::remove_dir(dir) }
     };
     if let Err(error) = remove() {
-        tracing::warn!(dir = %dir.display(), %error, "a half-made directory stays; the file {RESTORING} in it says so");
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove an incomplete directory; it remains marked by its {RESTORING} file");
     }
 }

@@ -1,19 +1,20 @@
-//! A cluster in one process, under faults: for tests of applications and of state machines.
+//! An in-process cluster with fault injection, for testing applications and state machines.
 //!
-//! Each node is what runs in production, with its threads and its storage in a directory; only the network between them is
-//! made of channels, so that it can be cut, delayed and made to lose. What a test needs is awaited, never slept for.
+//! Each node runs the production code, with its own threads and data directory. Only the network is replaced, by channels that can be
+//! partitioned and can delay or drop messages. The `wait_` methods let a test wait for a condition instead of sleeping.
 //!
-//! The seed decides the schedule of [`Cluster::faults`] and which messages [`Cluster::weather`] loses; threads and clocks
-//! are real, so two runs of a seed suffer the same faults and need not interleave in the same way. A node that is killed
-//! loses its memory and what it had not handed to the operating system; the loss of power is what `d-engine-test-suite`
-//! tests storage for.
+//! The seed determines the schedule returned by [`Cluster::faults`] and which messages [`Cluster::weather`] drops. Threads and clocks are
+//! real, so two runs with the same seed inject the same faults but may interleave differently.
+//!
+//! A killed node loses its memory and any data that it had not yet passed to the operating system. Power failures are not simulated here;
+//! `d-engine-test-suite` tests storage engines against those.
 //!
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let cluster = d_engine::testing::Cluster::builder(3).seed(7).start().await?;
 //! for fault in cluster.faults(3) {
-//!     cluster.suffer(&fault).await?; // a kill, a partition, a lost directory, bad weather …
+//!     cluster.suffer(&fault).await?; // a kill, a partition, a lost directory, packet loss …
 //!     cluster.wait_for_leader().await?.put("colour", "blue").await?;
 //! }
 //! cluster.digests_agree().await?;
@@ -53,7 +54,7 @@ const LOOK: Duration = Duration::from_millis(5);
 /// A leader that no majority confirms within this time is looked for again.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 
-/// A cluster of this process, which a test makes suffer. Dropping it ends the nodes and removes their directories.
+/// An in-process cluster for tests. Dropping it stops the nodes and deletes their data directories.
 ///
 /// ```
 /// use d_engine::testing::Cluster;
@@ -63,14 +64,14 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 /// let cluster = Cluster::builder(3).seed(7).start().await?;
 /// cluster.any().put("color", "green").await?;
 ///
-/// // The leader is cut off; the other two go on.
+/// // Isolate the leader; the other two nodes elect a new one.
 /// let old = cluster.wait_for_leader().await?.id();
 /// cluster.isolate(old);
 /// let new = cluster.wait_for_leader().await?;
 /// assert_ne!(new.id(), old);
 /// new.put("color", "blue").await?;
 ///
-/// // It comes back after a kill, and no replica has lost anything.
+/// // Kill and restart the old leader; no replica loses a write.
 /// cluster.heal();
 /// cluster.kill(old).await?;
 /// cluster.restart(old).await?;
@@ -81,8 +82,8 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 /// # }
 /// ```
 ///
-/// [`ClusterBuilder::stores`] opens a state machine of your own. Methods that change which nodes there are, or
-/// what they suffer, are for one task of the test; handles of nodes are for all of them.
+/// Use [`ClusterBuilder::stores`] to test a custom state machine. Call the methods that add or remove nodes or inject faults from one task
+/// only. [`Node`] handles can be used from any task.
 pub struct Cluster {
     seats: Mutex<BTreeMap<NodeId, Seat>>,
     router: LocalRouter,
@@ -99,15 +100,15 @@ struct Seat {
 }
 
 impl Cluster {
-    /// Begins a cluster of `size` nodes, with ids from 1.
+    /// Returns a builder for a cluster of `size` nodes, with ids starting at 1.
     pub fn builder(size: u64) -> ClusterBuilder {
         ClusterBuilder::new(size)
     }
 
-    /// A cluster of `size` nodes with file storage and the built-in key-value machine, ready to serve.
+    /// Starts a cluster of `size` nodes with file storage and the built-in key-value store, and waits until it is ready.
     ///
     /// # Errors
-    /// A node does not start, or the cluster is not ready in time.
+    /// Fails if a node cannot start or the cluster does not become ready in time.
     pub async fn start(size: u64) -> Result<Self, TestError> {
         Self::builder(size).start().await
     }
@@ -117,53 +118,55 @@ impl Cluster {
         lock(&self.seats)
     }
 
-    /// Ids of all nodes, running or not.
+    /// Returns the ids of all nodes, including stopped ones.
     pub fn ids(&self) -> Vec<NodeId> {
         self.seats().keys().copied().collect()
     }
 
-    /// The nodes that run.
+    /// Returns the running nodes.
     pub fn nodes(&self) -> Vec<Node> {
         self.seats().values().filter_map(|seat| seat.node.clone()).collect()
     }
 
-    /// The node `id`.
+    /// Returns the node with the given id.
     ///
     /// # Errors
-    /// It does not run.
+    /// Fails if the node is not running.
     pub fn node(&self, id: NodeId) -> Result<Node, TestError> {
         self.seats().get(&id).and_then(|seat| seat.node.clone()).ok_or(TestError::NotRunning { node: id })
     }
 
-    /// A node to ask: the leader if there is one, else any that runs.
+    /// Returns the leader if there is one, or else any running node.
     ///
     /// # Panics
-    /// No node runs.
+    /// Panics if no node is running.
     pub fn any(&self) -> Node {
-        self.leader().or_else(|| self.nodes().pop()).expect("a node that runs; every one of them was killed")
+        self.leader()
+            .or_else(|| self.nodes().pop())
+            .expect("no node is running; restart one before calling Cluster::any")
     }
 
-    /// Where the node `id` keeps what it stores.
+    /// Returns the data directory of node `id`.
     pub fn directory(&self, id: NodeId) -> PathBuf {
         self.directory.path().join(format!("n{id}"))
     }
 
-    /// The seed of this cluster's faults.
+    /// Returns the seed that determines this cluster's faults.
     pub fn seed(&self) -> u64 {
         self.options.seed
     }
 
-    /// The node that leads in the highest term, as far as the nodes themselves know; it may have been deposed since.
+    /// Returns the node that claims to be the leader in the highest term. It may already have been deposed.
     pub fn leader(&self) -> Option<Node> {
         let terms = self.nodes().into_iter().map(|node| (node.status(), node));
         let leaders = terms.filter(|(status, _)| status.role == "leader");
         leaders.max_by_key(|(status, _)| status.term).map(|(_, node)| node)
     }
 
-    /// Waits until a node leads that a majority confirms.
+    /// Waits for a leader that a quorum has confirmed, and returns it.
     ///
     /// # Errors
-    /// There is none in time.
+    /// Fails if there is no such leader before the timeout.
     pub async fn wait_for_leader(&self) -> Result<Node, TestError> {
         let started = Instant::now();
         loop {
@@ -177,10 +180,11 @@ impl Cluster {
         }
     }
 
-    /// Proposes a command through whichever node serves, and asks again where it certainly had no effect.
+    /// Proposes a command through any available node, retrying only after errors that guarantee it had no effect.
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] if it may have been applied, `Rejected`, or the last error when the patience ends.
+    /// Returns [`ClientError::Unknown`] if the command may have been applied, `Rejected` if it was rejected, or the last error when the
+    /// timeout expires.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply, ClientError> {
         let command = command.into();
         self.ask(|node| {
@@ -190,10 +194,10 @@ impl Cluster {
         .await
     }
 
-    /// Asks the state machine through whichever node serves; the answer includes every write answered before the call.
+    /// Performs a linearizable read through any available node, retrying until one responds.
     ///
     /// # Errors
-    /// `Rejected`, or the last error when the patience ends.
+    /// Returns `Rejected` if the query was rejected, or the last error when the timeout expires.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Reply, ClientError> {
         let query = query.into();
         self.ask(|node| {
@@ -209,7 +213,7 @@ impl Cluster {
         call: impl Fn(Node) -> F,
     ) -> Result<T, ClientError> {
         let started = Instant::now();
-        let mut last = ClientError::unavailable("no node runs");
+        let mut last = ClientError::unavailable("no node is running");
         loop {
             for node in self.leader().into_iter().chain(self.nodes()) {
                 match call(node).await {
@@ -225,20 +229,21 @@ impl Cluster {
         }
     }
 
-    /// Makes a snapshot of the node's state, and waits until it is durable; gives its last entry.
+    /// Takes a snapshot on node `id`, waits until it is durable, and returns the id of the last entry that it includes.
     ///
     /// # Errors
-    /// It does not run, or the snapshot cannot be made.
+    /// Fails if the node is not running or the snapshot fails.
     pub async fn snapshot(&self, id: NodeId) -> Result<LogId, TestError> {
         let made = self.node(id)?.snapshot().await;
-        made.map_err(|source| TestError::Call { doing: format!("making a snapshot of node {id}"), source })
+        made.map_err(|source| TestError::Call { doing: format!("taking a snapshot of node {id}"), source })
     }
 
-    /// Waits until every node that runs has applied everything that is committed. For when there are no writes: else no two nodes
-    /// ever stand at the same entry.
+    /// Waits until every running node has applied all committed entries.
+    ///
+    /// Stop writing first; otherwise the nodes may never be at the same entry at the same time.
     ///
     /// # Errors
-    /// Not in time; the error tells where each node is.
+    /// Fails on timeout, with an error that shows each node's progress.
     pub async fn wait_until_level(&self) -> Result<(), TestError> {
         let started = Instant::now();
         loop {
@@ -247,14 +252,14 @@ impl Cluster {
             if self.nodes().iter().all(|node| is_level(&node.status())) {
                 return Ok(());
             }
-            self.go_on(started, || "every node at the same entry".into()).await?;
+            self.go_on(started, || "all nodes to apply the same entries".into()).await?;
         }
     }
 
-    /// Waits until all are level, and compares the digests of their states: for the built-in key-value machine.
+    /// Waits until all running nodes have caught up, checks that their key-value stores have the same digest, and returns it.
     ///
     /// # Errors
-    /// They differ, or are not level in time.
+    /// Fails if the digests differ or the nodes do not catch up in time.
     pub async fn digests_agree(&self) -> Result<Digest, TestError> {
         self.wait_until_level().await?;
         let mut found = Vec::new();
@@ -266,17 +271,19 @@ impl Cluster {
         all_equal(found)
     }
 
-    /// Waits until all are level, and compares what each one's own copy answers to `query`: for any state machine. Gives the
-    /// answer.
+    /// Waits until all running nodes have caught up, checks that a local read of `query` gives the same response on each, and returns that
+    /// response.
+    ///
+    /// This works with any state machine.
     ///
     /// # Errors
-    /// They differ, or are not level in time.
+    /// Fails if the responses differ or the nodes do not catch up in time.
     pub async fn answers_agree(&self, query: impl Into<Bytes>) -> Result<Bytes, TestError> {
         let query = query.into();
         self.wait_until_level().await?;
         let mut found = Vec::new();
         for node in self.nodes() {
-            let doing = || format!("asking node {}", node.id());
+            let doing = || format!("querying node {}", node.id());
             let reply = node.read_local(query.clone()).await;
             let reply = reply.map_err(|source| TestError::Call { doing: doing(), source })?;
             found.push((node.id(), reply.response.clone(), reply.response));
@@ -284,10 +291,10 @@ impl Cluster {
         all_equal(found)
     }
 
-    /// Ends a node as kill -9 would: it has no last word, hands nothing over, and flushes nothing.
+    /// Stops a node abruptly, like `kill -9`: it does not finish requests, transfer leadership or flush its state machine.
     ///
     /// # Errors
-    /// It does not run, or its storage hangs.
+    /// Fails if the node is not running or is blocked on storage.
     pub async fn kill(&self, id: NodeId) -> Result<(), TestError> {
         let node = self.stand_up(id)?;
         // First the silence: messages that its threads still make get nowhere.
@@ -295,10 +302,10 @@ impl Cluster {
         node.kill().await.map_err(|source| TestError::End { node: id, source })
     }
 
-    /// Ends a node in good order.
+    /// Shuts a node down gracefully.
     ///
     /// # Errors
-    /// It does not run, had failed before, or its storage hangs.
+    /// Fails if the node is not running, had already failed, or is blocked on storage.
     pub async fn shut_down(&self, id: NodeId) -> Result<(), TestError> {
         let node = self.stand_up(id)?;
         node.shutdown().await.map_err(|source| TestError::End { node: id, source })
@@ -309,10 +316,10 @@ impl Cluster {
         node.ok_or(TestError::NotRunning { node: id })
     }
 
-    /// Starts a node that does not run on what its directory holds. Does not wait for it to be ready.
+    /// Starts a stopped node from its data directory, without waiting for it to become ready.
     ///
     /// # Errors
-    /// It runs, or does not start.
+    /// Fails if the node is already running, does not exist or cannot start.
     pub async fn restart(&self, id: NodeId) -> Result<Node, TestError> {
         let joins = match self.seats().get(&id) {
             Some(Seat { node: None, joins }) => *joins,
@@ -333,10 +340,10 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Adds a node with an empty directory, and waits until it votes.
+    /// Adds a node with an empty data directory, and waits until it is a voter.
     ///
     /// # Errors
-    /// It does not start, or does not vote in time.
+    /// Fails if the node cannot start or is not promoted in time.
     pub async fn add(&self) -> Result<Node, TestError> {
         let id = self.ids().last().map_or(1, |last| last + 1);
         self.seats().insert(id, Seat { node: None, joins: true });
@@ -346,11 +353,11 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Takes a node's directory away, as if its disk were lost, and lets an empty one of the same id take its place; waits
-    /// until that one votes.
+    /// Simulates a lost disk: deletes a node's data directory, replaces the node with an empty one that has the same id, and waits until
+    /// that is a voter.
     ///
     /// # Errors
-    /// There is no such node, or the empty one does not vote in time.
+    /// Fails if the node does not exist or its replacement is not promoted in time.
     pub async fn wipe(&self, id: NodeId) -> Result<Node, TestError> {
         if self.node(id).is_ok() {
             self.kill(id).await?;
@@ -366,10 +373,10 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Removes a node from the membership, and ends it.
+    /// Removes a node from the membership and stops it.
     ///
     /// # Errors
-    /// The removal is refused, or not made in time.
+    /// Fails if the removal does not succeed before the timeout.
     pub async fn remove(&self, id: NodeId) -> Result<(), TestError> {
         self.until_done(Operation::Remove { node: id }).await?;
         if self.node(id).is_ok() {
@@ -401,7 +408,7 @@ impl Cluster {
     /// Where each node is, for a reader.
     fn situation(&self) -> String {
         let of = |(id, seat): (&NodeId, &Seat)| match seat.node.as_ref().map(Node::status) {
-            None => format!("node {id} does not run"),
+            None => format!("node {id} is not running"),
             Some(status) => format!(
                 "node {id}: {} in term {}, committed {}, applied {}{}",
                 status.role,
@@ -422,7 +429,7 @@ fn all_equal<E: PartialEq + std::fmt::Debug, T>(found: Vec<(NodeId, E, T)>) -> R
         let found: Vec<_> = found.iter().map(|(node, seen, _)| format!("node {node}: {seen:?}")).collect();
         return Err(TestError::Differ { found: found.join("; ") });
     }
-    found.into_iter().next().map(|(_, _, value)| value).ok_or(TestError::Differ { found: "no node runs".into() })
+    found.into_iter().next().map(|(_, _, value)| value).ok_or(TestError::Differ { found: "no node is running".into() })
 }
 
 impl std::fmt::Debug for Cluster {

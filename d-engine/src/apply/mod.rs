@@ -263,7 +263,7 @@ impl Applier {
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = self.machine.flush().and_then(|()| self.machine.stop())
         {
-            tracing::warn!(%error, "the state machine did not stop cleanly; the log restores its state at the next start");
+            tracing::warn!(%error, "the state machine did not stop cleanly; its state will be restored from the log at the next start");
         }
     }
 
@@ -314,11 +314,11 @@ impl Applier {
             Ok(()) => events.report(Input::Applied { index: last }),
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
-                self.fail(format!("the node has ended while it waited to apply entries {first} to {last}: {error}"));
+                self.fail(format!("the node shut down while waiting to apply entries {first} to {last}: {error}"));
             }
             Err(error) => {
-                let why = format!("entries {first} to {last} cannot be applied: {error}");
-                tracing::error!(%why, "this node stops taking part");
+                let why = format!("cannot apply entries {first} to {last}: {error}");
+                tracing::error!(%why, "this node has failed and stops participating in the cluster");
                 // Before the replies: a caller that has one and asks again gets the cause.
                 events.report(Input::StorageFailed { why: why.clone() });
                 self.fail(why);
@@ -346,16 +346,16 @@ impl Applier {
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
                 // The next start goes on with it.
-                return self.fail(format!("the node has ended while it waited to install a snapshot: {error}"));
+                return self.fail(format!("the node shut down while waiting to install a snapshot: {error}"));
             }
             Err(error @ (Error::Io { .. } | Error::Poisoned { .. } | Error::Backend(_))) => {
-                let why = format!("the snapshot of {last_included} cannot be installed: {error}");
-                tracing::error!(%why, "this node stops taking part");
+                let why = format!("cannot install the snapshot at {last_included}: {error}");
+                tracing::error!(%why, "this node has failed and stops participating in the cluster");
                 events.report(Input::StorageFailed { why: why.clone() });
                 return self.fail(why);
             }
             Err(error) => {
-                tracing::error!(%error, "a received snapshot is not installed; the old state stays");
+                tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
                 self.snapshots.store().discard(last_included, false);
                 false
             }
@@ -384,7 +384,7 @@ impl Applier {
             let read = || self.runtime.block_on(self.log.read_limited(next..=last, self.read_chunk_bytes));
             let entries = self.retry(events, read)?;
             let Some(end) = entries.last().map(|entry| entry.index) else {
-                return Err(Error::corrupt(format!("log: committed entry {next} is not there")));
+                return Err(Error::corrupt(format!("log: committed entry {next} is missing")));
             };
             self.apply(next, end, entries, events)?;
             next = end + 1;
@@ -498,11 +498,13 @@ impl Applier {
                     while results.next_if(|result| result.index < at.index).is_some() {}
                     reply.send(match results.next_if(|result| result.index == at.index) {
                         Some(result) => Ok(Applied { at, response: result.response }),
-                        None => Err(Refusal::Unknown("the state machine gave no answer for the command".into())),
+                        None => Err(Refusal::Unknown("the state machine returned no result for the command".into())),
                     });
                 }
                 Decided::Replaced(reply) => not_leader(reply),
-                Decided::Passed(reply) => reply.send(Err(Refusal::Unknown("its place in the log was passed".into()))),
+                Decided::Passed(reply) => reply.send(Err(Refusal::Unknown(
+                    "the node applied entries past the command's log index without seeing its result".into(),
+                ))),
             }
         }
         self.release_reads();
@@ -519,7 +521,7 @@ impl Applier {
 fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
     let is_whole = entries.len() as u64 == last - first + 1
         && entries.iter().zip(first..).all(|(entry, index)| entry.index == index);
-    if is_whole { Ok(()) } else { Err(Error::corrupt(format!("log: entries {first} to {last} have a hole"))) }
+    if is_whole { Ok(()) } else { Err(Error::corrupt(format!("log: there is a gap in entries {first} to {last}"))) }
 }
 
 /// Whether waiting is of no use: the node ends, or has failed.

@@ -123,7 +123,7 @@ impl Snapshots {
                             let configuration = Configuration { index: entry.index, membership };
                             progress.newest_configuration = Some(Arc::new(configuration));
                         }
-                        Err(error) => tracing::error!(%error, index = entry.index, "an unreadable membership"),
+                        Err(error) => tracing::error!(%error, index = entry.index, "cannot decode a membership entry"),
                     }
                 }
             }
@@ -176,7 +176,7 @@ impl Snapshots {
                 Some(newest) => return reply.send(Ok(newest.at())),
                 None if self.progress.label.at.index > 0 => {}
                 None => {
-                    let why = "nothing has been applied yet; there is nothing to keep";
+                    let why = "cannot take a snapshot: no entries have been applied yet";
                     return reply.send(Err(unavailable(why.into())));
                 }
             }
@@ -211,7 +211,7 @@ impl Snapshots {
         let at = view.last_applied();
         if at != label.at {
             return Err(Error::invalid(format!(
-                "the state machine's view is of {at}, but it has applied {}",
+                "the state machine's snapshot view is at {at}, but its last applied entry is {}",
                 label.at
             )));
         }
@@ -232,7 +232,7 @@ impl Snapshots {
         let thread = spawn(format!("d-engine-{}-snapshot", self.node), write, move |why| {
             report(&panicked, Err(Error::backend(why)));
         })
-        .map_err(|source| Error::io("starting the thread of a snapshot", source))?;
+        .map_err(|source| Error::io("starting the snapshot thread", source))?;
         self.progress.building = Some(thread);
         Ok(())
     }
@@ -255,7 +255,7 @@ impl Snapshots {
         self.store.note_failure(result.as_ref().err().map(Error::to_string));
         match result {
             Ok(()) => {
-                tracing::info!(node = self.node, index = at.index, "a snapshot of the state is durable");
+                tracing::info!(node = self.node, index = at.index, "snapshot saved");
                 self.work.snapshots_made.add(1);
                 self.made(at);
                 served.into_iter().for_each(|reply| reply.send(Ok(at)));
@@ -265,8 +265,8 @@ impl Snapshots {
                 self.progress.is_supported = !matches!(error, Error::Unsupported { .. });
                 self.progress.not_before = Instant::now().checked_add(RETRY);
                 // The node goes on without; its log grows until one succeeds.
-                tracing::warn!(node = self.node, %error, "a snapshot of the state was not made");
-                let why = format!("the snapshot was not made: {error}");
+                tracing::warn!(node = self.node, %error, "failed to take a snapshot");
+                let why = format!("failed to take a snapshot: {error}");
                 served.into_iter().for_each(|reply| reply.send(Err(unavailable(why.clone()))));
             }
         }
@@ -285,7 +285,7 @@ impl Snapshots {
     /// Lets the machine take over the marked snapshot.
     pub(crate) fn install(&mut self, at: LogId, runtime: &Handle) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
-        let (record, path) = marked.ok_or_else(|| Error::invalid(format!("no snapshot of {at} was received")))?;
+        let (record, path) = marked.ok_or_else(|| Error::invalid(format!("no snapshot at {at} has been received")))?;
         let begun = Instant::now();
         runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
         self.store.installed(at);
@@ -311,7 +311,7 @@ impl Snapshots {
 
 fn configuration_of(label: &Label) -> Result<&Configuration, Error> {
     let configuration = label.configuration.as_deref();
-    configuration.ok_or_else(|| Error::invalid(format!("the configuration as of {} is not known", label.at)))
+    configuration.ok_or_else(|| Error::invalid(format!("the membership as of entry {} is unknown", label.at)))
 }
 
 fn unavailable(why: String) -> Refusal {

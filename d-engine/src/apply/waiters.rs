@@ -75,7 +75,9 @@ impl PendingWrites {
     /// Entries up to `index` came with a snapshot: the results of commands among them are not known.
     pub(crate) fn pass(&mut self, index: u64) {
         while let Some((_, reply)) = self.waiting.pop_front_if(|(at, _)| at.index <= index) {
-            reply.send(Err(Refusal::Unknown("its place in the log was taken over with a snapshot".into())));
+            reply.send(Err(Refusal::Unknown(
+                "the command's log index was covered by a snapshot from the leader".into(),
+            )));
         }
     }
 

@@ -42,7 +42,7 @@ impl Followed {
             CoreEvent::Input(Input::Persisted { seq }) if !self.groups.is_empty() => {
                 let node = node();
                 while let Some((_, last)) = self.groups.pop_front_if(|(group, _)| *group <= *seq) {
-                    tracing::debug!(target: REQUESTS, node, term = last.term, last = last.index, "entries are stored");
+                    tracing::debug!(target: REQUESTS, node, term = last.term, last = last.index, "entries stored");
                     self.stored(node, last.index);
                 }
             }

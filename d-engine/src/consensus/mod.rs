@@ -232,7 +232,7 @@ impl Consensus {
                 Command::Answer(answer) => self.pass_on(answer),
                 Command::Snapshot(task) => self.work_on_snapshot(task),
                 // `Command` may grow; a command that is not carried out must not pass silently.
-                other => tracing::error!(?other, "consensus asked for something that this node does not know"),
+                other => tracing::error!(?other, "the consensus core issued a command that this node does not support"),
             }
         }
     }
@@ -243,7 +243,7 @@ impl Consensus {
             Ok(None) => return false,
             Ok(Some(seq)) => Input::Persisted { seq },
             Err(error) => {
-                tracing::error!(%error, "the log or hard state cannot be written; this node stops taking part");
+                tracing::error!(%error, "cannot write the log or hard state; this node stops participating in the cluster");
                 Input::StorageFailed { why: error.to_string() }
             }
         };
@@ -288,7 +288,7 @@ impl Consensus {
             Answer::Rejected { id, why } => self.calls.reject(id, why),
             Answer::Changed { id, index } => self.calls.changed(id, Ok(index)),
             Answer::Lost { id } => {
-                let why = "this node is not the leader any more; whether the change takes effect is not known";
+                let why = "this node is no longer the leader; the change may or may not take effect";
                 self.calls.changed(id, Err(Refusal::Unknown(why.into())));
             }
             Answer::Transferred { id } => self.calls.transferred(id),
@@ -395,7 +395,7 @@ impl LoopBody for Consensus {
             while !read.is_finished() {
                 if !is_late && Instant::now() >= until {
                     is_late = true;
-                    tracing::warn!("a read of the log does not end; the log stays open until it does");
+                    tracing::warn!("a log read is taking too long; the log stays open until it finishes");
                 }
                 events.expire_calls();
                 std::thread::sleep(Duration::from_millis(1));

@@ -25,7 +25,7 @@ impl LogRead {
         // Released before the reply: a shutdown waits for both.
         drop(log);
         if let Err(error) = &read {
-            tracing::warn!(%error, first = range.start(), last = range.end(), "entries of the log cannot be read");
+            tracing::warn!(%error, first = range.start(), last = range.end(), "cannot read log entries");
             if matches!(error, Error::Corrupt { .. }) {
                 // What was durable is damaged: no promise of this node can be trusted.
                 reply.events.report(Input::StorageFailed { why: format!("reading the log: {error}") });
@@ -57,8 +57,8 @@ impl ReadReply {
 impl Drop for ReadReply {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            tracing::warn!(ticket, "a read of the log was cut off");
-            self.events.report(Event::LogRead { ticket, entries: Err("the read was cut off".into()) });
+            tracing::warn!(ticket, "a log read was interrupted");
+            self.events.report(Event::LogRead { ticket, entries: Err("the read was interrupted".into()) });
         }
     }
 }

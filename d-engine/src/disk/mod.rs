@@ -81,7 +81,7 @@ impl Disk {
             match self.perform(&mut jobs, &space) {
                 Ok(()) => events.report(Input::Persisted { seq: last }),
                 Err(error) => {
-                    tracing::error!(%error, "the log or hard state cannot be written; this node stops taking part");
+                    tracing::error!(%error, "cannot write the log or hard state; this node stops participating in the cluster");
                     events.report(Input::StorageFailed { why: error.to_string() });
                     return drain(queue);
                 }
@@ -89,7 +89,7 @@ impl Disk {
         }
         // Everything acknowledged is durable already; this only spares the next start a recovery.
         if let Err(error) = self.runtime.block_on(self.log.flush()).and_then(|()| self.meta.flush()) {
-            tracing::warn!(%error, "the last flush of the log failed");
+            tracing::warn!(%error, "the final flush of the log failed");
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) fn retry_while_short<T>(
         match &result {
             Err(error) if error.severity() == Severity::Retryable && !is_over() => {
                 if refused == 0 {
-                    tracing::error!(%error, "{what} waits until the system has space, file descriptors or memory again");
+                    tracing::error!(%error, "{what} is paused until disk space, file descriptors or memory become available");
                 }
                 if refused % REPORT_EVERY == 0 {
                     events.report(Input::StorageFull { why: error.to_string() });
@@ -38,7 +38,7 @@ pub(crate) fn retry_while_short<T>(
             }
             _ => {
                 if refused > 0 && result.is_ok() {
-                    tracing::info!("{what} goes on");
+                    tracing::info!("{what} has resumed");
                     events.report(Input::StorageFreed);
                 }
                 return result;

@@ -71,7 +71,10 @@ impl Writer {
         match catch(|| poll_once(&mut writing, &self.runtime)) {
             Ok(Poll::Ready(Ok(()))) => Ok(Some(seq)),
             Ok(Poll::Pending) => {
-                tracing::warn!("the store waits although it has promised not to; from now on its thread writes");
+                tracing::warn!(
+                    "the storage engine reports never_waits, but a write did not complete immediately; using the disk \
+                     thread from now on"
+                );
                 self.here = None;
                 self.handed = Some(seq);
                 // A node that ends has promised nothing about it.

@@ -340,7 +340,7 @@ impl EventLoop {
             messages.truncate(taken);
             let dropped = self.dropped.fetch_add(count - taken, Ordering::Relaxed);
             if dropped == 0 || dropped / 1000 != (dropped + count - taken) / 1000 {
-                tracing::warn!(from, "messages of peers arrive faster than they are handled; some are dropped");
+                tracing::warn!(from, "peer messages are arriving faster than they can be processed; dropping some");
             }
         }
         let messages = messages.into_iter().map(|message| Event::Message { from, message: Box::new(message) });

@@ -10,9 +10,9 @@ use crate::NodeConfig;
 use crate::config::TlsMode;
 use space::SpaceTrend;
 
-/// Everything about this machine, with the directories of the node that stores under `data_dir`, which need not exist yet.
+/// Collects information about this host and about the data directory `data_dir`, which does not have to exist yet.
 ///
-/// Reads the sizes of all files there: not for every request, and not on a thread that others wait for.
+/// This blocks while it reads the size of every file in the directory. Do not call it per request or directly from an async task.
 pub fn inspect_host(data_dir: &Path) -> Host {
     look(data_dir, &SpaceTrend::default())
 }
@@ -27,7 +27,7 @@ pub(crate) fn look(data_dir: &Path, trend: &SpaceTrend) -> Host {
 }
 
 impl NodeConfig {
-    /// The settings that say whether a machine and a network are good enough.
+    /// Returns the settings that diagnostics compare with the measured host and network.
     pub fn inspected_settings(&self) -> InspectedSettings {
         let mut settings = InspectedSettings::default();
         settings.listen = self.node.listen.clone().unwrap_or_default();

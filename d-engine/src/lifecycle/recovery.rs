@@ -42,7 +42,7 @@ pub(crate) fn recover(
     let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, hard_state)?);
     stores.machine.start().map_err(StartupError::storage("starting the state machine"))?;
     let recovered = restore(stores, hard_state, &snapshots, runtime)
-        .map_err(StartupError::storage("restoring the state from log and snapshots"))
+        .map_err(StartupError::storage("restoring the state from the log and snapshots"))
         .and_then(|restored| {
             let applied = label(&restored);
             let core = Driver::new(config.raft_config(), restored, boot()?, clock.now())?;
@@ -83,7 +83,7 @@ fn restore(
     if let Some((record, path)) = snapshots.marked() {
         let at = record.at();
         let step = restored.resume(at);
-        tracing::info!(index = at.index, ?step, "the installation of a snapshot was interrupted");
+        tracing::info!(index = at.index, ?step, "found an interrupted snapshot installation");
         let is_installed = match step {
             Resume::Discard => false,
             Resume::Install => install_marked(machine, &record, path, runtime)?,
@@ -114,7 +114,7 @@ fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, ru
     match runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path)) {
         Ok(()) => Ok(true),
         Err(error @ (Error::Corrupt { .. } | Error::Invalid { .. } | Error::Unsupported { .. })) => {
-            tracing::error!(%error, "a received snapshot is not installed; the old state stays");
+            tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
             Ok(false)
         }
         Err(error) => Err(error),
@@ -129,7 +129,10 @@ fn reinstall(
     runtime: &Handle,
 ) -> Result<(), Error> {
     if let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged.index) {
-        tracing::info!(index = record.at().index, "the state machine is behind the log and starts from a snapshot");
+        tracing::info!(
+            index = record.at().index,
+            "the state machine is behind the start of the log; restoring it from a snapshot"
+        );
         runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
     }
     Ok(())
@@ -148,8 +151,9 @@ fn label(restored: &Restored) -> Label {
 /// Random numbers of this start, from the operating system.
 pub(crate) fn boot() -> Result<Boot, StartupError> {
     let random = || {
-        getrandom::u64()
-            .map_err(|error| StartupError::system("asking the system for random numbers")(std::io::Error::other(error)))
+        getrandom::u64().map_err(|error| {
+            StartupError::system("getting random numbers from the operating system")(std::io::Error::other(error))
+        })
     };
     let wide = || Ok::<_, StartupError>(u128::from(random()?) << 64 | u128::from(random()?));
     Ok(Boot { seed: random()?, incarnation: wide()?, cluster: wide()? })

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use d_engine_core::{Error, Result};
 
-/// Opens the store of a node's state machine in `dir`. If it is damaged, the directory is set aside as `DIR.damaged`, and an
-/// empty store takes its place: the start of the node restores the state from snapshots and log.
+/// Opens a state machine's store in `dir`, replacing it with an empty one if it is corrupt.
 ///
-/// Only for the state machine's data. What the log and the hard state hold cannot be made again.
+/// The corrupt directory is renamed to `DIR.damaged`, replacing any earlier directory of that name. When the node starts, it rebuilds the
+/// state from its snapshots and log.
+///
+/// Use this only for state machine data. The log and the hard state cannot be rebuilt.
 ///
 /// ```
 /// # #[cfg(feature = "mem")] {
@@ -20,7 +22,7 @@ use d_engine_core::{Error, Result};
 /// ```
 ///
 /// # Errors
-/// Those of `open`. Damage is one of them if the directory cannot be set aside.
+/// Returns the errors of `open`. Corruption is returned only if the directory cannot be renamed.
 pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<S> {
     let damage = match open(dir) {
         Err(damage @ Error::Corrupt { .. }) => damage,
@@ -35,7 +37,7 @@ pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<
     tracing::error!(
         error = %damage,
         kept = %aside.display(),
-        "the state machine's data is damaged and set aside; it is restored from snapshots and log"
+        "the state machine's data is corrupt and was moved aside; rebuilding it from the snapshots and the log"
     );
     open(dir)
 }

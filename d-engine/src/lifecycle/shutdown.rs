@@ -47,7 +47,7 @@ impl Shutdown {
         // In a task, so that the end is reached even if the caller gives up waiting.
         let end = tokio::spawn(async move { this.ended.get_or_init(|| this.end()).await.to_owned() });
         end.await.unwrap_or_else(|_| {
-            tracing::error!(node = self.node.id(), "the node's end was cut off");
+            tracing::error!(node = self.node.id(), "the node's shutdown was interrupted");
             Vec::new()
         })
     }
@@ -88,7 +88,7 @@ impl Shutdown {
         let threads = std::mem::take(&mut *lock(&self.threads));
         let hanging = join_all(threads, JOIN_MAX).await;
         for thread in &hanging {
-            tracing::error!(node = self.node.id(), thread, "a thread has not ended; its storage hangs");
+            tracing::error!(node = self.node.id(), thread, "a thread did not exit because it is blocked on storage");
         }
         self.node.report();
         self.node.release_machine();
@@ -109,9 +109,9 @@ impl Shutdown {
         let within = Duration::from_millis(self.node.config.raft.election_timeout_max_ms);
         let transferred = self.node.transfer(to, tokio::time::Instant::now() + within).await;
         match transferred {
-            Ok(_) => tracing::info!(node = self.node.id(), to, "leadership is handed over"),
+            Ok(_) => tracing::info!(node = self.node.id(), to, "leadership transferred"),
             // The others elect a leader, a little later.
-            Err(error) => tracing::info!(node = self.node.id(), to, %error, "leadership is not handed over"),
+            Err(error) => tracing::info!(node = self.node.id(), to, %error, "leadership transfer failed"),
         }
     }
 }
@@ -126,7 +126,7 @@ impl Drop for Shutdown {
         self.close();
         self.node.transport.abort();
         for thread in join_all_blocking(std::mem::take(&mut *lock(&self.threads)), DROP_MAX) {
-            tracing::warn!(node = self.node.id(), thread, "a thread of the dropped node has not ended yet");
+            tracing::warn!(node = self.node.id(), thread, "a thread of the dropped node has not exited yet");
         }
         self.node.report();
         self.node.release_machine();

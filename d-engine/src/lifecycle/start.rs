@@ -216,7 +216,7 @@ pub(crate) fn needs_network(config: &NodeConfig) -> Option<&'static str> {
         () if node.listen.is_some() => Some("node.listen is set"),
         () if cluster.join.is_some() => Some("cluster.join is set"),
         // One of them is this node.
-        () if cluster.peers.len() > 1 => Some("cluster.peers names other nodes"),
+        () if cluster.peers.len() > 1 => Some("cluster.peers lists other nodes"),
         () => None,
     }
 }
@@ -336,7 +336,7 @@ mod tests {
             (alone().peers([(1, "a:1"), (2, "b:1")]), "cluster.peers"),
         ] {
             let error = StartupError::NoNetwork { setting: needs_network(&config).unwrap() }.to_string();
-            assert!(error.starts_with(setting) && error.contains("add the feature `server`"), "{error}");
+            assert!(error.starts_with(setting) && error.contains("enable the `server` feature"), "{error}");
         }
     }
 }

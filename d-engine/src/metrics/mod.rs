@@ -1,10 +1,10 @@
-//! Metrics of the nodes of this process, for any recorder of the crate [`metrics`](https://docs.rs/metrics).
+//! Node metrics, reported through the [`metrics`](https://docs.rs/metrics) crate.
 //!
-//! A program that has a recorder gets them without a line of code; it is installed before the nodes start. A program without one calls
-//! `install` (feature `prometheus`), and each node's server then answers `/metrics` in the format of Prometheus, as the binary's does.
+//! If your program installs a recorder before it starts its nodes, the recorder receives these metrics automatically. Otherwise, enable the
+//! `prometheus` feature and call `install`; each node then serves `/metrics` in Prometheus format, as the `d-engine` binary does.
 //!
-//! Their names begin with `d_engine_`. Those of a node have its id in the label `node`, which tells several nodes of one process
-//! apart. Nodes report every five seconds, and when `/metrics` is read. The book has a table of them.
+//! All metric names start with `d_engine_`. Per-node metrics carry the node id in the `node` label, which distinguishes several nodes in
+//! one process. Nodes update their metrics every five seconds and whenever `/metrics` is scraped. The manual lists all metrics.
 
 mod histogram;
 mod process;

@@ -11,13 +11,15 @@ use crate::util::clock::{BootClock, Clock as _};
 const TICKS_PER_SECOND: f64 = 100.0;
 
 static BUILD: Metric =
-    Metric::count("d_engine_process_build_info", "1, with the version and the platform of this build as labels");
-static START: Metric = Metric::seconds("d_engine_process_start_time_seconds", "when the process started, since 1970");
-static PROCESSOR: Metric =
-    Metric::seconds("d_engine_process_cpu_seconds_total", "processor time used, in whole seconds");
-static MEMORY: Metric = Metric::bytes("d_engine_process_resident_memory_bytes", "memory in use");
+    Metric::count("d_engine_process_build_info", "always 1; the labels give the version and platform of this build");
+static START: Metric = Metric::seconds(
+    "d_engine_process_start_time_seconds",
+    "start time of the process, in seconds since the Unix epoch",
+);
+static PROCESSOR: Metric = Metric::seconds("d_engine_process_cpu_seconds_total", "CPU time used, in whole seconds");
+static MEMORY: Metric = Metric::bytes("d_engine_process_resident_memory_bytes", "resident memory size");
 static OPEN_FILES: Metric = Metric::count("d_engine_process_open_fds", "open file descriptors");
-static MAX_FILES: Metric = Metric::count("d_engine_process_max_fds", "how many file descriptors may be open");
+static MAX_FILES: Metric = Metric::count("d_engine_process_max_fds", "maximum number of open file descriptors");
 
 /// Reports what the nodes of this process have in common.
 pub(crate) fn report_process() {

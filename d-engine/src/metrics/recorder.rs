@@ -16,9 +16,9 @@ const BUCKETS: &[f64] = &[
 
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 
-/// Why metrics are not collected.
+/// The error returned when [`install`] cannot set up the Prometheus recorder.
 #[derive(Debug, thiserror::Error)]
-#[error("metrics are not collected: {why}")]
+#[error("cannot install the metrics recorder: {why}")]
 pub struct RecorderError {
     why: String,
 }
@@ -26,17 +26,21 @@ pub struct RecorderError {
 impl From<BuildError> for RecorderError {
     fn from(error: BuildError) -> Self {
         let why = match error {
-            BuildError::FailedToSetGlobalRecorder(_) => "this process has another recorder, which gets them".to_owned(),
+            BuildError::FailedToSetGlobalRecorder(_) => {
+                "this process already has another recorder, which receives the metrics".to_owned()
+            }
             other => other.to_string(),
         };
         Self { why }
     }
 }
 
-/// Collects the metrics of this process from now on, so that the server of each node answers `/metrics`. Call it before the nodes start.
+/// Installs a global Prometheus recorder, so that every node in this process serves `/metrics`.
+///
+/// Call it before you start any nodes.
 ///
 /// # Errors
-/// The process has a recorder already, which gets the metrics of the nodes as well.
+/// Fails if the process already has a recorder. That recorder then receives the nodes' metrics.
 pub fn install() -> Result<(), RecorderError> {
     let builder = PrometheusBuilder::new().set_buckets_for_metric(Matcher::Prefix("d_engine_".to_owned()), BUCKETS)?;
     let recorder = builder.install_recorder()?;

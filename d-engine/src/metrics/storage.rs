@@ -6,10 +6,11 @@ use d_engine_net::metrics::{Metric, Reporter};
 
 use crate::util::fs::size_on_disk;
 
-static BYTES: Metric = Metric::bytes("d_engine_storage_bytes", "what the node's directory takes of the disk, by kind");
-static FREE: Metric = Metric::bytes("d_engine_storage_free_bytes", "what is free on the disk of the node's directory");
+static BYTES: Metric = Metric::bytes("d_engine_storage_bytes", "disk space used by the data directory, by kind");
+static FREE: Metric =
+    Metric::bytes("d_engine_storage_free_bytes", "free space on the file system of the data directory");
 static CAPACITY: Metric =
-    Metric::bytes("d_engine_storage_capacity_bytes", "the size of the disk of the node's directory");
+    Metric::bytes("d_engine_storage_capacity_bytes", "total size of the file system of the data directory");
 
 /// Sizes in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

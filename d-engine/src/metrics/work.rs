@@ -11,34 +11,29 @@ use super::histogram::Histogram;
 use crate::util::sync::lock;
 
 static FAILED: Metric =
-    Metric::count("d_engine_raft_proposals_failed_total", "writes that the node has answered with an error, by reason");
+    Metric::count("d_engine_raft_proposals_failed_total", "writes that failed on this node, by reason");
 static COMMITS: Metric = Metric::seconds(
     "d_engine_raft_commit_duration_seconds",
-    "time until a group of writes has committed, from its place in the leader's log on",
+    "time from appending a batch of writes to the leader's log until it is committed",
 );
 static ROUND_TRIPS: Metric = Metric::seconds(
     "d_engine_net_peer_round_trip_seconds",
-    "time until a member answers the leader; one question a second",
+    "round-trip time from the leader to a member, sampled once per second",
 );
-static SYNCS: Metric = Metric::seconds(
-    "d_engine_storage_sync_duration_seconds",
-    "time until a group of log entries was durable on this disk",
-);
+static SYNCS: Metric =
+    Metric::seconds("d_engine_storage_sync_duration_seconds", "time to write and fsync a batch of log entries");
 static APPLIES: Metric = Metric::seconds(
     "d_engine_kv_apply_duration_seconds",
-    "time until the state machine had applied a group of committed writes",
+    "time to apply a batch of committed writes to the state machine",
 );
-static WRITES: Metric = Metric::count("d_engine_kv_writes_total", "writes that the node's state machine has applied");
-static MADE: Metric =
-    Metric::count("d_engine_raft_snapshots_made_total", "snapshots that the node has made of its state");
-static SENT: Metric =
-    Metric::count("d_engine_raft_snapshots_sent_total", "snapshots that the node has sent to members");
+static WRITES: Metric = Metric::count("d_engine_kv_writes_total", "writes applied by this node's state machine");
+static MADE: Metric = Metric::count("d_engine_raft_snapshots_made_total", "snapshots taken by this node");
+static SENT: Metric = Metric::count("d_engine_raft_snapshots_sent_total", "snapshots sent to other members");
 static NOT_SENT: Metric = Metric::count(
     "d_engine_raft_snapshots_send_failures_total",
-    "snapshots that did not reach a member; they are sent again",
+    "failed attempts to send a snapshot to a member; each is retried",
 );
-static RECEIVED: Metric =
-    Metric::count("d_engine_raft_snapshots_received_total", "snapshots that the node has received from leaders");
+static RECEIVED: Metric = Metric::count("d_engine_raft_snapshots_received_total", "snapshots received from a leader");
 
 /// Why a write was answered with an error.
 #[derive(Debug, Clone, Copy)]

@@ -16,11 +16,12 @@ use crate::{NodeConfig, StartupError};
 /// A look at one thing.
 type Look = fn(&NodeConfig) -> Result<(), StartupError>;
 
-/// Everything that would keep [`open`](crate::open()) and the start from succeeding with this configuration, as far as it shows
-/// before: contradictions, files of TLS, the data directory, its engine, its log, whose it is and whether it is in use, and the
-/// address to listen on. Nothing is started, and nothing is changed.
+/// Checks whether a node could start with this configuration, without starting it or changing anything.
 ///
-/// The log is read as a whole.
+/// Returns the problems that can be detected before [`open`](crate::open()). The checks cover the configuration, the TLS files, the listen
+/// addresses, and the data directory: its engine, its log, the node it belongs to and whether it is in use.
+///
+/// This reads the entire log.
 pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
     let config = config.clone();
     let look = move || {
@@ -28,7 +29,8 @@ pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
         looks.iter().filter_map(|look| look(&config).err()).collect()
     };
     let looked = tokio::task::spawn_blocking(look).await;
-    looked.unwrap_or_else(|error| vec![StartupError::system("checking the start")(std::io::Error::other(error))])
+    looked
+        .unwrap_or_else(|error| vec![StartupError::system("running the startup checks")(std::io::Error::other(error))])
 }
 
 /// Whether a node on this engine may vote in its cluster.
@@ -47,7 +49,7 @@ fn directory(config: &NodeConfig) -> Result<(), StartupError> {
     if engine_for(dir, config.storage.engine)? == Engine::Mem {
         return Ok(());
     }
-    is_writable(dir).map_err(StartupError::storage("making the data directory"))?;
+    is_writable(dir).map_err(StartupError::storage("creating the data directory"))?;
     let opening = StartupError::storage("opening the log");
     if engine_of(dir).map_err(StartupError::storage("opening the data directory"))?.is_none() {
         return Ok(());

@@ -15,15 +15,21 @@ const ENGINE: &str = "ENGINE";
 /// Directories in `log` that tell engines apart where a program has opened the stores by itself.
 const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine::Sled), ("wal", Engine::File)];
 
-/// The storage engine that a data directory was made with; `None`: nothing was ever stored there. Nothing is changed.
+/// Returns the storage engine that a data directory was created with, or `None` if the directory has never been used.
+///
+/// This does not modify the directory.
 ///
 /// # Errors
-/// The directory cannot be read, or a newer version has made it with an engine that this one does not know.
+/// Fails if the directory cannot be read, or if a newer version created it with an engine that this version does not support.
 pub fn engine_of(dir: &Path) -> Result<Option<Engine>> {
     let path = dir.join(ENGINE);
     match fs::read_to_string(&path) {
         Ok(name) => name.parse().map(Some).map_err(|_| {
-            Error::unsupported(format!("{} says \"{}\", which this version does not know", path.display(), name.trim()))
+            Error::unsupported(format!(
+                "{} names the storage engine \"{}\", which this version does not support",
+                path.display(),
+                name.trim()
+            ))
         }),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             let log = dir.join("log");

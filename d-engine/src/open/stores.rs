@@ -50,7 +50,7 @@ impl Stores {
     /// Opens the stores in a data directory, which is made if it is missing.
     pub(super) fn open(dir: &Path, storage: &StorageSection) -> Result<Self, StartupError> {
         let engine = engine_for(dir, storage.engine)?;
-        label(dir, engine).map_err(StartupError::storage("making the data directory"))?;
+        label(dir, engine).map_err(StartupError::storage("creating the data directory"))?;
         let (log, data) = (dir.join("log"), dir.join("kv"));
         match engine {
             #[cfg(feature = "mem")]

@@ -27,7 +27,9 @@ use crate::{NodeConfig, NodeId, StartupError};
 /// Bytes of entries that are read and applied at once.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// The directory of a stopped node, opened to become a new cluster or for an archive; in use until this is dropped.
+/// The data directory of a stopped node, opened to recover a cluster from it or to save an archive.
+///
+/// The directory stays locked until this value is dropped.
 pub struct Survivor {
     dir: PathBuf,
     open: Arc<OpenStores>,
@@ -43,26 +45,28 @@ pub struct Survivor {
     access_off: bool,
 }
 
-/// A cluster of one was made.
+/// The result of [`Survivor::force_new_cluster`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// Id of the new cluster.
+    /// The id of the new cluster.
     pub cluster: u128,
-    /// The last entry that its state includes.
+    /// The last entry included in the new cluster's state.
     pub at: LogId,
-    /// Entries of the log that were applied although this node did not know them to be committed.
+    /// The number of log entries that were applied during recovery. They may not have been committed in the old cluster.
     pub applied: u64,
-    /// Where the old directory is now.
+    /// The path to which the old directory was moved.
     pub old: PathBuf,
 }
 
 impl Survivor {
-    /// Opens the directory of a stopped node, with `open` for its stores. What a start does first is done: an interrupted
-    /// installation of a snapshot goes on, what a crash tore off the log is cut. Nothing is applied.
+    /// Opens the data directory of a stopped node, calling `open` to open its stores.
+    ///
+    /// This performs the same crash recovery as a normal start: it resumes an interrupted snapshot installation and truncates a torn write
+    /// at the end of the log. It does not apply any entries.
     ///
     /// # Errors
-    /// A node runs in it, it is damaged, or it belongs to no cluster.
+    /// Fails if the directory is in use by a running node, is corrupt, or does not belong to a cluster.
     pub async fn open(
         dir: impl AsRef<Path>,
         open: impl Fn(&Path) -> Result<NodeStores, Error> + Send + Sync + 'static,
@@ -87,12 +91,12 @@ impl Survivor {
     fn look(dir: PathBuf, open: Arc<OpenStores>, stores: NodeStores, runtime: &Handle) -> Result<Self, RebuildError> {
         let NodeStores { log, meta, machine, is_volatile } = &stores;
         if *is_volatile {
-            return Err(not_recoverable(&dir, "its storage forgets everything at its end".to_owned()));
+            return Err(not_recoverable(&dir, "its storage engine is not persistent".to_owned()));
         }
         let hard_state = meta.load_hard_state().map_err(RebuildError::storage("reading the hard state"))?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
-            return Err(not_recoverable(&dir, "it belongs to no cluster".to_owned()));
+            return Err(not_recoverable(&dir, "it does not belong to a cluster".to_owned()));
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
         let recovered = recover(&NodeConfig::new(identity.node, &dir), parts, &BootClock, runtime)?;
@@ -126,58 +130,61 @@ impl Survivor {
         })
     }
 
-    /// Turns access control off in the new cluster, for an operator without the token of an admin. The users stay.
+    /// Turns access control off in the new cluster, for when no admin token is available. Existing users are kept.
     #[must_use]
     pub fn access_off(mut self) -> Self {
         self.access_off = true;
         self
     }
 
-    /// The directory.
+    /// Returns the path of the data directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The node whose directory it is.
+    /// Returns the id of the node that the directory belongs to.
     pub fn node(&self) -> NodeId {
         self.identity.node
     }
 
-    /// The newest configuration in its log: the old cluster.
+    /// Returns the latest membership of the old cluster in this node's log.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The last entry that the node has applied: all up to it was committed.
+    /// Returns the last entry that the node applied. All entries up to this one were committed.
     pub fn applied(&self) -> LogId {
         self.applied
     }
 
-    /// The last entry of its log. Those after [`applied`](Survivor::applied) may or may not have been committed, and
-    /// committed ones may be missing after it.
+    /// Returns the last entry in the node's log.
+    ///
+    /// Entries after [`applied`](Survivor::applied) may or may not have been committed, and the old cluster may have committed later
+    /// entries that this node never received.
     pub fn last(&self) -> LogId {
         self.last
     }
 
-    /// A snapshot of the state as the node has applied it, for [`archive::save`](crate::archive::save). What its log holds
-    /// beyond [`applied`](Survivor::applied) is not in it.
+    /// Takes a snapshot of the applied state, for use with [`archive::save`](crate::archive::save).
+    ///
+    /// Log entries after [`applied`](Survivor::applied) are not included.
     ///
     /// # Errors
-    /// Nothing was applied yet, or the state cannot be written into the directory's own place for unfinished snapshots.
+    /// Fails if no entries have been applied, or if the temporary snapshot cannot be written to the data directory.
     pub async fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, RebuildError> {
-        blocking(move || self.snapshot().map_err(RebuildError::storage("making a snapshot"))).await
+        blocking(move || self.snapshot().map_err(RebuildError::storage("taking a snapshot"))).await
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, Error> {
         let configuration = self.applied_configuration.as_deref().filter(|_| self.applied.index > 0);
         let configuration =
-            configuration.ok_or_else(|| Error::invalid("nothing has been applied in this directory yet"))?;
+            configuration.ok_or_else(|| Error::invalid("no entries have been applied in this directory yet"))?;
         // Under this name the next start removes it, should it stay.
         let place = SnapshotStore::temporary(self.dir.join("snapshots").join("building"), 1);
         let sum = self.write_snapshot(&place.begin_build()?)?;
         place.keep_built(self.applied, configuration, sum)?;
         let newest = place.open_newest()?;
-        let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot is not where it was written"))?;
+        let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
         Ok(source(self.node(), &record, file, u64::MAX))
     }
 
@@ -189,16 +196,21 @@ impl Survivor {
         }
     }
 
-    /// Makes the directory one of a new cluster of which this node is the only member, with everything in its log applied.
-    /// The old directory is kept next to it, marked so that no node starts in it.
+    /// Converts the directory into a new single-node cluster, applying every entry in its log.
     ///
-    /// What the lost majority had acknowledged and this node has not received is gone for good; what this node has received and
-    /// the majority had not, becomes part of the state. Nodes of the old cluster are refused by the new one; they come in
-    /// with empty directories.
+    /// The old directory is kept under a new name in the same parent directory, and is marked so that no node can start from it. The new
+    /// directory is durable when this returns.
+    ///
+    /// **This can lose data.** Writes that the old cluster acknowledged but this node never received are lost. Writes that this node
+    /// received but that were never committed become part of the state. The new cluster rejects nodes of the old one, which must rejoin
+    /// with empty data directories.
     ///
     /// # Errors
-    /// The log cannot be applied, there is no space, or the directories cannot change places. Before they have, the old
-    /// directory is where it was and has lost nothing.
+    /// Fails if the log cannot be applied, the disk is full, or the directories cannot be swapped. Until the swap, the old directory keeps
+    /// its path and all its data.
+    ///
+    /// # Cancel safety
+    /// Once started, the recovery continues on a blocking thread even if the future is dropped.
     pub async fn force_new_cluster(self) -> Result<Recovered, RebuildError> {
         blocking(move || self.rebuild()).await
     }
@@ -219,9 +231,9 @@ impl Survivor {
         });
         let at = filled.map_err(|error| {
             if let Err(error) = fs::remove_dir_all(&made) {
-                tracing::warn!(dir = %made.display(), %error, "a half-made directory stays");
+                tracing::warn!(dir = %made.display(), %error, "cannot remove an incomplete directory");
             }
-            RebuildError::storage("making the new cluster's directory")(error)
+            RebuildError::storage("creating the new cluster's directory")(error)
         })?;
         let (dir, applied) = (self.dir.clone(), self.last.index.saturating_sub(self.applied.index));
         self.retire(cluster).map_err(RebuildError::storage("marking the old directory"))?;
@@ -238,7 +250,7 @@ impl Survivor {
         machine.start()?;
         if self.applied.index > 0 {
             let handover = dir.join("handover");
-            create_dir(&handover).map_err(io_error("making", &handover))?;
+            create_dir(&handover).map_err(io_error("creating", &handover))?;
             self.hand_over(&handover, membership, &*machine)?;
             fs::remove_dir_all(&handover).map_err(io_error("removing", &handover))?;
         }
@@ -248,7 +260,7 @@ impl Survivor {
         }
         let at = machine.last_applied();
         if at.index == 0 {
-            return Err(Error::invalid("nothing was ever written to this cluster; found a new one instead"));
+            return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new one instead"));
         }
         let snapshots = making.snapshots()?;
         let build = snapshots.begin_build()?;
@@ -275,7 +287,10 @@ impl Survivor {
         while next <= self.last.index {
             let entries = runtime.block_on(log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
             let Some(last) = entries.last().map(|entry| entry.index) else {
-                return Err(Error::corrupt(format!("the log ends before entry {next}, but should at {}", self.last)));
+                return Err(Error::corrupt(format!(
+                    "the log ends before entry {next}, but should end at {}",
+                    self.last
+                )));
             };
             let commands: Vec<Entry> = entries.into_iter().filter(|entry| entry.kind == EntryKind::Command).collect();
             if !commands.is_empty() {
@@ -289,9 +304,10 @@ impl Survivor {
     /// Closes the old directory; from here on no node starts in it.
     fn retire(self, cluster: u128) -> Result<(), Error> {
         let why = format!(
-            "The new cluster {cluster:032x} has been made from this directory and takes its place. If this directory still\n\
-             has its old name, that was interrupted: recover it again. Remove this file only to go back to the old cluster,\n\
-             once the new one is given up: what was written to one is not in the other.\n"
+            "A recovery created the new cluster {cluster:032x} from this directory, which is no longer in use.\n\
+             If this directory still has its original name, the recovery was interrupted: run it again.\n\
+             Delete this file only to return to the old cluster after abandoning the new one.\n\
+             Writes made to one cluster are not in the other.\n"
         );
         // There already: an earlier recovery was interrupted just here.
         marker::set(&self.dir, REPLACED, &why)?;
@@ -335,11 +351,11 @@ fn swap(dir: &Path, made: &Path, old: &Path) -> Result<PathBuf, RebuildError> {
         source,
     })?;
     // The old directory has the new one's name until here: it is not known by that, but by its marker.
-    sync_dir(parent(dir)).map_err(RebuildError::storage("syncing the directory above"))?;
+    sync_dir(parent(dir)).map_err(RebuildError::storage("syncing the parent directory"))?;
     match rename_new(made, old) {
         Ok(()) => Ok(old.to_path_buf()),
         Err(error) => {
-            tracing::warn!(%error, "the old directory keeps a name that is not meant for it");
+            tracing::warn!(%error, "cannot rename the old directory; it keeps its temporary name");
             Ok(made.to_path_buf())
         }
     }

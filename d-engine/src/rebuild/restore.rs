@@ -13,12 +13,13 @@ use crate::lifecycle::marker::{self, RESTORING};
 use crate::snapshots::archive::Archive;
 use crate::util::fs::{create, io_error};
 
-/// Which node of which new cluster is made from an archive.
+/// The parameters of a restore: the node to create and the members of its new cluster.
 ///
-/// The cluster's id, and each directory's, follow from the archive, the members and the name: each node is restored by a
-/// separate call, on its own machine, and those with equal archive, members and name form one cluster. That is why each
-/// node of it may be restored once only: a node that loses its directory later has voted and acknowledged, and is replaced
-/// by an empty one ([`Node::replace`](crate::Node::replace)), never restored again.
+/// Each node is restored separately, on its own machine. The ids of the cluster and its data directories are derived from the archive, the
+/// members and the cluster name, so nodes restored with the same three values form one cluster.
+///
+/// Restore each node only once. If a node later loses its data directory, restoring it again would make it forget its votes and
+/// acknowledged entries. Replace it with an empty node instead, using [`Node::replace`](crate::Node::replace).
 #[derive(Debug, Clone)]
 pub struct Restore {
     node: NodeId,
@@ -27,33 +28,34 @@ pub struct Restore {
     access_off: bool,
 }
 
-/// A directory of a new cluster was made.
+/// The result of [`restore()`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewCluster {
-    /// Its id.
+    /// The id of the new cluster.
     pub cluster: u128,
-    /// The last entry of the state that it begins with.
+    /// The last entry included in the restored state.
     pub at: LogId,
 }
 
 impl Restore {
-    /// Node `node` of a cluster with these voters, at their addresses (`host:port`).
+    /// Describes node `node` of a new cluster whose voters are `members`, given as `(id, "host:port")` pairs.
     pub fn new(node: NodeId, members: impl IntoIterator<Item = (NodeId, impl Into<String>)>) -> Self {
         let mut members: Vec<_> = members.into_iter().map(|(node, address)| (node, address.into())).collect();
         members.sort();
         Self { node, members, name: String::new(), access_off: false }
     }
 
-    /// Tells the cluster from others that are restored from the same archive with the same members.
+    /// Sets a name that distinguishes this cluster from others restored from the same archive with the same members.
     #[must_use]
     pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// Turns access control off in the new cluster, for an operator without the token of an admin. The users stay. All members
-    /// must be restored with it, or all without: they would form different clusters.
+    /// Turns access control off in the new cluster, for when no admin token is available. Existing users are kept.
+    ///
+    /// Use this option on all members or on none. Otherwise they form different clusters.
     #[must_use]
     pub fn access_off(mut self) -> Self {
         self.access_off = true;
@@ -65,18 +67,18 @@ impl Restore {
         if !self.members.iter().any(|(node, _)| *node == self.node) {
             let list: Vec<_> = self.members.iter().map(|(node, _)| node.to_string()).collect();
             return fail(format!(
-                "node {} is not among them ({}); name every member, this one too",
+                "node {} is not in the list ({}); list every member, including this one",
                 self.node,
                 list.join(", ")
             ));
         }
         for (place, (node, address)) in self.members.iter().enumerate() {
             if *node == 0 {
-                return fail("node ids are whole numbers, 1 or more".to_owned());
+                return fail("node ids must be 1 or more".to_owned());
             }
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0)) {
-                return fail(format!("\"{address}\" of node {node} is no address; write host:port"));
+                return fail(format!("the address \"{address}\" of node {node} is not valid; use host:port"));
             }
             if let Some((other, _)) = self.members[..place].iter().find(|(other, at)| other == node || at == address) {
                 return fail(format!("nodes {other} and {node} have the same id or the same address, {address}"));
@@ -134,14 +136,19 @@ impl Facts {
     }
 }
 
-/// Makes `dir`, which is empty or does not exist, the data directory of a node of a new cluster whose state is the
-/// archive's. `open` opens the stores in it, which the node is started with afterwards. The other members are made by calls of
-/// their own.
+/// Restores an archive into `dir`, creating the data directory of one node of a new cluster.
+///
+/// `dir` must be empty or not exist. `open` must open the same kind of stores that the node will later be started with. Restore each of the
+/// other members with a separate call. The directory is durable when this returns.
 ///
 /// # Errors
-/// Whatever is wrong with the request, the archive or the directory; the directory is then as it was. Only a process that is
-/// killed in the middle, or a power cut, leaves a directory that neither a start nor a second restore takes, with a file
-/// `RESTORING` in it.
+/// Fails if the request, the archive or the directory is invalid, or on an I/O error. The directory is then left as it was.
+///
+/// A crash or power failure during the restore leaves a file named `RESTORING` in the directory. You must delete such a directory before
+/// you can start a node in it or restore into it again.
+///
+/// # Cancel safety
+/// Once started, the restore continues on a blocking thread even if the future is dropped.
 pub async fn restore(
     archive: Archive,
     dir: impl Into<PathBuf>,
@@ -177,7 +184,7 @@ pub async fn restore(
 fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<LogId, Error> {
     let machine = &making.stores.machine;
     if making.stores.is_volatile {
-        return Err(Error::invalid("storage that forgets everything at its end cannot hold a restored cluster"));
+        return Err(Error::invalid("cannot restore into a storage engine that is not persistent"));
     }
     machine.start()?;
     let (at, sum, digest) = {
@@ -194,7 +201,7 @@ fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<Lo
     copy(&mut archive)?;
     let record = making.keep(&snapshots, at, sum)?;
     if record.digest != digest {
-        return Err(Error::corrupt(format!("{}: it has changed since it was verified", archive.path().display())));
+        return Err(Error::corrupt(format!("{}: the file changed after it was verified", archive.path().display())));
     }
     let (record, path) = snapshots.newest_path().unwrap_or((record, path));
     making.runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;

@@ -94,9 +94,9 @@ impl NodeCore {
     }
 
     async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {
-        tracing::info!(node, address, "a member has another address now");
+        tracing::info!(node, address, "a member's address has changed");
         if let Err(error) = self.operate(Operation::Move { node, address }, leads).await {
-            tracing::debug!(node, %error, "the address is changed in the membership later");
+            tracing::debug!(node, %error, "failed to update the member's address; will retry");
         }
     }
 }

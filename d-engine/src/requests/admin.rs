@@ -79,8 +79,8 @@ impl NodeCore {
             }
             Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
             Operation::Transfer { to } => self.transfer(to, deadline).await,
-            other => {
-                let why = format!("this node does not know the operation {other:?}");
+            _ => {
+                let why = "this node does not support the requested operation".to_owned();
                 Err(Reason::Unsupported { why }.into())
             }
         }
@@ -180,7 +180,7 @@ impl NodeCore {
             if is_learner {
                 tracing::warn!(
                     node,
-                    "this node is not the leader any more; promote the learner by hand when it has caught up"
+                    "this node is no longer the leader; promote the learner manually once it has caught up"
                 );
             }
             return false;
@@ -190,14 +190,14 @@ impl NodeCore {
         }
         match self.change(Change::Promote { node }, self.deadline()).await {
             Ok(Attempt::Done(done)) => {
-                tracing::info!(node, index = done.index, "the learner has caught up and votes now");
+                tracing::info!(node, index = done.index, "the learner has caught up and is now a voter");
                 false
             }
             Ok(Attempt::NotLeader) => true,
             Err(ClientError::Busy | ClientError::Unknown | ClientError::Unavailable { .. }) => true,
             Err(error) if is_passing(&error) || is_not_caught_up(&error) => true,
             Err(error) => {
-                tracing::warn!(node, %error, "the learner is not promoted");
+                tracing::warn!(node, %error, "failed to promote the learner");
                 false
             }
         }

@@ -90,7 +90,7 @@ impl NodeCore {
             if let Some(why) = removed_by(&theirs, status) {
                 // Found again by every look, and logged once.
                 if self.removed().as_ref() != Some(&why) {
-                    tracing::error!(node = status.node, %why, "this node stops serving");
+                    tracing::error!(node = status.node, %why, "this node has stopped serving requests");
                 }
                 return self.set_removed(Some(why));
             }
@@ -105,7 +105,7 @@ fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     let leads = theirs.role == "leader" && theirs.cluster == own.identity.cluster;
     (leads && !theirs.members.iter().any(is_member)).then(|| {
         format!(
-            "node {} was removed from its cluster, as node {}, which leads it, says. It may be added again; otherwise stop it",
+            "node {} was removed from its cluster, according to the leader, node {}; stop it or add it again",
             own.node, theirs.node
         )
     })
@@ -147,10 +147,10 @@ async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
         let deadline = tokio::time::Instant::now() + node.config.request_timeout();
         // Asked for again until the leader's welcome has arrived.
         let why = node.transport.operate_at(&address, operation, deadline).await.err();
-        let why = why.map(|error| format!("node {} asks at {address} to be added: {error}", node.id()));
+        let why = why.map(|error| format!("node {} cannot join the cluster through {address}: {error}", node.id()));
         let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
         if let Some(why) = why.filter(|why| before.as_ref() != Some(why)) {
-            tracing::warn!(why, "this node is not added yet");
+            tracing::warn!(why, "this node has not joined the cluster yet");
         }
         drop(node);
         tokio::time::sleep(every).await;

@@ -45,7 +45,7 @@ impl NodeCore {
                 let address = transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
                 let mut reach = Reach::default();
                 let answer = timeout(REACH_TIMEOUT, transport.reach(member.node, &address)).await;
-                match answer.unwrap_or_else(|_| Err(format!("no answer within {REACH_TIMEOUT:?}"))) {
+                match answer.unwrap_or_else(|_| Err(format!("no response within {REACH_TIMEOUT:?}"))) {
                     Ok((theirs, time)) => {
                         reach.failure = stranger(&member, &theirs);
                         reach.round_trip_micros = u64::try_from(time.as_micros()).ok();
@@ -66,8 +66,11 @@ impl NodeCore {
 fn stranger(member: &Member, theirs: &NodeStatus) -> Option<String> {
     let is_member = (theirs.node, theirs.incarnation) == (member.node, member.incarnation);
     (!is_member).then(|| match theirs.node == member.node {
-        true => format!("node {} answers there with another data directory than the member's", theirs.node),
-        false => format!("node {} answers there", theirs.node),
+        true => format!(
+            "node {} responds at this address, but with another data directory than the one registered in the cluster",
+            theirs.node
+        ),
+        false => format!("this address belongs to node {}", theirs.node),
     })
 }
 

@@ -114,8 +114,10 @@ impl NodeCore {
         };
         let older = self.in_cluster(|cluster| members.iter().find(|member| is_older(member, &cluster.versions)));
         let Some(older) = older else { return Ok(()) };
-        let why =
-            format!("node {} runs an older version, which would stop at it; upgrade every member first", older.node);
+        let why = format!(
+            "node {} runs an older version that cannot apply this command; upgrade every member first",
+            older.node
+        );
         Err(Reason::Unsupported { why }.into())
     }
 
@@ -164,7 +166,7 @@ impl NodeCore {
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
                     first_revision = first_revision.min(first);
                 }
-                Err(error) => tracing::debug!(%error, "another member does not take a watch"),
+                Err(error) => tracing::debug!(%error, "another member refused the watch"),
             }
         }
         Err(Reason::Compacted { first_revision }.into())
@@ -215,7 +217,7 @@ impl NodeCore {
         if self.speaks_key_value()? {
             return Ok(());
         }
-        let why = "this node's state machine is not the built-in key-value machine; use Node::propose and Node::read";
+        let why = "this node's state machine is not the built-in key-value store; use Node::propose and Node::read";
         Err(Reason::Unsupported { why: why.into() }.into())
     }
 

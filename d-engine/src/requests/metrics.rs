@@ -17,49 +17,52 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Between two looks at the files of the node.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
-static HAS_LEADER: Metric = Metric::count("d_engine_raft_has_leader", "1 while the node knows a leader, else 0");
-static IS_LEADER: Metric = Metric::count("d_engine_raft_is_leader", "1 while the node leads, else 0");
-static IS_READY: Metric =
-    Metric::count("d_engine_raft_is_ready", "1 while the node can serve, as `/readyz` says, else 0");
+static HAS_LEADER: Metric = Metric::count("d_engine_raft_has_leader", "1 if the node knows a leader, otherwise 0");
+static IS_LEADER: Metric = Metric::count("d_engine_raft_is_leader", "1 if the node is the leader, otherwise 0");
+static IS_READY: Metric = Metric::count(
+    "d_engine_raft_is_ready",
+    "1 if the node is ready to serve requests, as reported by `/readyz`, otherwise 0",
+);
 static HAS_FAILED: Metric = Metric::count(
     "d_engine_raft_has_failed",
-    "1 once the node's storage has failed: it takes no part until it is restarted; else 0",
+    "1 if the node's storage has failed and the node must be restarted, otherwise 0",
 );
-static TERM: Metric = Metric::count("d_engine_raft_term", "the node's term");
-static LEADER_CHANGES: Metric =
-    Metric::count("d_engine_raft_leader_changes_total", "how often the node has learnt of another leader");
+static TERM: Metric = Metric::count("d_engine_raft_term", "the node's current Raft term");
+static LEADER_CHANGES: Metric = Metric::count("d_engine_raft_leader_changes_total", "leader changes seen by this node");
 static LOG_INDEX: Metric = Metric::count("d_engine_raft_log_index", "index of the last entry in the node's log");
 static COMMIT_INDEX: Metric =
-    Metric::count("d_engine_raft_commit_index", "highest index that the node knows committed");
-static APPLIED_INDEX: Metric = Metric::count("d_engine_raft_applied_index", "highest index that the node has applied");
+    Metric::count("d_engine_raft_commit_index", "highest log index that the node knows to be committed");
+static APPLIED_INDEX: Metric =
+    Metric::count("d_engine_raft_applied_index", "highest log index that the node has applied");
 static SNAPSHOT_INDEX: Metric = Metric::count(
     "d_engine_raft_snapshot_index",
-    "index of the last entry in the node's newest snapshot, 0 without one",
+    "index of the last entry in the node's latest snapshot, or 0 if there is none",
 );
-static PENDING: Metric =
-    Metric::count("d_engine_raft_proposals_pending", "writes that wait for their answer on this node");
-static MEMBERS: Metric = Metric::count("d_engine_raft_members", "members of the cluster, by whether they vote");
-static PEER_LAG: Metric =
-    Metric::count("d_engine_raft_peer_lag_entries", "entries that a member still lacks; only the leader knows it");
+static PENDING: Metric = Metric::count("d_engine_raft_proposals_pending", "writes in flight on this node");
+static MEMBERS: Metric = Metric::count("d_engine_raft_members", "cluster members, by kind (voter or learner)");
+static PEER_LAG: Metric = Metric::count(
+    "d_engine_raft_peer_lag_entries",
+    "number of entries by which a member lags behind the leader; reported only by the leader",
+);
 static PEER_ACTIVE: Metric = Metric::count(
     "d_engine_raft_peer_active",
-    "1 while a member answers within an election timeout, else 0; only the leader knows it",
+    "1 if a member responded within the election timeout, otherwise 0; reported only by the leader",
 );
 static DROPPED: Metric =
-    Metric::count("d_engine_raft_messages_dropped_total", "messages of other nodes that were not used, by reason");
-static READS: Metric = Metric::count("d_engine_kv_reads_total", "reads that the node has answered, by mode");
+    Metric::count("d_engine_raft_messages_dropped_total", "peer messages that were dropped, by reason");
+static READS: Metric = Metric::count("d_engine_kv_reads_total", "reads served by this node, by mode");
 static KEYS: Metric = Metric::count("d_engine_kv_keys", "keys in the store");
-static REVISION: Metric = Metric::count("d_engine_kv_revision", "the store's revision");
-static LEASES: Metric = Metric::count("d_engine_kv_leases", "leases that have not ended");
-static SESSIONS: Metric = Metric::count("d_engine_kv_sessions", "sessions of clients");
-static WATCHERS: Metric = Metric::count("d_engine_kv_watchers", "watches on this node");
+static REVISION: Metric = Metric::count("d_engine_kv_revision", "current revision of the store");
+static LEASES: Metric = Metric::count("d_engine_kv_leases", "active leases");
+static SESSIONS: Metric = Metric::count("d_engine_kv_sessions", "open client sessions");
+static WATCHERS: Metric = Metric::count("d_engine_kv_watchers", "active watches on this node");
 static WRITES_WAIT: Metric = Metric::count(
     "d_engine_storage_writes_wait",
-    "1 while writes wait for space on the disk, file descriptors or memory, else 0",
+    "1 if writes are blocked by a lack of disk space, file descriptors or memory, otherwise 0",
 );
 static CERTIFICATE: Metric = Metric::seconds(
     "d_engine_net_certificate_expiry_timestamp_seconds",
-    "when the node's certificate for TLS expires, since 1970; absent without TLS",
+    "expiry time of the node's TLS certificate, in seconds since the Unix epoch; absent without TLS",
 );
 
 /// Where the metrics of a node go, and what of them was counted elsewhere.

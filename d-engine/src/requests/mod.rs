@@ -318,7 +318,7 @@ impl NodeCore {
         answer.map_err(|error| match error {
             Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
             Error::Invalid { why } => ClientError::malformed(why),
-            other => ClientError::unavailable(format!("the state machine cannot be read: {other}")),
+            other => ClientError::unavailable(format!("cannot read from the state machine: {other}")),
         })
     }
 
@@ -348,7 +348,7 @@ fn outcome_of_write<T>(reply: Result<T, Refusal>) -> Result<Attempt<T>> {
         Err(Refusal::Rejected(Rejection::NotLeader { .. })) => Ok(Attempt::NotLeader),
         Err(Refusal::Rejected(rejection)) => Err(rejection.into()),
         Err(Refusal::Unknown(why)) => {
-            tracing::debug!(why, "the fate of a write is not known");
+            tracing::debug!(why, "the outcome of a write is unknown");
             Err(ClientError::Unknown)
         }
         // Accepted and not answered: it may be in the log.

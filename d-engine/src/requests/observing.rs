@@ -68,7 +68,7 @@ fn observer(node: &Arc<NodeCore>) -> ClusterObserver {
     ClusterObserver::new([own_address.clone()], move |member, address| {
         let (node, is_own) = (Weak::clone(&node), address == own_address);
         Box::pin(async move {
-            let node = node.upgrade().ok_or("this node ends")?;
+            let node = node.upgrade().ok_or("this node is shutting down")?;
             if is_own || member == node.id() {
                 return Ok(node.node_report());
             }
@@ -98,7 +98,7 @@ impl Problems {
         if kind(&self.own) != kind(&status.failure) {
             texts.push(match &status.failure {
                 Some(why) => format!("node {node} has a problem: {why}"),
-                None => format!("the problem of node {node} is over"),
+                None => format!("node {node} has recovered"),
             });
             self.own.clone_from(&status.failure);
         }
@@ -110,9 +110,9 @@ impl Problems {
         for member in status.members.iter().filter(|member| member.node != node) {
             let silent_for = member.silent_for_ms.map_or(leads_for, Duration::from_millis);
             if silent_for > SILENCE_MAX && self.silent.insert(member.node) {
-                texts.push(format!("node {} does not answer", member.node));
+                texts.push(format!("node {} is not responding", member.node));
             } else if silent_for <= SILENCE_MAX && self.silent.remove(&member.node) {
-                texts.push(format!("node {} answers again", member.node));
+                texts.push(format!("node {} is responding again", member.node));
             }
         }
         self.silent.retain(|silent| status.members.iter().any(|member| member.node == *silent));
@@ -134,7 +134,7 @@ mod tests {
         assert!(problems.changes(&failed("no space: 7 bytes")).is_empty());
         assert_eq!(problems.changes(&failed("it was removed")), ["node 1 has a problem: it was removed"]);
         let sound = NodeStatus { node: 1, ..NodeStatus::default() };
-        assert_eq!(problems.changes(&sound), ["the problem of node 1 is over"]);
+        assert_eq!(problems.changes(&sound), ["node 1 has recovered"]);
         assert!(problems.changes(&sound).is_empty());
     }
 
@@ -147,8 +147,8 @@ mod tests {
             problems.changes(&NodeStatus { node: 1, leader: Some(1), members, ..NodeStatus::default() })
         };
         assert!(hears(None).is_empty(), "it has only just begun to lead");
-        assert_eq!(hears(Some(6_000)), ["node 2 does not answer"]);
+        assert_eq!(hears(Some(6_000)), ["node 2 is not responding"]);
         assert!(hears(Some(7_000)).is_empty());
-        assert_eq!(hears(Some(10)), ["node 2 answers again"]);
+        assert_eq!(hears(Some(10)), ["node 2 is responding again"]);
     }
 }

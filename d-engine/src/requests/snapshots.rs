@@ -39,7 +39,8 @@ impl NodeCore {
             self.snapshot().await?;
         }
         let newest = open_newest(&self.snapshots).await.map_err(ClientError::unavailable)?;
-        let (record, file) = newest.ok_or_else(|| ClientError::unavailable("the snapshot was removed at once"))?;
+        let (record, file) =
+            newest.ok_or_else(|| ClientError::unavailable("the snapshot was deleted before it could be opened"))?;
         Ok(source(self.id(), &record, file, self.config.snapshot.transfer_bytes_per_s))
     }
 
@@ -101,7 +102,7 @@ impl SnapshotSink for Receiver {
             let last_included = record.at();
             let (bytes, verifying_ms) = (record.metadata.size.saturating_sub(offset), milliseconds(begun.elapsed()));
             let index = last_included.index;
-            tracing::info!(node = node.id(), from, index, bytes, arriving_ms, verifying_ms, "a snapshot has arrived");
+            tracing::info!(node = node.id(), from, index, bytes, arriving_ms, verifying_ms, "snapshot received");
             let membership = record.metadata.membership.clone();
             node.work.snapshots_received.add(1);
             node.events.report(Input::SnapshotReceived { from, term, last_included, membership });

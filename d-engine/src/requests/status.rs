@@ -72,10 +72,10 @@ impl NodeCore {
             }
             _ if self.trouble().is_some() => self.trouble().unwrap_or_default(),
             _ if !status.identity.formed && self.config.cluster.join.is_some() => {
-                format!("node {} belongs to no cluster yet; it waits to be added to one", status.node)
+                format!("node {} does not belong to a cluster yet; it is waiting to be added", status.node)
             }
             _ if !status.identity.formed => format!(
-                "node {} belongs to no cluster yet; founders that have not answered: {}",
+                "node {} does not belong to a cluster yet; initial members that have not responded: {}",
                 status.node,
                 list(status.waiting_for)
             ),
@@ -83,21 +83,23 @@ impl NodeCore {
                 let silent =
                     status.peers.iter().filter(|peer| peer.silent_for.is_none_or(|time| time > RETRY_INTERVAL * 4));
                 format!(
-                    "node {leader} leads in term {}, but no quorum has confirmed it within {within} ms; silent: {}",
+                    "node {leader} is the leader in term {}, but no quorum confirmed it within {within} ms; members not \
+                     responding: {}",
                     status.term,
                     list(silent.map(|peer| peer.node))
                 )
             }
-            Some(leader) => format!("node {leader} leads, but has not answered within {within} ms"),
+            Some(leader) => format!("the leader, node {leader}, did not respond within {within} ms"),
             None => format!(
-                "no leader is known after {within} ms (term {}); a majority of the voters {} must run and reach each other",
+                "no leader is known after {within} ms (term {}); a majority of the voters ({}) must be running and able \
+                 to reach each other",
                 status.term,
                 list(status.membership.voters())
             ),
         };
         self.in_cluster(|cluster| {
             for (node, why) in &cluster.unreachable {
-                text.push_str(&format!("; node {node} cannot be reached: {why}"));
+                text.push_str(&format!("; node {node} is unreachable: {why}"));
             }
         });
         text
@@ -131,7 +133,7 @@ pub(super) fn micros(time: std::time::Duration) -> u64 {
 
 /// A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
 fn shortage(why: &str) -> String {
-    format!("writes wait: {why}")
+    format!("writes are blocked: {why}")
 }
 
 fn joined(reasons: [Option<String>; 3]) -> Option<String> {

@@ -1,4 +1,6 @@
-//! Archives: a snapshot of a cluster's state as one file, to be kept elsewhere and restored into a new cluster.
+//! Archives: single-file backups of a cluster's state that can be restored into a new cluster.
+//!
+//! An archive has this layout:
 //!
 //! ```text
 //! magic "dengarch" | version u16 = 1 | flags u16 = 0 | length of the body u32 | crc32 of all of this and of the body
@@ -7,8 +9,8 @@
 //! trailer   SHA-256 of all bytes before it | magic "dengaend"
 //! ```
 //!
-//! Numbers are little-endian. Place and size of magic, version, length and checksum never change, so that a newer version is
-//! told from damage. Every bit is covered by the trailer's checksum or compared.
+//! Numbers are little-endian. The offset and size of the magic, version, length and checksum fields never change, so a reader can
+//! distinguish a newer format from corruption. Every byte is either covered by the trailer's checksum or compared with a fixed value.
 
 mod writer;
 
@@ -32,15 +34,15 @@ const TRAILER_LEN: usize = 40;
 /// A header holds a membership and little else; a longer one is damage.
 const BODY_LEN_MAX: u32 = 16 << 20;
 
-/// What an archive says about itself.
+/// The header of an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveHead {
-    /// When the snapshot was fetched, by the clock of the machine that saved it, in milliseconds since 1970.
+    /// The time at which the snapshot was fetched, in milliseconds since the Unix epoch, on the machine that saved it.
     pub saved_ms: u64,
-    /// The node whose state it is.
+    /// The id of the node that the snapshot was taken from.
     pub node: u64,
-    /// SHA-256 of the snapshot.
+    /// The SHA-256 digest of the snapshot.
     pub digest: SnapshotChecksum,
     /// The snapshot's last entry, cluster, membership and length.
     pub metadata: SnapshotMetadata,
@@ -61,7 +63,7 @@ impl ArchiveHead {
         body.extend_from_slice(&(metadata.len() as u32).to_le_bytes());
         body.extend_from_slice(&metadata);
         let len = u32::try_from(body.len()).ok().filter(|len| *len <= BODY_LEN_MAX);
-        let len = len.ok_or_else(|| Error::invalid("a membership is too long for an archive"))?;
+        let len = len.ok_or_else(|| Error::invalid("the membership is too large for an archive header"))?;
         let mut out = Vec::with_capacity(PREFIX_LEN + body.len());
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
@@ -79,11 +81,11 @@ impl ArchiveHead {
         read_exact(input, &mut prefix, "header")?;
         let mut reader = Reader::new(&prefix, "archive header");
         if reader.take(8)? != MAGIC {
-            return Err(Error::invalid("this is no archive of d-engine: it does not begin like one"));
+            return Err(Error::invalid("not a d-engine archive: the file does not start with the archive signature"));
         }
         let (version, flags, len, sum) = (reader.u16()?, reader.u16()?, reader.u32()?, reader.u32()?);
         if len > BODY_LEN_MAX {
-            return Err(Error::corrupt(format!("archive header: a length of {len} bytes cannot be")));
+            return Err(Error::corrupt(format!("archive header: invalid length of {len} bytes")));
         }
         let mut body = vec![0; len as usize];
         read_exact(input, &mut body, "header")?;
@@ -111,7 +113,7 @@ impl ArchiveHead {
     }
 }
 
-/// An archive of which every byte has been verified.
+/// An open archive whose checksums have been verified.
 #[derive(Debug)]
 pub struct Archive {
     path: PathBuf,
@@ -123,21 +125,21 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens an archive and verifies all of it. Blocks while it is read.
+    /// Opens an archive and verifies its checksums. This blocks while it reads the entire file.
     ///
     /// # Errors
-    /// `Invalid` for a file that is no archive, `Corrupt` for one that is damaged or cut short, `Unsupported` for a newer
-    /// version, `Io`.
+    /// Returns `Invalid` if the file is not an archive, `Corrupt` if it is corrupt or truncated, `Unsupported` if it has a newer format
+    /// version, and `Io` if it cannot be read.
     pub fn open(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
         let file = File::open(path).map_err(io_error("opening the archive", path))?;
         Self::of_file(path, file)
     }
 
-    /// Verifies an archive that is open for reading. It is called `name`, in errors too.
+    /// Verifies an archive that is already open for reading. `name` is used as its path, including in errors.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn of_file(name: impl AsRef<Path>, mut file: File) -> Result<Self> {
         let name = name.as_ref();
         file.rewind().map_err(io_error("reading", name))?;
@@ -148,18 +150,18 @@ impl Archive {
         let failed = |doing| io_error(doing, path);
         let details = file.metadata().map_err(failed("reading"))?;
         if !details.is_file() {
-            return Err(Error::invalid("an archive is a file, this is none"));
+            return Err(Error::invalid("not a regular file, so it cannot be an archive"));
         }
         let len = details.len();
         let (head, snapshot_at) = ArchiveHead::read(&mut file)?;
         let expected = snapshot_at.saturating_add(head.metadata.size).saturating_add(TRAILER_LEN as u64);
         if len != expected {
             return Err(Error::corrupt(format!(
-                "{len} bytes where the header says {expected}; it was cut or added to"
+                "the file is {len} bytes, but its header specifies {expected}; it was truncated or appended to"
             )));
         }
         if head.metadata.cluster != head.metadata.membership.cluster {
-            return Err(Error::corrupt("archive header: it names two clusters"));
+            return Err(Error::corrupt("archive header: it contains two different cluster ids"));
         }
         let copy = |file: &mut File, from: u64, len: u64, to: &mut dyn std::io::Write| {
             file.seek(SeekFrom::Start(from))
@@ -175,7 +177,7 @@ impl Archive {
         let mut trailer = [0; TRAILER_LEN];
         read_exact(&mut file, &mut trailer, "trailer")?;
         if trailer[..32] != *checksum.as_ref() || trailer[32..] != END_MAGIC {
-            return Err(Error::corrupt("its bytes do not have the checksum at its end"));
+            return Err(Error::corrupt("the contents do not match the checksum in the trailer"));
         }
         if digest != head.digest {
             return Err(Error::corrupt(format!("the snapshot in it has SHA-256 {digest}, expected {}", head.digest)));
@@ -183,25 +185,25 @@ impl Archive {
         Ok(Self { path: path.to_path_buf(), file, head, snapshot_at, checksum })
     }
 
-    /// Where it is.
+    /// Returns the path of the archive.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What it says about itself.
+    /// Returns the archive's header.
     pub fn head(&self) -> &ArchiveHead {
         &self.head
     }
 
-    /// SHA-256 of everything before the trailer: names this archive.
+    /// Returns the SHA-256 digest of everything before the trailer, which identifies this archive.
     pub fn checksum(&self) -> SnapshotChecksum {
         self.checksum
     }
 
-    /// The snapshot's bytes, read anew from the file.
+    /// Returns a blocking reader over the snapshot in the archive. Each call starts again at the beginning.
     ///
     /// # Errors
-    /// `Io`.
+    /// Returns `Io` if seeking in the file fails.
     pub fn snapshot(&mut self) -> Result<impl Read> {
         self.file.seek(SeekFrom::Start(self.snapshot_at)).map_err(io_error("reading", &self.path))?;
         Ok((&mut self.file).take(self.head.metadata.size))
@@ -221,8 +223,10 @@ fn named(path: &Path, error: Error) -> Error {
 
 fn read_exact(input: &mut impl Read, out: &mut [u8], part: &str) -> Result<()> {
     input.read_exact(out).map_err(|error| match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => Error::corrupt(format!("it ends within the {part} of an archive")),
-        _ => Error::io(format!("reading the {part} of an archive"), error),
+        std::io::ErrorKind::UnexpectedEof => {
+            Error::corrupt(format!("the file ends in the middle of the archive {part}"))
+        }
+        _ => Error::io(format!("reading the archive {part}"), error),
     })
 }
 

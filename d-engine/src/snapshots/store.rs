@@ -183,12 +183,12 @@ impl SnapshotStore {
         let path = self.dir_of(record.at()).join(DATA);
         let why = match files::digest(&path) {
             Ok(found) if found == (record.digest, record.metadata.size) => return Ok(self.shelf().damaged.is_empty()),
-            Ok((digest, size)) => format!("it has {size} bytes with SHA-256 {digest}, not the {}", record.digest),
+            Ok((digest, size)) => format!("the file is {size} bytes with SHA-256 {digest}, expected {}", record.digest),
             // Nothing is wrong with the file.
             Err(error) if error.severity() == Severity::Retryable => return Err(error),
             Err(error) => error.to_string(),
         };
-        tracing::error!(path = %path.display(), why, "a snapshot was damaged on disk; another one is made");
+        tracing::error!(path = %path.display(), why, "a snapshot on disk is corrupt; taking a new one");
         let mut shelf = self.shelf();
         if let Some(place) = shelf.kept.iter().position(|kept| Arc::ptr_eq(kept, &record)) {
             let record = shelf.kept.remove(place);
@@ -243,7 +243,7 @@ impl SnapshotStore {
         checksum: SnapshotChecksum,
     ) -> Result<()> {
         if checksum.is_zero() {
-            return Err(Error::invalid("the state machine gave a snapshot without a checksum"));
+            return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
         }
         let dir = self.dir.join(BUILDING);
         let (digest, size) = files::digest(&files::settle_data(&dir)?)?;
@@ -270,7 +270,7 @@ impl SnapshotStore {
     /// Gives up what was being built.
     pub(crate) fn abandon_build(&self) {
         if let Err(error) = files::remove(&self.dir.join(BUILDING)) {
-            tracing::warn!(%error, "an unfinished snapshot stays until the next one is built");
+            tracing::warn!(%error, "cannot remove an unfinished snapshot; it stays on disk until the next snapshot");
         }
     }
 
@@ -293,7 +293,7 @@ impl SnapshotStore {
     fn remove_old(&self, old: Vec<Arc<Record>>) {
         for record in old {
             if let Err(error) = files::remove(&self.dir_of(record.at())) {
-                tracing::warn!(%error, "an old snapshot stays on disk");
+                tracing::warn!(%error, "cannot remove an old snapshot");
             }
         }
     }
@@ -304,7 +304,7 @@ impl SnapshotStore {
     /// Another one is being installed, or there is no place for it.
     pub(crate) fn begin_receiving(&self, record: Record) -> Result<(u64, u64)> {
         if let Some(at) = self.settle_marked().map(|marked| marked.at()) {
-            return Err(Error::invalid(format!("the snapshot of {at} is being installed")));
+            return Err(Error::invalid(format!("the snapshot at {at} is being installed")));
         }
         self.hold()?;
         let mut inbound = self.receiving();
@@ -369,7 +369,7 @@ impl SnapshotStore {
         let mut shelf = self.shelf();
         let Some(marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_installing() {
-            tracing::warn!(%error, "a snapshot that is not needed stays on disk");
+            tracing::warn!(%error, "cannot remove a snapshot that is no longer needed");
         }
         marked.answer(has_state);
     }
@@ -426,7 +426,7 @@ impl SnapshotStore {
                 }
                 Err(error) => {
                     // The next start, or the next offer, does it again.
-                    tracing::warn!(%error, "the mark of an installed snapshot stays");
+                    tracing::warn!(%error, "cannot clear the installation marker of a snapshot; will retry");
                     shelf.marked = Some(marked);
                 }
             }
@@ -459,11 +459,11 @@ fn load_named(path: &Path, name: &str, cluster: u128) -> Option<Arc<Record>> {
         Ok(record) if cluster != 0 && record.metadata.cluster == cluster => Some(Arc::new(record)),
         Ok(record) => {
             let theirs = format!("{:032x}", record.metadata.cluster);
-            tracing::warn!(path = %path.display(), cluster = theirs, "a snapshot of another cluster does not count");
+            tracing::warn!(path = %path.display(), cluster = theirs, "ignoring a snapshot from another cluster");
             None
         }
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "a damaged snapshot does not count");
+            tracing::warn!(path = %path.display(), %error, "ignoring a corrupt snapshot");
             None
         }
     }
@@ -474,7 +474,7 @@ impl Drop for SnapshotStore {
         if self.is_temporary
             && let Err(error) = files::remove(&self.dir)
         {
-            tracing::warn!(%error, "the snapshots of a volatile node stay on disk");
+            tracing::warn!(%error, "cannot remove the temporary snapshots of an in-memory node");
         }
     }
 }

@@ -62,7 +62,7 @@ impl Options {
     }
 }
 
-/// Puts a [`Cluster`] together.
+/// Builds a [`Cluster`].
 pub struct ClusterBuilder {
     options: Options,
 }
@@ -79,30 +79,33 @@ impl ClusterBuilder {
         Self { options }
     }
 
-    /// What [`Cluster::faults`] and [`Cluster::weather`] follow from; 1 unless it is set.
+    /// Sets the seed for [`Cluster::faults`] and [`Cluster::weather`]. The default is 1.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.seed = seed;
         self
     }
 
-    /// How long the cluster may take until it does what is waited for; 60 s unless it is set.
+    /// Sets the timeout for all methods that wait or retry. The default is 60 seconds.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.options.patience = patience;
         self
     }
 
-    /// Changes the configuration of every node before it starts. Elections take half a second to one unless this changes it.
+    /// Sets a function that adjusts each node's configuration before it starts.
+    ///
+    /// By default, the election timeout is 500 to 1000 ms and the heartbeat interval is 50 ms.
     #[must_use]
     pub fn configure(mut self, configure: impl Fn(NodeConfig) -> NodeConfig + Send + Sync + 'static) -> Self {
         self.options.configure = Arc::new(configure);
         self
     }
 
-    /// Opens storage engine and state machine in a node's directory, each time that the node starts; file storage and the
-    /// built-in key-value machine unless it is set. The stores must find there what they kept before: volatile storage
-    /// makes every kill a loss of data.
+    /// Sets a function that opens the storage engine and the state machine in a node's data directory each time the node starts.
+    ///
+    /// The default is file storage with the built-in key-value store. The stores must be persistent; with volatile storage, every kill
+    /// loses data.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -127,10 +130,10 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts all nodes and waits until each can serve.
+    /// Starts all nodes and waits until they are ready.
     ///
     /// # Errors
-    /// A node does not start, or the cluster is not ready in time.
+    /// Fails if a node cannot start or the cluster does not become ready in time.
     pub async fn start(self) -> Result<Cluster, TestError> {
         let options = self.options;
         let directory = tempfile::Builder::new().prefix("d-engine-testing-").tempdir();
@@ -146,10 +149,10 @@ impl ClusterBuilder {
 }
 
 impl Cluster {
-    /// Waits until every node that runs can serve.
+    /// Waits until every running node is ready to serve requests.
     ///
     /// # Errors
-    /// One cannot in time.
+    /// Fails if a node does not become ready in time.
     pub async fn wait_until_ready(&self) -> Result<(), TestError> {
         for node in self.nodes() {
             let ready = node.wait_ready(self.options.patience).await;

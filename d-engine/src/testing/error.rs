@@ -8,70 +8,70 @@ use d_engine_raft::NodeId;
 
 use crate::StartupError;
 
-/// Why a [`Cluster`](super::Cluster) did not do as asked.
+/// An error from a test [`Cluster`](super::Cluster).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TestError {
-    /// What was waited for has not come about.
-    #[error("not within {within:?}: {what}. Seed {seed}; {found}")]
+    /// A wait timed out.
+    #[error("timed out after {within:?} waiting for {what}. Seed {seed}; {found}")]
     NotInTime {
-        /// What was waited for.
+        /// The condition that was awaited.
         what: String,
-        /// How long.
+        /// The timeout.
         within: Duration,
         /// The cluster's seed.
         seed: u64,
-        /// Where each node is.
+        /// The state of each node.
         found: String,
     },
-    /// The node was killed, shut down or removed, or never was.
-    #[error("node {node} does not run")]
+    /// The node was killed, shut down or removed, or never existed.
+    #[error("node {node} is not running")]
     NotRunning {
         /// The node.
         node: NodeId,
     },
-    /// The node runs already.
-    #[error("node {node} runs; kill it or shut it down first")]
+    /// The node is already running.
+    #[error("node {node} is already running; kill it or shut it down first")]
     Running {
         /// The node.
         node: NodeId,
     },
-    /// The node does not start.
-    #[error("node {node} does not start: {source}")]
+    /// The node failed to start or to become ready.
+    #[error("node {node} failed to start: {source}")]
     Start {
         /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: StartupError,
     },
-    /// The node did not end in order.
-    #[error("the end of node {node}: {source}")]
+    /// The node did not stop cleanly.
+    #[error("node {node} did not stop cleanly: {source}")]
     End {
         /// The node.
         node: NodeId,
-        /// Why not.
+        /// The cause.
         source: StartupError,
     },
-    /// A directory cannot be made or removed.
-    #[error("the directory {} cannot be made or removed: {source}", path.display())]
+    /// A directory could not be created or removed.
+    #[error("cannot create or remove the directory {}: {source}", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system error.
         source: std::io::Error,
     },
-    /// A node did not answer as it should.
+    /// A request to a node failed.
     #[error("{doing}: {source}")]
     Call {
-        /// What was asked.
+        /// The request.
         doing: String,
-        /// The answer.
+        /// The error that the node returned.
         source: ClientError,
     },
-    /// Replicas that applied the same entries are not in the same state.
+    /// Replicas that applied the same entries have different states.
     #[error("replicas that applied the same entries hold different states: {found}")]
     Differ {
-        /// What each node has.
+        /// The state of each node.
         found: String,
     },
 }

@@ -4,46 +4,48 @@ use std::time::Duration;
 
 use d_engine_raft::NodeId;
 
-/// One fault, from its beginning to its end.
+/// A fault and its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fault {
-    /// What happens.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// For how long, where it has an end.
+    /// How long the fault lasts. Ignored for snapshots, transfers and wipes.
     pub lasts: Duration,
 }
 
-/// What may happen to a cluster.
+/// The kinds of fault that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// The node is killed, and started at the end.
+    /// The node is killed, and restarted when the fault ends.
     Kill(NodeId),
-    /// All nodes are killed, and started at the end.
+    /// All nodes are killed, and restarted when the fault ends.
     KillAll,
-    /// The node is cut off in both directions.
+    /// All messages to and from the node are dropped.
     Isolate(NodeId),
-    /// Messages from the node are lost.
+    /// Messages from the node are dropped.
     Mute(NodeId),
-    /// Messages to the node are lost.
+    /// Messages to the node are dropped.
     Deaf(NodeId),
-    /// Messages are lost and delayed.
+    /// Messages between all nodes are randomly dropped and delayed.
     Weather {
-        /// How many of a hundred are lost.
+        /// The percentage of messages that are dropped.
         loss_percent: u8,
-        /// The longest delay of the others.
+        /// The maximum delay of the remaining messages.
         delay_max: Duration,
     },
-    /// The node makes a snapshot.
+    /// The node takes a snapshot.
     Snapshot(NodeId),
-    /// Leadership is asked to move to the node.
+    /// The leader is asked to transfer leadership to the node.
     Transfer(NodeId),
-    /// The node loses its directory, and an empty one takes its place.
+    /// The node loses its data directory and is replaced with an empty node.
     Wipe(NodeId),
 }
 
-/// The first `count` faults of a seed, for nodes of these ids. Each kind comes once in nine.
+/// Returns the first `count` faults that `seed` generates for the given nodes.
+///
+/// Each round of nine faults contains every kind once.
 pub fn schedule(seed: u64, nodes: &[NodeId], count: usize) -> Vec<Fault> {
     let mut random = Random::new([seed, 0, 0, 0]);
     let mut bag = Vec::new();

@@ -52,29 +52,31 @@ impl Weather for SeededWeather {
     }
 }
 
-/// The network.
+/// Network faults.
 impl Cluster {
-    /// Lets nodes reach each other only within their group, until [`heal`](Cluster::heal) or the next partition. Those in no
-    /// group form one more.
+    /// Partitions the network so that nodes can only reach others in the same group.
+    ///
+    /// Nodes that are not listed form one additional group. The partition lasts until [`heal`](Cluster::heal) or the next partition.
     pub fn partition(&self, groups: &[&[NodeId]]) {
         let group = |id: NodeId| groups.iter().position(|group| group.contains(&id));
         self.router.mend();
         self.router.cut(self.pairs().filter(|(from, to)| group(*from) != group(*to)));
     }
 
-    /// Cuts a node off in both directions, until [`heal`](Cluster::heal) or the next partition.
+    /// Disconnects a node from all others, until [`heal`](Cluster::heal) or the next partition.
     pub fn isolate(&self, id: NodeId) {
         self.partition(&[&[id]]);
     }
 
-    /// Loses every message that `from` sends to `to`, in addition to what is cut already. The other direction works: `from` hears `to`. Calls
-    /// that one node passes on to the other need both directions.
+    /// Drops every message from `from` to `to`, in addition to any existing partition.
+    ///
+    /// Messages in the other direction are still delivered. Forwarded requests between the two nodes fail, because they need both
+    /// directions.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.router.cut([(from, to)]);
     }
 
-    /// From now on loses `loss_percent` of the messages between nodes, and delays each other one by up to `delay_max`, which
-    /// also changes their order.
+    /// Drops `loss_percent` percent of the messages between nodes, and delays the rest by up to `delay_max`, which also reorders them.
     pub fn weather(&self, loss_percent: u8, delay_max: Duration) {
         self.router.set_weather(Some(Arc::new(SeededWeather {
             seed: self.seed(),
@@ -85,7 +87,7 @@ impl Cluster {
         })));
     }
 
-    /// The network is whole and fast again.
+    /// Removes all partitions, message loss and delays.
     pub fn heal(&self) {
         self.router.mend();
         self.router.set_weather(None);

@@ -4,20 +4,22 @@ use tokio::time::sleep;
 
 use super::{Cluster, Fault, FaultKind, TestError, schedule};
 
-/// Faults by the seed.
+/// Seeded fault schedules.
 impl Cluster {
-    /// The first `count` faults of this cluster's seed, for the nodes that it has now.
+    /// Returns the first `count` faults that this cluster's seed generates for its current nodes.
     pub fn faults(&self, count: usize) -> Vec<Fault> {
         schedule(self.seed(), &self.ids(), count)
     }
 
-    /// Suffers a fault, and mends it after its time: every node runs and the network is whole when this returns. Service may
-    /// still be on its way back: [`wait_until_ready`](Cluster::wait_until_ready).
+    /// Injects a fault, waits for its duration, and then undoes it.
+    ///
+    /// When this returns, the affected nodes are running again and the network is healed, but the cluster may not be serving requests yet.
+    /// Use [`wait_until_ready`](Cluster::wait_until_ready) to wait for that.
     ///
     /// # Errors
-    /// What is mended does not come back. What is asked of a leader, a snapshot or a transfer, may be refused: that is none.
+    /// Fails if a node cannot be killed, restarted or replaced. A failed snapshot or leadership transfer is not an error.
     pub async fn suffer(&self, fault: &Fault) -> Result<(), TestError> {
-        tracing::info!(?fault, "a fault");
+        tracing::info!(?fault, "injecting a fault");
         match fault.kind {
             FaultKind::Kill(node) => {
                 self.kill(node).await?;
@@ -51,12 +53,12 @@ impl Cluster {
             }
             FaultKind::Snapshot(node) => {
                 if let Err(error) = self.snapshot(node).await {
-                    tracing::info!(%error, "no snapshot");
+                    tracing::info!(%error, "the snapshot failed");
                 }
             }
             FaultKind::Transfer(node) => {
                 if let Err(error) = self.any().transfer_leadership(node).await {
-                    tracing::info!(%error, "no transfer");
+                    tracing::info!(%error, "the leadership transfer failed");
                 }
             }
             FaultKind::Wipe(node) => {

@@ -19,10 +19,10 @@ use super::{Attempt, Transport, attempt};
 use crate::event_loop::EventLoop;
 use crate::util::trace;
 
-/// Carries messages between the nodes of one process. Clones are handles of the same router.
+/// Routes messages between nodes in one process. Clones refer to the same router.
 ///
-/// Give it to each node with [`NodeBuilder::in_process`](crate::NodeBuilder::in_process); the nodes find each other by
-/// their ids. [`isolate`](LocalRouter::isolate) cuts a node off without stopping it.
+/// Pass it to each node with [`NodeBuilder::in_process`](crate::NodeBuilder::in_process); the nodes then find each other by id.
+/// [`isolate`](LocalRouter::isolate) disconnects a node without stopping it.
 #[derive(Clone, Default)]
 pub struct LocalRouter {
     net: Arc<RwLock<Net>>,
@@ -59,17 +59,17 @@ impl Net {
 }
 
 impl LocalRouter {
-    /// A router without nodes.
+    /// Creates a router with no nodes.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Loses every message from and to `node` from now on.
+    /// Drops all messages to and from `node` until [`heal`](LocalRouter::heal) is called.
     pub fn isolate(&self, node: NodeId) {
         self.write().isolated.insert(node);
     }
 
-    /// Ends [`isolate`](LocalRouter::isolate).
+    /// Reconnects a node after [`isolate`](LocalRouter::isolate).
     pub fn heal(&self, node: NodeId) {
         self.write().isolated.remove(&node);
     }
@@ -190,7 +190,7 @@ impl Transport for InProcess {
     /// Nodes of one process are found by their id.
     async fn ask_report(&self, node: NodeId, _address: &str) -> Result<NodeReport, String> {
         let reached = self.router.reach(self.node, node);
-        reached.map(|node| node.report()).ok_or_else(|| "it does not run in this process".into())
+        reached.map(|node| node.report()).ok_or_else(|| "the node is not reachable in this process".into())
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, _timeout: Duration) -> Vec<Result<WatchStream>> {
@@ -223,7 +223,7 @@ impl Transport for InProcess {
 }
 
 fn unreachable(node: NodeId) -> String {
-    format!("node {node} cannot be reached")
+    format!("node {node} is unreachable")
 }
 
 /// The chunks of a snapshot on their way.

@@ -124,7 +124,7 @@ pub(crate) struct Alone;
 impl Transport for Alone {
     fn send(&self, messages: &mut Vec<(NodeId, Message)>) {
         for (to, _) in messages.drain(..) {
-            tracing::debug!(to, "a message is lost: this node has no network");
+            tracing::debug!(to, "dropping a message: this node has no network");
         }
     }
 }

@@ -68,7 +68,7 @@ impl Sending {
             Ok(installed) => installed,
             Err(NotSent { why, .. }) => {
                 self.work.snapshots_not_sent.add(1);
-                tracing::warn!(node = self.node, to, why, "a snapshot was not sent; it is tried again");
+                tracing::warn!(node = self.node, to, why, "a snapshot was not sent; will retry");
                 None
             }
         }
@@ -110,7 +110,7 @@ impl Sending {
         let installed = sink.finish().await.map_err(suspect)?;
         self.work.snapshots_sent.add(1);
         let (node, to, index) = (self.node, self.to, record.at().index);
-        self.view.events.note(format!("node {node} sent node {to} a snapshot up to entry {index}"));
+        self.view.events.note(format!("node {node} sent a snapshot up to entry {index} to node {to}"));
         Ok(installed)
     }
 }
@@ -143,7 +143,7 @@ impl Chunks {
             return Ok(None);
         }
         tokio::time::sleep_until(self.since + self.time_for(self.offset - self.first)).await;
-        let file = self.file.take().ok_or("the file of the snapshot is not open any more")?;
+        let file = self.file.take().ok_or("the snapshot file is no longer open")?;
         let (chunk, file) = read_chunk(file, self.offset, self.size).await?;
         self.file = Some(file);
         self.offset += chunk.len() as u64;
@@ -161,7 +161,7 @@ async fn read_chunk(mut file: File, offset: u64, size: u64) -> Result<(Bytes, Fi
         let mut chunk = vec![0; usize::try_from(len).unwrap_or(SNAPSHOT_CHUNK_LEN_MAX)];
         file.seek(SeekFrom::Start(offset))
             .and_then(|_| file.read_exact(&mut chunk))
-            .map_err(|error| format!("reading byte {offset} of the snapshot: {error}"))?;
+            .map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))?;
         Ok((Bytes::from(chunk), file))
     })
     .await
@@ -171,7 +171,7 @@ async fn read_chunk(mut file: File, offset: u64, size: u64) -> Result<(Bytes, Fi
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err("the work was cut off".into()))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err("the background task was interrupted".into()))
 }
 
 /// This node's newest snapshot on its way to a client.

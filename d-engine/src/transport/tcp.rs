@@ -121,7 +121,7 @@ impl Transport for Tcp {
                 let _ = stopped.wait_for(|stop| *stop).await;
             };
             if let Err(error) = serve(listeners, service, peers, until).await {
-                tracing::error!(node, %error, "the server ended; this node is reached in process only");
+                tracing::error!(node, %error, "the server has stopped; this node is no longer reachable over the network");
             }
         });
         *lock(&self.server) = Some(server);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// Tells the time since an origin that never changes; it never goes back.
+/// A monotonic clock, used for Raft timeouts and leader leases. Tests can supply their own.
 ///
-/// Events that leave a queue together share one reading, made after they have left it. Tests may replace it.
+/// The node reads the clock once for each batch of events, after taking the batch from its queue.
 pub trait Clock: Send + Sync + 'static {
-    /// The time now.
+    /// Returns the time elapsed since a fixed origin. The value must never decrease.
     fn now(&self) -> Duration;
 }
 
@@ -15,7 +15,8 @@ pub(crate) fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The boot-time clock of the operating system: a node that was suspended knows how long.
+/// The default clock. On Linux it reads `CLOCK_BOOTTIME`, which keeps counting while the machine is suspended; on other systems it reads
+/// `CLOCK_MONOTONIC`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootClock;
 

@@ -60,7 +60,7 @@ pub(crate) fn apply(write: &Span, at: LogId) -> Span {
 /// The state machine has all entries up to `last`, and every caller gets its reply.
 #[inline]
 pub(crate) fn applied(node: NodeId, term: Option<u64>, last: u64) {
-    tracing::debug!(target: REQUESTS, node, term, last, "entries are applied");
+    tracing::debug!(target: REQUESTS, node, term, last, "entries applied");
 }
 
 fn record_id(write: &Span, at: LogId) {

@@ -25,7 +25,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
         let (sound, bytes) = (error.utf8_error().valid_up_to(), error.as_bytes());
         let line = bytes[..sound].iter().filter(|byte| **byte == b'\n').count() + 1;
         format!(
-            "is no UTF-8 text: line {line} holds the byte {:#04x}, as a file in an older encoding does; save it as UTF-8",
+            "is not valid UTF-8: line {line} contains the byte {:#04x}, which suggests a legacy encoding; save it as UTF-8",
             bytes[sound]
         )
     })?;
@@ -61,6 +61,6 @@ mod tests {
             assert!(decode(bytes).unwrap_err().contains("is UTF-16"));
         }
         let latin = decode(b"a\nk\xe4se".to_vec()).unwrap_err();
-        assert!(latin.contains("line 2 holds the byte 0xe4"), "{latin}");
+        assert!(latin.contains("line 2 contains the byte 0xe4"), "{latin}");
     }
 }

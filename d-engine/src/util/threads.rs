@@ -26,7 +26,7 @@ pub(crate) fn spawn(
 ) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name.clone()).spawn(move || {
         if let Err(what) = catch(run) {
-            tracing::error!(thread = name, what, "a thread of the node panicked");
+            tracing::error!(thread = name, what, "a node thread panicked");
             on_panic(format!("its thread {name} panicked: {what}"));
         }
     })

@@ -83,7 +83,7 @@ fn changes(before: &Membership, now: &Membership, index: u64) -> Vec<String> {
         // A node that joins hears of a configuration that others have made.
         let founders: Vec<_> = now.members.iter().map(|member| member.node.to_string()).collect();
         let nodes = if founders.len() == 1 { "node" } else { "nodes" };
-        let founded = format!("the cluster was founded with {nodes} {}", founders.join(", "));
+        let founded = format!("the cluster was bootstrapped with {nodes} {}", founders.join(", "));
         return if index == FOUNDING { vec![founded] } else { Vec::new() };
     }
     let mut texts = Vec::new();
@@ -91,17 +91,17 @@ fn changes(before: &Membership, now: &Membership, index: u64) -> Vec<String> {
         let (node, address) = (member.node, &member.address);
         let votes = member.kind == MemberKind::Voter;
         match before.member(node) {
-            None if votes => texts.push(format!("node {node} was added at {address} and votes")),
+            None if votes => texts.push(format!("node {node} was added at {address} as a voter")),
             None => texts.push(format!("node {node} was added at {address}")),
             Some(old) => {
                 if old.incarnation != member.incarnation {
-                    texts.push(format!("node {node} was replaced by one with another data directory"));
+                    texts.push(format!("node {node} was replaced by a node with a new data directory"));
                 }
                 if old.address != *address {
                     texts.push(format!("node {node} moved from {} to {address}", old.address));
                 }
                 if old.kind != member.kind {
-                    texts.push(format!("node {node} {} now", if votes { "votes" } else { "does not vote" }));
+                    texts.push(format!("node {node} is now a {}", if votes { "voter" } else { "learner" }));
                 }
             }
         }
@@ -127,11 +127,11 @@ mod tests {
         use MemberKind::{Learner, Voter};
         let none = membership(&[]);
         let three = membership(&[(1, "a:1", Voter), (2, "b:1", Voter), (3, "c:1", Learner)]);
-        assert_eq!(changes(&none, &three, 1), ["the cluster was founded with nodes 1, 2, 3"]);
+        assert_eq!(changes(&none, &three, 1), ["the cluster was bootstrapped with nodes 1, 2, 3"]);
         assert!(changes(&none, &three, 20).is_empty(), "a node that joins has not seen it founded");
         let later = membership(&[(1, "a:2", Voter), (3, "c:1", Voter), (4, "d:1", Learner)]);
         let expected =
-            ["node 1 moved from a:1 to a:2", "node 3 votes now", "node 4 was added at d:1", "node 2 was removed"];
+            ["node 1 moved from a:1 to a:2", "node 3 is now a voter", "node 4 was added at d:1", "node 2 was removed"];
         assert_eq!(changes(&three, &later, 30), expected);
     }
 

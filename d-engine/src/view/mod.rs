@@ -16,13 +16,13 @@ use crate::util::sync::lock;
 use events::Events;
 use lease_word::LeaseWord;
 
-/// Who leads, as one node knows it.
+/// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Leadership {
-    /// The node's term.
+    /// The node's current term.
     pub term: u64,
-    /// The leader of that term, if it is known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -78,7 +78,7 @@ impl View {
         }
         let status = self.lock();
         if moved || before.role != status.role {
-            tracing::info!(node = status.node, term = now.term, role = ?status.role, leader = ?now.leader, "role");
+            tracing::info!(node = status.node, term = now.term, role = ?status.role, leader = now.leader, "role or leader changed");
         }
         (before.membership.members != status.membership.members).then(|| members(&status))
     }

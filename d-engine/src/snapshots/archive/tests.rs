@@ -60,7 +60,7 @@ async fn an_existing_file_stays_unless_it_is_to_be_replaced() {
     let path = dir.path().join("a");
     fs::write(&path, b"mine").unwrap();
     let error = save_to(&path, vec![b"snapshot"], SaveOptions::default()).await.unwrap_err();
-    assert!(error.to_string().contains("a file of this name already"), "{error}");
+    assert!(error.to_string().contains("the file already exists"), "{error}");
     assert_eq!(fs::read(&path).unwrap(), b"mine");
     save_to(&path, vec![b"snapshot"], SaveOptions::default().replacing()).await.unwrap();
     assert!(Archive::open(&path).is_ok());

@@ -14,16 +14,16 @@ use d_engine_net::SnapshotSource;
 use super::{Archive, ArchiveHead, END_MAGIC, named};
 use crate::util::fs::{io_error, parent, private, rename_new, sync_dir};
 
-/// How an archive is saved.
+/// Options for [`save`].
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct SaveOptions {
-    /// Whether a file that is there already is replaced.
+    /// Whether to overwrite an existing file.
     pub replace: bool,
 }
 
 impl SaveOptions {
-    /// Replaces a file that is there already.
+    /// Allows an existing file to be overwritten.
     #[must_use]
     pub fn replacing(mut self) -> Self {
         self.replace = true;
@@ -31,15 +31,18 @@ impl SaveOptions {
     }
 }
 
-/// Writes what `source` gives into an archive at `path`, and returns it verified. `progress` gets how many bytes of how
-/// many have arrived.
+/// Saves the snapshot from `source` as an archive at `path`, and returns the verified archive.
 ///
-/// The file is written under a temporary name, synced, read back and verified whole before it gets its name; the name is durable
-/// on return. After an error, or when the future is dropped, nothing has that name that had it not before.
+/// `progress` is called with the number of bytes received so far and the total. The archive is written to a temporary file, fsynced, read
+/// back and verified, and only then renamed to `path`. It is durable when this returns.
 ///
 /// # Errors
-/// `Invalid` if the file exists and is not to be replaced, `Corrupt` if what arrived is not what was announced, `Backend`
-/// with what the source says, `Io`, `NoSpace`.
+/// Returns `Invalid` if the file exists and `options` does not allow overwriting it, `Corrupt` if the data does not match the snapshot's
+/// size or checksum, `Backend` if `source` fails, and `Io` or `NoSpace` if the file cannot be written.
+///
+/// # Cancel safety
+/// Dropping the future never leaves a partial archive at `path`. If all data has already been received, the complete archive may still be
+/// saved.
 pub async fn save(
     mut source: Box<dyn SnapshotSource>,
     path: impl Into<PathBuf>,
@@ -63,14 +66,17 @@ pub async fn save(
     blocking(move || writer.finish()).await
 }
 
-/// Writes what `source` gives as an archive into `output`, such as a pipe, and returns what the archive says about itself and
-/// its checksum. `progress` gets how many bytes of how many have arrived.
+/// Streams the snapshot from `source` as an archive to `output`, such as a pipe, and returns the archive's header and checksum.
 ///
-/// The archive gets its end only if what arrived is what was announced; without the end it does not count as whole. Unlike
-/// [`save`], nothing is read back: verify it where it is stored ([`Archive::open`]).
+/// `progress` is called with the number of bytes received so far and the total. The trailer is written only if the data matches the
+/// snapshot's size and checksum, so incomplete output never passes verification. Unlike [`save`], this does not fsync the output or read it
+/// back; verify the stored file with [`Archive::open`].
 ///
 /// # Errors
-/// `Corrupt` if what arrived is not what was announced, `Backend` with what the source says, `Io`.
+/// Returns `Corrupt` if the data does not match the snapshot's size or checksum, `Backend` if `source` fails, and `Io` if `output` fails.
+///
+/// # Cancel safety
+/// Dropping the future can leave an incomplete archive in `output`.
 pub async fn write_to(
     mut source: Box<dyn SnapshotSource>,
     output: impl Write + Send + 'static,
@@ -93,7 +99,7 @@ pub async fn write_to(
     let found = digest.finish().1;
     if (found, done) != (head.digest, total) {
         return Err(Error::corrupt(format!(
-            "what arrived of the snapshot: {done} bytes with SHA-256 {found}, announced were {total} with {}",
+            "received a snapshot of {done} bytes with SHA-256 {found}, expected {total} bytes with SHA-256 {}",
             head.digest
         )));
     }
@@ -109,7 +115,9 @@ fn head_of(source: &dyn SnapshotSource) -> ArchiveHead {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Error::backend("the work was cut off")))
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|_| Err(Error::backend("the background task was interrupted")))
 }
 
 /// An archive that is being written. Dropped unfinished, it leaves nothing.
@@ -137,13 +145,13 @@ impl ArchiveWriter {
 
     /// Appends bytes of the snapshot.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        let output = self.output.as_mut().ok_or_else(|| Error::invalid("the archive is finished"))?;
+        let output = self.output.as_mut().ok_or_else(|| Error::invalid("the archive is already finished"))?;
         output.write_all(bytes).map_err(io_error("writing", &self.unfinished))
     }
 
     /// Seals, syncs, verifies and names it.
     pub(super) fn finish(mut self) -> Result<Archive> {
-        let output = self.output.take().ok_or_else(|| Error::invalid("the archive is finished"))?;
+        let output = self.output.take().ok_or_else(|| Error::invalid("the archive is already finished"))?;
         let (mut output, checksum) = output.finish();
         let failed = |doing| io_error(doing, &self.unfinished);
         output.write_all(checksum.as_ref()).and_then(|()| output.write_all(&END_MAGIC)).map_err(failed("writing"))?;
@@ -151,7 +159,7 @@ impl ArchiveWriter {
         file.sync_all().map_err(failed("syncing"))?;
         let archive = Archive::open(&self.unfinished)?;
         if self.replace {
-            fs::rename(&self.unfinished, &self.path).map_err(io_error("naming", &self.path))?;
+            fs::rename(&self.unfinished, &self.path).map_err(io_error("renaming the archive to", &self.path))?;
             sync_dir(parent(&self.path))?;
         } else {
             rename_new(&self.unfinished, &self.path).map_err(|error| match error {
@@ -202,13 +210,13 @@ fn remove_abandoned(dir: &Path, beginning: &str) {
 /// Refuses early what would be refused at the end.
 fn check_place(path: &Path, options: SaveOptions) -> Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => Err(named(path, Error::invalid("a directory; name a file in it"))),
+        Ok(found) if found.is_dir() => Err(named(path, Error::invalid("this is a directory; specify a file name"))),
         Ok(_) if !options.replace => Err(taken(path)),
-        _ if path.file_name().is_none() => Err(named(path, Error::invalid("no name for a file"))),
+        _ if path.file_name().is_none() => Err(named(path, Error::invalid("the path has no file name"))),
         _ => Ok(()),
     }
 }
 
 fn taken(path: &Path) -> Error {
-    named(path, Error::invalid("there is a file of this name already, which is left as it is"))
+    named(path, Error::invalid("the file already exists and was not overwritten"))
 }

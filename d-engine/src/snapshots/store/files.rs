@@ -97,7 +97,7 @@ pub(crate) fn settle_data(dir: &Path) -> Result<PathBuf> {
     files.retain(|path| !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(LOCAL)));
     let [file] = &files[..] else {
         return Err(Error::invalid(format!(
-            "a snapshot is one file in the directory that the state machine is given; it has written {} into {}",
+            "the state machine must write a snapshot as exactly one file, but it wrote {} files to {}",
             files.len(),
             dir.display()
         )));

@@ -38,7 +38,7 @@ impl Receiving {
         let end = offset.saturating_add(chunk.len() as u64);
         if offset != self.written || end > self.record.metadata.size {
             return Err(Error::invalid(format!(
-                "bytes {offset} to {end} of a snapshot of {} bytes, {} of which have arrived",
+                "unexpected chunk (bytes {offset} to {end}) for a snapshot of {} bytes, of which {} have been received",
                 self.record.metadata.size, self.written
             )));
         }
@@ -59,12 +59,12 @@ impl Receiving {
         let Self { dir, file, record, written, sum, .. } = self;
         let file = file.into_inner();
         file.sync_all().map_err(io_error("syncing", &dir))?;
-        let size = file.metadata().map_err(io_error("looking at", &dir))?.len();
+        let size = file.metadata().map_err(io_error("reading the metadata of", &dir))?.len();
         let (_, digest) = sum.finish();
         if (digest, size) != (record.digest, record.metadata.size) {
             files::remove(&dir)?;
             return Err(Error::corrupt(format!(
-                "the received snapshot of {}: {written} bytes with SHA-256 {digest}, announced were {} with {}",
+                "the received snapshot at {} is {written} bytes with SHA-256 {digest}, expected {} bytes with SHA-256 {}",
                 record.at(),
                 record.metadata.size,
                 record.digest
