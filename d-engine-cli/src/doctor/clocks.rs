@@ -92,8 +92,8 @@ pub(super) fn judge(clocks: &[(u64, Clock)], drift_ppm: u32, by_lease: bool) -> 
         let finding = Finding::problem_if(by_lease, CHECK, found).of([*node]);
         findings.push(
             finding
-                .expected(format!("less than {allowed} %, which reads by lease rely on"))
-                .advice("turn them off on every node until the clock is repaired: start it with")
+                .expected(format!("a drift of less than {allowed} %, which lease reads depend on"))
+                .advice("disable lease reads on every node until the clock is fixed:")
                 .next("d-engine serve --set raft.lease_reads=false …"),
         );
     }
@@ -101,12 +101,12 @@ pub(super) fn judge(clocks: &[(u64, Clock)], drift_ppm: u32, by_lease: bool) -> 
         let widest = |value: fn(&Clock) -> f64| clocks.iter().map(|(_, clock)| value(clock)).fold(0.0, f64::max);
         let offset = milliseconds(widest(|clock| clock.ahead.abs() + clock.error));
         let rate = widest(|clock| clock.faster_ppm.abs() + clock.faster_error_ppm) / 1e4;
-        let found = format!("within {offset} of this machine's, and their rates within {rate:.1} %");
+        let found = format!("offsets from this machine are within {offset}, and drift is within {rate:.1} %");
         findings.push(Finding::ok(
             CHECK,
             match rate <= allowed {
                 true => format!("{found}; leases allow {allowed} %"),
-                false => format!("{found}: answers take too long to say more"),
+                false => format!("{found}; network latency prevents a more precise measurement"),
             },
         ));
     }
@@ -129,8 +129,8 @@ fn apart(clocks: &[(u64, Clock)]) -> Vec<Finding> {
             format!("the clock of {} is {seconds:.1} s {how} that of {}", whose(*node), whose(middle)),
         )
         .of(*node)
-        .expected("less than 1 s: the lines of logs are compared by it, and certificates begin and end")
-        .advice("let the system set it, on that machine:")
+        .expected("less than 1 s; log timestamps and certificate validity depend on the clock")
+        .advice("enable time synchronization on that machine:")
         .next("sudo timedatectl set-ntp true")
     };
     all.iter().filter(|clock| is_apart(clock)).map(finding).collect()
@@ -156,7 +156,7 @@ mod tests {
         };
         assert_eq!(
             found([0.0, 0.01, -0.02]),
-            ["within 20 ms of this machine's, and their rates within 0.1 %; leases allow 10 %"]
+            ["offsets from this machine are within 20 ms, and drift is within 0.1 %; leases allow 10 %"]
         );
         assert_eq!(found([0.0, 0.0, 35.0]), ["the clock of node 3 is 35.0 s ahead of that of node 1"]);
         assert_eq!(found([60.0, 60.0, 60.0]), ["the clock of this machine is 60.0 s behind that of node 1"]);
@@ -166,7 +166,11 @@ mod tests {
     fn only_a_rate_that_is_certainly_off_counts() {
         let with = |faster_ppm, faster_error_ppm| Clock { faster_ppm, faster_error_ppm, ..clock(0.0) };
         let found = |clock, by_lease| judge(&[(1, clock)], 100_000, by_lease).remove(0);
-        assert!(found(with(200_000.0, 150_000.0), true).found.ends_with("answers take too long to say more"));
+        assert!(
+            found(with(200_000.0, 150_000.0), true)
+                .found
+                .ends_with("network latency prevents a more precise measurement")
+        );
         let off = found(with(-200_000.0, 5_000.0), true);
         assert_eq!(off.found, "the clock of node 1 runs 20 % slower than this machine's");
         assert!(off.verdict > found(with(-200_000.0, 5_000.0), false).verdict);

@@ -25,8 +25,8 @@ fn members(evidence: &Evidence) -> Vec<Finding> {
     let mut findings: Vec<Finding> = view.nodes.iter().filter_map(|node| absent(node, evidence)).collect();
     if findings.is_empty() {
         let found = match view.nodes.len() {
-            1 => "the only one answers".to_owned(),
-            count => format!("all {count} answer and take part"),
+            1 => "the only member is reachable".to_owned(),
+            count => format!("all {count} members are reachable and active"),
         };
         findings.push(Finding::ok(MEMBERS, found));
     }
@@ -44,17 +44,17 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
         Err(why) => return Some(silent(node, &name, why, evidence)),
         Ok(_) if node.takes_part => return None,
         Ok(_) if evidence.view.cluster == 0 => {
-            Finding::problem(MEMBERS, format!("{name} belongs to no cluster yet: {why}"))
-                .expected("every founder in --peers has answered the others")
-                .advice("start the missing ones with the same --peers")
+            Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
+                .expected("all initial members in --peers can reach each other")
+                .advice("start the missing members with the same --peers")
         }
         Ok(_) if node.kind.is_none() => Finding::warning(MEMBERS, format!("{name}: {why}"))
-            .expected("every node asked belongs to one cluster")
-            .advice("leave it out of --endpoints, or look at its own cluster:")
+            .expected("all endpoints belong to the same cluster")
+            .advice("remove it from --endpoints, or check its cluster separately:")
             .next(format!("d-engine status --endpoints {}", node.address)),
-        Ok(_) => Finding::problem(MEMBERS, format!("{name} answers, but: {why}"))
-            .expected("it follows the leader, and writes")
-            .advice("mend the cause, and restart the node if it says so; its log has more"),
+        Ok(_) => Finding::problem(MEMBERS, format!("{name} is reachable but not active: {why}"))
+            .expected("the node follows the leader and can write to its storage")
+            .advice("check the node's log and fix the cause; restart the node if the log says to"),
     };
     Some(finding.of(node.node))
 }
@@ -67,12 +67,12 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     if !by.is_empty() {
         return Finding::warning(
             MEMBERS,
-            format!("{name} does not answer here, though {} reached it: {why}", named(&by)),
+            format!("{name} is unreachable from this machine, although {} can reach it: {why}", named(&by)),
         )
         .of(node.node)
-        .expected("clients reach every member")
+        .expected("clients can reach every member")
         .advice(
-            "open the way from this machine to that address, or give the node one that clients reach (--advertise)",
+            "allow traffic from this machine to that address, or set --advertise to an address that clients can reach",
         );
     }
     if security::is_about_certificates(why) {
@@ -80,16 +80,19 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     }
     let leader = evidence.view.leader().map(|leader| leader.node);
     let never = leader.filter(|_| node.silent_for_ms.is_none() && node.kind.is_some());
-    let never = never.map(|leader| format!("; node {leader} has not heard it once since it leads"));
-    let found = format!("{name} does not answer: {why}{}", never.unwrap_or_default());
+    let never = never.map(|leader| format!("; node {leader} has not heard from it since becoming leader"));
+    let found = format!("{name} is unreachable: {why}{}", never.unwrap_or_default());
     let finding = Finding::problem_if(node.kind.as_deref() != Some("learner"), MEMBERS, found)
         .of(node.node)
-        .expected("every member answers");
+        .expected("every member is reachable");
     match (node.node, leader) {
         (Some(id), Some(_)) => finding
-            .advice("start it again where it ran; end it first if it hangs. If its disk is lost, start it with an empty directory and --join; then:")
+            .advice(
+                "restart the node, killing it first if it hangs. If its disk is lost, start it with an empty data \
+                directory and --join, then run:",
+            )
             .next(format!("d-engine member replace {id} {id} {}", node.address)),
-        _ => finding.advice("start it again where it ran, with its directory"),
+        _ => finding.advice("restart the node at the same address with its existing data directory"),
     }
 }
 
@@ -106,12 +109,12 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
             findings.push(
                 Finding::problem(
                     CONNECTIONS,
-                    format!("node {from} does not reach node {} at {}: {why}", peer.node, peer.address),
+                    format!("node {from} cannot reach node {} at {}: {why}", peer.node, peer.address),
                 )
                 .of([from, peer.node])
-                .expected("every member reaches every other one")
+                .expected("all members can reach each other")
                 .advice(format!(
-                    "open the way between the two; on the machine of node {from}, this shows whether it is:"
+                    "allow traffic between the two nodes. To test the connection, run this on the machine of node {from}:"
                 ))
                 .next(format!("d-engine status --endpoints {}", peer.address)),
             );
@@ -125,10 +128,10 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
         let good = (micros * 2).div_ceil(100_000) * 100;
         let [min, max] = [good * 10, good * 20];
         findings.push(
-            Finding::warning(CONNECTIONS, format!("an answer of node {to} takes {took} to node {from}"))
+            Finding::warning(CONNECTIONS, format!("the round trip from node {from} to node {to} takes {took}"))
                 .of([from, to])
-                .expected(format!("less than raft.heartbeat_interval_ms, {heartbeat} ms"))
-                .advice("if that is not for a moment, restart the nodes one by one with")
+                .expected(format!("less than raft.heartbeat_interval_ms ({heartbeat} ms)"))
+                .advice("if this persists, restart the nodes one at a time with longer timeouts:")
                 .next(format!(
                     "d-engine serve --set raft.heartbeat_interval_ms={good} --set raft.election_timeout_min_ms={min} --set \
                      raft.election_timeout_max_ms={max} …"
@@ -136,7 +139,7 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
         );
     }
     if findings.is_empty() {
-        findings.push(Finding::ok(CONNECTIONS, format!("members answer each other within {took}")));
+        findings.push(Finding::ok(CONNECTIONS, format!("round trips between members take at most {took}")));
     }
     findings
 }
@@ -152,23 +155,24 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
         Ok(summary) => summary,
         Err(why) => {
             let finding =
-                Finding::problem(QUORUM, why).expected("a majority of the voters runs and reaches each other");
+                Finding::problem(QUORUM, why).expected("a majority of the voters are running and can reach each other");
             return vec![finding.advice(
-                "start the members that are down. If their disks are lost for good, begin anew from a survivor: d-engine recover --help",
+                "start the members that are down. If their disks are permanently lost, rebuild the cluster from a \
+                 surviving node: d-engine recover --help",
             )];
         }
     };
     let finding = match view.voters {
         1 => Finding::warning(
             QUORUM,
-            "there is one voter: if it fails, nothing can be written, and there is no other copy",
+            "the cluster has only one voter: if it fails, writes stop and there is no other copy of the data",
         )
-        .expected("3 voters, of which one may fail, or 5"),
+        .expected("3 voters to tolerate one failure, or 5 to tolerate two"),
         voters if voters % 2 == 0 => {
-            let (less, may_fail) = (voters - 1, (voters - 1) / 2);
-            let found = format!("{summary}. There are {voters} voters, of which {may_fail} may fail, as of {less}");
+            let less = voters - 1;
+            let found = format!("{summary}. {voters} voters tolerate no more failures than {less}");
             Finding::warning(QUORUM, found).expected(format!(
-                "an odd number: of {} voters, {} may fail",
+                "an odd number of voters: with {} voters, {} can fail",
                 voters + 1,
                 voters / 2
             ))
@@ -176,8 +180,8 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
         _ if view.may_fail() == Some(0) => {
             return vec![
                 Finding::warning(QUORUM, summary)
-                    .expected("one more may fail at any time")
-                    .advice("bring the missing voters back"),
+                    .expected("the cluster can tolerate the loss of another voter")
+                    .advice("restore the missing voters"),
             ];
         }
         _ => return vec![Finding::ok(QUORUM, summary)],
@@ -190,13 +194,13 @@ fn with_more_voters(finding: Finding, view: &ClusterView) -> Finding {
     let learner = view.nodes.iter().find(|node| node.kind.as_deref() == Some("learner") && node.takes_part);
     if let Some(learner) = learner.and_then(|learner| learner.node) {
         return finding
-            .advice(format!("node {learner} is a learner and follows; let it vote:"))
+            .advice(format!("node {learner} is an active learner; promote it to voter:"))
             .next(format!("d-engine member promote {learner}"));
     }
     let new = view.nodes.iter().filter_map(|node| node.node).max().unwrap_or(0) + 1;
     let known = view.nodes.iter().find(|node| node.takes_part).map_or("HOST:PORT", |node| &node.address);
     finding
-        .advice("add a node, on another machine:")
+        .advice("add a node on another machine:")
         .next(format!("d-engine serve --data n{new} --id {new} --listen IP:PORT --join {known}"))
 }
 
@@ -212,19 +216,20 @@ fn replication(evidence: &Evidence) -> Vec<Finding> {
         let found = match status.receiving {
             Some(progress) => {
                 let percent = (progress.done * 100).checked_div(progress.total).unwrap_or(100);
-                format!("node {id} is so far behind that it gets a snapshot: {percent} % have arrived")
+                format!("node {id} is catching up from a snapshot: {percent} % received")
             }
             None if status.applied < committed => {
                 let (behind, time) = (node.behind?, milliseconds(before.as_secs_f64() * 1e6));
-                format!("node {id} is {behind} entries behind the leader, more than {time}")
+                format!("node {id} is {behind} entries and more than {time} behind the leader")
             }
             None => return None,
         };
         Some(
             Finding::warning(REPLICATION, found)
                 .of([id])
-                .expected("it applies each entry moments after the leader: until then it cannot stand in for another node")
-                .advice("stop no other node until it has caught up. If the number below BEHIND does not fall, its disk or its network is too slow:")
+                .expected("every node keeps up with the leader; a lagging node cannot take over from one that fails")
+                .advice("do not stop another node until this one has caught up. If the BEHIND column does not decrease, its \
+                    disk or network is too slow:")
                 .next("d-engine status"),
         )
     });
@@ -271,15 +276,16 @@ fn machines(evidence: &Evidence) -> Vec<Finding> {
         let devices: Vec<Option<u64>> =
             nodes.iter().map(|(_, told)| told.inspection.host.directories.first().map(|directory| directory.device)).collect();
         let is_one_disk = devices[0].is_some() && devices.iter().all(|device| *device == devices[0]);
-        let disk = if is_one_disk { ", and store on one disk" } else { "" };
-        Finding::warning(CHECK, format!("{} run on one machine{disk}: they fail together", named(&ids)))
+        let disk = if is_one_disk { " and share one disk" } else { "" };
+        Finding::warning(CHECK, format!("{} run on the same machine{disk}, so they can fail together", named(&ids)))
             .of(ids)
-            .expected("a machine for each voter")
-            .advice("good for a trial. Otherwise move them, one by one: start an empty node elsewhere (serve --join), then remove one here")
+            .expected("a separate machine for each voter")
+            .advice("this is fine for testing. In production, move them one at a time: start an empty node elsewhere (serve \
+                --join), then remove one here")
     });
     let mut findings: Vec<Finding> = shared.collect();
     if findings.is_empty() && told > 1 {
-        findings.push(Finding::ok(CHECK, format!("the {told} voters run on as many")));
+        findings.push(Finding::ok(CHECK, format!("the {told} voters run on separate machines")));
     }
     findings
 }
@@ -296,8 +302,8 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
         let found = versions.iter().map(|(version, nodes)| format!("{} {version}", runs(nodes)));
         findings.push(
             Finding::warning(VERSIONS, found.collect::<Vec<_>>().join(", "))
-                .expected("one version, but for the time of an upgrade: new commands work once all nodes know them")
-                .advice("upgrade the older ones, one after the other"),
+                .expected("the same version on all nodes, except during an upgrade; new features require every node to support them")
+                .advice("upgrade the older nodes one at a time"),
         );
     }
     for node in &evidence.nodes {
@@ -306,14 +312,16 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
         let (found, advice) = match &node.told {
             Ok(_) => continue,
             Err(Untold::Old) => (
-                format!("node {id} runs {version} and does not tell about its machine"),
-                "upgrade it, or look there by hand: disk, clock, memory, descriptors",
+                format!("node {id} runs {version}, which does not report host diagnostics"),
+                "upgrade it, or check its disk, clock, memory and file descriptors manually",
             ),
             Err(Untold::Forbidden) => (
-                format!("node {id} tells only an admin about its machine"),
-                "give the token of an admin, in a file or in D_ENGINE_TOKEN:",
+                format!("node {id} reports host diagnostics only to admins"),
+                "pass an admin token with --token-file or D_ENGINE_TOKEN:",
             ),
-            Err(Untold::Lost(why)) => (format!("node {id} has not told about its machine: {why}"), "ask again"),
+            Err(Untold::Lost(why)) => {
+                (format!("node {id} did not report host diagnostics: {why}"), "run the command again")
+            }
         };
         let finding = Finding::warning(VERSIONS, found).of([id]).advice(advice);
         findings.push(match node.told {

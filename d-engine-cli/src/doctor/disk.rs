@@ -32,25 +32,34 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
     let in_words = |micros: u64| milliseconds(micros as f64);
     let slow = syncs.iter().filter(|(_, syncs)| syncs.p99 > good).map(|(node, Syncs { p50, p99 })| {
         let whose = node.map_or_else(|| "this disk".to_owned(), |node| named(&[node]));
-        let found = format!("{whose} takes {} for a sync, and {} for one in a hundred", in_words(*p50), in_words(*p99));
+        let found = format!(
+            "fsync on {whose} takes {} at the median and {} at the 99th percentile",
+            in_words(*p50),
+            in_words(*p99)
+        );
         // A candidate and its voters sync before a vote counts.
         let finding = Finding::problem_if(p99 * 2 > timeout, SYNC, found).of(*node).expected(format!(
-            "less than {}, a tenth of the election timeout: votes and writes wait for it",
+            "less than {} (a tenth of the election timeout), because votes and writes wait for fsync",
             in_words(good)
         ));
         match node {
             Some(_) => finding
-                .advice("find out whether the disk is slow or busy: stop what else writes to it, and measure it on that machine:")
+                .advice(
+                    "check whether the disk is slow or just busy: stop other writers, then measure it on that machine:",
+                )
                 .next("d-engine doctor --data DIR"),
             None => finding
-                .advice("use another disk, or longer timeouts on every node:")
+                .advice("use a faster disk, or set longer timeouts on every node:")
                 .next(format!("d-engine serve {} …", longer_timeouts(*p99))),
         }
     });
     let mut findings: Vec<Finding> = slow.collect();
     if let (true, Some(slowest)) = (findings.is_empty(), syncs.iter().map(|(_, syncs)| syncs.p99).max()) {
-        let found =
-            format!("99 of 100 take {} or less; the election timeout allows {}", in_words(slowest), in_words(good));
+        let found = format!(
+            "99th percentile fsync latency is at most {}; the election timeout allows {}",
+            in_words(slowest),
+            in_words(good)
+        );
         findings.push(Finding::ok(SYNC, found));
     }
     findings
@@ -136,7 +145,7 @@ impl<'a> Disk<'a> {
         match &self.nodes[..] {
             [] => "this machine has".to_owned(),
             [node] => format!("node {node} has"),
-            nodes => format!("{} have together", named(nodes)),
+            nodes => format!("{} share", named(nodes)),
         }
     }
 
@@ -146,15 +155,26 @@ impl<'a> Disk<'a> {
         if *free >= self.needed && !is_soon(DAY_S) {
             return None;
         }
-        let lasts = full_in_s.map(|left| format!(", which last {} at the rate of the last hours", duration(left)));
-        let found =
-            format!("{} {} of {} left at {path}{}", self.who(), bytes(*free), bytes(*total), lasts.unwrap_or_default());
+        let lasts = full_in_s.map(|left| format!(", enough for {} at the recent growth rate", duration(left)));
+        let found = format!(
+            "{} {} of free space (of {}) at {path}{}",
+            self.who(),
+            bytes(*free),
+            bytes(*total),
+            lasts.unwrap_or_default()
+        );
         let is_problem = *free < self.needed / 4 || is_soon(HOUR_S);
         Some(
             Finding::problem_if(is_problem, SPACE, found)
                 .of(self.nodes.iter().copied())
-                .expected(format!("{} or more, for the log until the next snapshot, and for that", bytes(self.needed)))
-                .advice("free some space, or use a larger disk: writes are refused while it is full. What takes it, on that machine:")
+                .expected(format!(
+                    "at least {}, for the next snapshot and for log growth until then",
+                    bytes(self.needed)
+                ))
+                .advice(
+                    "free up space or use a larger disk; writes fail while it is full. To see what uses the space, run \
+                    this on that machine:",
+                )
                 .next(format!("sudo du -xhd2 \"$(df --output=target {} | tail -1)\" | sort -h | tail", quoted(path))),
         )
     }
@@ -162,20 +182,20 @@ impl<'a> Disk<'a> {
     fn risk(&self) -> Option<Finding> {
         let kind = self.directory.risky_kind.as_deref()?;
         let (why, advice) = match kind {
-            "tmpfs" | "ramfs" => ("what is there is lost when the machine stops", "use a directory on a disk"),
-            "overlay" => ("what is there is lost with its container", "use a directory on a volume"),
-            _ => ("syncs and locks depend on another machine", "use a directory on a local disk"),
+            "tmpfs" | "ramfs" => ("this one loses its data when the machine stops", "use a directory on a disk"),
+            "overlay" => ("this one loses its data when the container is removed", "use a directory on a volume"),
+            _ => ("on this one, fsync and file locks depend on another machine", "use a directory on a local disk"),
         };
         let whose = if self.nodes.is_empty() { "the directory".to_owned() } else { named(&self.nodes) };
         let verb = if self.nodes.len() > 1 { "store" } else { "stores" };
         let found = match self.nodes.is_empty() {
             true => format!("{whose} {} is on {kind}", self.directory.path),
-            false => format!("{whose} {verb} on {kind}, at {}", self.directory.path),
+            false => format!("{whose} {verb} data on {kind} at {}", self.directory.path),
         };
         Some(
             Finding::warning("file system", found)
                 .of(self.nodes.iter().copied())
-                .expected(format!("one that keeps what was synced: {why}"))
+                .expected(format!("a durable local file system; {why}"))
                 .advice(advice),
         )
     }
@@ -183,9 +203,9 @@ impl<'a> Disk<'a> {
 
 fn enough_space<'a>(disks: impl Iterator<Item = &'a Disk<'a>> + Clone) -> Option<Finding> {
     let least = disks.clone().map(|disk| disk.directory).min_by_key(|directory| directory.free)?;
-    let mut found = format!("{} of {} are left, or more", bytes(least.free), bytes(least.total));
+    let mut found = format!("at least {} of {} is free", bytes(least.free), bytes(least.total));
     if let Some(left) = disks.filter_map(|disk| disk.directory.full_in_s).min() {
-        found += &format!("; at the rate of the last hours this lasts {}", duration(left));
+        found += &format!(", enough for {} at the recent growth rate", duration(left));
     }
     Some(Finding::ok(SPACE, found))
 }
@@ -230,11 +250,11 @@ mod tests {
     #[test]
     fn nodes_on_one_disk_need_space_together() {
         let apart = space(&[host("a", |_| {}), host("b", |_| {})]);
-        assert_eq!((apart[0].verdict, &*apart[0].found), (Verdict::Ok, "500.00 MiB of 1000.00 MiB are left, or more"));
+        assert_eq!((apart[0].verdict, &*apart[0].found), (Verdict::Ok, "at least 500.00 MiB of 1000.00 MiB is free"));
         let together = space(&[host("a", |_| {}), host("a", |_| {})]);
         assert_eq!((together[0].verdict, &together[0].nodes[..]), (Verdict::Warning, &[1, 2][..]));
-        assert_eq!(together[0].found, "nodes 1 and 2 have together 500.00 MiB of 1000.00 MiB left at /data/log");
-        assert!(together[0].expected.as_ref().unwrap().starts_with("572.00 MiB or more"), "{together:?}");
+        assert_eq!(together[0].found, "nodes 1 and 2 share 500.00 MiB of free space (of 1000.00 MiB) at /data/log");
+        assert!(together[0].expected.as_ref().unwrap().starts_with("at least 572.00 MiB"), "{together:?}");
         assert_eq!(space(&[host("a", |directory| directory.free = 60 * MIB)])[0].verdict, Verdict::Problem);
     }
 
@@ -246,19 +266,22 @@ mod tests {
             (lasting(30).verdict, lasting(20).verdict, lasting(0).verdict),
             (Verdict::Ok, Verdict::Warning, Verdict::Problem)
         );
-        assert!(lasting(20).found.ends_with("which last 20 hours at the rate of the last hours"), "{:?}", lasting(20));
+        assert!(lasting(20).found.ends_with("enough for 20 hours at the recent growth rate"), "{:?}", lasting(20));
     }
 
     #[test]
     fn a_file_system_that_forgets_is_named() {
         let found = space(&[host("a", |directory| directory.risky_kind = Some("tmpfs".to_owned()))]);
-        assert_eq!(found[1].found, "node 1 stores on tmpfs, at /data/log");
+        assert_eq!(found[1].found, "node 1 stores data on tmpfs at /data/log");
     }
 
     #[test]
     fn syncs_are_judged_by_the_election_timeout() {
         let judge = |p99, timeout| judge_syncs(&[(Some(2), Syncs { p50: p99 / 4, p99 })], timeout).remove(0);
-        assert_eq!(judge(40_000, 500).found, "99 of 100 take 40 ms or less; the election timeout allows 50 ms");
+        assert_eq!(
+            judge(40_000, 500).found,
+            "99th percentile fsync latency is at most 40 ms; the election timeout allows 50 ms"
+        );
         assert_eq!(judge(60_000, 500).verdict, Verdict::Warning);
         assert_eq!(judge(60_000, 3000).verdict, Verdict::Ok);
         assert_eq!(judge(300_000, 500).verdict, Verdict::Problem);

@@ -75,13 +75,13 @@ fn existing(directory: &Path) -> PathBuf {
 
 fn cannot_write(directory: &Path, error: &std::io::Error) -> Finding {
     let place = existing(directory);
-    let finding = Finding::problem("directory", format!("nothing can be written in {}: {error}", place.display()))
-        .expected("a directory in which the node's user may write");
+    let finding = Finding::problem("directory", format!("cannot write to {}: {error}", place.display()))
+        .expected("a directory that is writable by the user who runs the node");
     match error.kind() {
         ErrorKind::PermissionDenied => finding
-            .advice("give it to the user that runs the node:")
+            .advice("make that user the owner:")
             .next(format!("sudo install -d -o \"$USER\" -m 700 {}", directory.display())),
-        _ => finding.advice("mend the cause, or use another one (--data)"),
+        _ => finding.advice("fix the cause, or use another directory (--data)"),
     }
 }
 
@@ -97,21 +97,21 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
     match error.kind() {
         ErrorKind::AddrInUse => match client.status_of(&listen).await {
             Ok(status) if status.node == config.node.id => {
-                Finding::ok(CHECK, format!("node {} runs at {listen} already", status.node))
+                Finding::ok(CHECK, format!("node {} is already running at {listen}", status.node))
             }
             found => {
                 let who = found.map_or_else(|_| "another program".to_owned(), |status| format!("node {}", status.node));
-                Finding::problem(CHECK, format!("{who} listens on {listen}"))
+                Finding::problem(CHECK, format!("{listen} is in use by {who}"))
                     .expected("a free port")
-                    .advice("use another one (--listen), or end that process:")
+                    .advice("use another port (--listen), or stop that process. To find it:")
                     .next(format!("sudo ss -ltnp 'sport = :{port}'"))
             }
         },
-        ErrorKind::AddrNotAvailable => Finding::problem(CHECK, format!("{listen} is no address of this machine"))
-            .expected("one of its own; others may reach the node at another one (--advertise)")
-            .advice("these are its addresses:")
+        ErrorKind::AddrNotAvailable => Finding::problem(CHECK, format!("{listen} is not an address of this machine"))
+            .expected("a local address; use --advertise if others reach the node at a different one")
+            .advice("to list this machine's addresses:")
             .next("ip -brief address"),
-        _ => Finding::problem(CHECK, format!("a node cannot listen on {listen}: {error}"))
+        _ => Finding::problem(CHECK, format!("cannot listen on {listen}: {error}"))
             .advice("use another address (--listen)"),
     }
 }
@@ -130,7 +130,7 @@ async fn names(config: &NodeConfig) -> Vec<Finding> {
             let found: Result<Vec<IpAddr>, String> = match timeout(LOOKUP_TIMEOUT, lookup_host(&address)).await {
                 Ok(Ok(found)) => Ok(found.map(|address| address.ip()).collect()),
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("no answer within {LOOKUP_TIMEOUT:?}")),
+                Err(_) => Err(format!("no response within {} s", LOOKUP_TIMEOUT.as_secs())),
             };
             (address, found)
         });
@@ -138,21 +138,21 @@ async fn names(config: &NodeConfig) -> Vec<Finding> {
     let unknown = |(address, found): (String, Result<Vec<IpAddr>, String>)| {
         let why = match found {
             Ok(found) if !found.is_empty() => return None,
-            Ok(_) => "it has no address".to_owned(),
+            Ok(_) => "the name has no address".to_owned(),
             Err(why) => why,
         };
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
         Some(
-            Finding::problem(CHECK, format!("{host} is not found: {why}"))
-                .expected("every name in --peers, --join and --advertise has an address")
-                .advice("mend the name, or add it to the name server or /etc/hosts; this must print its address:")
+            Finding::problem(CHECK, format!("cannot resolve {host}: {why}"))
+                .expected("every host name in --peers, --join and --advertise resolves")
+                .advice("correct the name, or add it to DNS or /etc/hosts. This command must print its address:")
                 .next(format!("getent hosts {host}")),
         )
     };
     let mut findings: Vec<Finding> = looked_up.join_all().await.into_iter().filter_map(unknown).collect();
     findings.sort_by(|one, other| one.found.cmp(&other.found));
     if findings.is_empty() && count > 0 {
-        findings.push(Finding::ok(CHECK, "every name in the configuration has an address"));
+        findings.push(Finding::ok(CHECK, "every host name in the configuration resolves"));
     }
     findings
 }
@@ -170,17 +170,18 @@ fn certificates(config: &NodeConfig) -> Vec<Finding> {
         Err(error) => {
             return vec![
                 Finding::problem(CHECK, error)
-                    .expected("a certificate, its key, and the authority that has signed it")
-                    .advice("use files of one set. For a trial, this makes one:")
+                    .expected("a certificate, its private key and the CA that signed it")
+                    .advice("use files that belong together. To generate a set for testing:")
                     .next(format!("d-engine certs dev certs {}", host_of(&config.advertised()))),
             ];
         }
     };
     if wrong.is_empty() {
-        return vec![Finding::ok(CHECK, "they fit each other and the node's address")];
+        return vec![Finding::ok(CHECK, "the certificate matches its key, the CA and the node's address")];
     }
     let finding = |why| {
-        Finding::warning(CHECK, why).expected("valid for 30 days or more, for the name at which others reach the node")
+        Finding::warning(CHECK, why)
+            .expected("a certificate that is valid for at least 30 more days and covers the node's advertised name")
     };
     wrong.into_iter().map(finding).collect()
 }

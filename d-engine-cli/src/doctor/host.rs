@@ -71,21 +71,23 @@ fn few_files(subject: &Subject<'_>) -> Option<Finding> {
     }
     let allowed = subject.settings.max_connections;
     let found = match subject.node {
-        Some(_) => format!("{} has {open} files and connections open, {max} allowed", subject.name()),
-        None => format!("a node here may have {max} files and connections open"),
+        Some(_) => format!("{} has {open} open file descriptors, {max} allowed", subject.name()),
+        None => format!("a node on this machine can open {max} file descriptors"),
     };
     let found = match for_clients < allowed {
         true => format!("{found}; limits.max_connections allows {allowed} clients"),
         false => found,
     };
-    let finding =
-        Finding::problem_if(is_used_up, FILES, found).of(subject.node).expected(format!("{FILES_MIN} or more"));
+    let finding = Finding::problem_if(is_used_up, FILES, found)
+        .of(subject.node)
+        .expected(format!("a limit of at least {FILES_MIN}"));
     Some(match subject.node {
         Some(_) => finding
-            .advice("raise the limit where the node is started (LimitNOFILE= of systemd, ulimit -n); until then, on its machine:")
+            .advice("raise the limit where the node is started (LimitNOFILE= in systemd, or ulimit -n). To raise it for the \
+                running process:")
             .next(format!("sudo prlimit --pid {} --nofile={FILES_GOOD}:{FILES_GOOD}", subject.pid)),
         None => finding
-            .advice("raise the limit where the node is started: LimitNOFILE= of systemd, or as root in the same shell:")
+            .advice("raise the limit with LimitNOFILE= in systemd, or as root in the shell that starts the node:")
             .next(format!("ulimit -n {FILES_GOOD}")),
     })
 }
@@ -96,7 +98,7 @@ fn enough_files(subjects: &[Subject<'_>]) -> Option<Finding> {
     Some(Finding::ok(
         FILES,
         match open.max() {
-            Some(open) => format!("{open} open at the most, {max} allowed"),
+            Some(open) => format!("at most {open} open, {max} allowed"),
             None => format!("{max} allowed"),
         },
     ))
@@ -107,12 +109,12 @@ const MEMORY: &str = "memory";
 fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
     let (host, name) = (subject.host, subject.name());
     if let Some(swapped) = host.memory_swapped.filter(|swapped| subject.node.is_some() && *swapped > SWAPPED_MAX) {
-        let found = format!("{} of {name} are in swap", bytes(swapped));
+        let found = format!("{name} has {} in swap", bytes(swapped));
         let finding = Finding::warning(MEMORY, found).of(subject.node);
         return Some(
             finding
-                .expected("nothing: a node that waits for swap loses its leadership")
-                .advice("give the machine more memory, or run less on it; then, on that machine:")
+                .expected("no swapping; a leader that waits for swap can lose its leadership")
+                .advice("add memory or reduce the load on that machine, then disable swap:")
                 .next("sudo swapoff -a"),
         );
     }
@@ -122,14 +124,14 @@ fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
         return None;
     }
     let found = match subject.node {
-        Some(_) => format!("{name} takes {} of {}, {percent} %", bytes(used), bytes(max)),
-        None => format!("the data take {}, and a node may use {}", bytes(used), bytes(max)),
+        Some(_) => format!("{name} uses {} of {} ({percent} %)", bytes(used), bytes(max)),
+        None => format!("the data needs {}, and a node can use {}", bytes(used), bytes(max)),
     };
     Some(
         Finding::problem_if(percent >= MEMORY_PROBLEM, MEMORY, found)
             .of(subject.node)
-            .expected(format!("less than {MEMORY_WARNING} %: the file store holds all data in memory"))
-            .advice("give it more memory, remove keys, or keep the data in RocksDB (--engine rocksdb). What takes the memory:")
+            .expected(format!("less than {MEMORY_WARNING} %; the file engine keeps all data in memory"))
+            .advice("add memory, delete keys, or store the data in RocksDB (--engine rocksdb). To see what uses the memory:")
             .next("ps -eo pid,rss,comm --sort=-rss | head"),
     )
 }
@@ -150,25 +152,27 @@ fn enough_memory(subjects: &[Subject<'_>]) -> Option<Finding> {
     Some(Finding::ok(
         MEMORY,
         match subjects {
-            [Subject { node: None, data_on_disk: true, .. }] => format!("a node may use {}", bytes(max)),
-            [Subject { node: None, .. }] => format!("the data take {}, and a node may use {}", bytes(used), bytes(max)),
-            _ => format!("{} of {} are taken, or less", bytes(used), bytes(max)),
+            [Subject { node: None, data_on_disk: true, .. }] => format!("a node can use {}", bytes(max)),
+            [Subject { node: None, .. }] => {
+                format!("the data needs {}, and a node can use {}", bytes(used), bytes(max))
+            }
+            _ => format!("at most {} of {} is in use", bytes(used), bytes(max)),
         },
     ))
 }
 
 fn slow_clock(subject: &Subject<'_>) -> Option<Finding> {
     let source = subject.host.clock_source.as_deref().filter(|source| SLOW_CLOCKS.contains(source))?;
-    let found = format!("{} reads the time from {source}", subject.name());
+    let found = format!("{} uses the slow clock source {source}", subject.name());
     let finding = Finding::warning("clock source", found)
         .of(subject.node)
-        .expected("a counter of the processor: each request reads the time several times");
+        .expected("a CPU-based clock source, because each request reads the clock several times");
     let better = FAST_CLOCKS.iter().find(|fast| subject.host.other_clock_sources.iter().any(|other| other == *fast));
     Some(match better {
         Some(better) => finding
-            .advice("on that machine:")
+            .advice("switch the clock source on that machine:")
             .next(format!("echo {better} | sudo tee /sys/devices/system/clocksource/clocksource0/current_clocksource")),
-        None => finding.advice("the system offers no better one; another kind of virtual machine may"),
+        None => finding.advice("this system offers no faster clock source; a different type of virtual machine might"),
     })
 }
 
@@ -204,7 +208,7 @@ mod tests {
     #[test]
     fn a_machine_with_room_has_no_findings_but_good_ones() {
         let found: Vec<_> = judged(&host(|_| {})).into_iter().map(|finding| finding.found).collect();
-        assert_eq!(found, ["40 open at the most, 20000 allowed", "1.00 GiB of 8.00 GiB are taken, or less"]);
+        assert_eq!(found, ["at most 40 open, 20000 allowed", "at most 1.00 GiB of 8.00 GiB is in use"]);
         assert_eq!(judged(&Host::default()), [], "what is not told is not judged");
     }
 
@@ -214,7 +218,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Warning);
         assert_eq!(
             found,
-            "node 2 has 40 files and connections open, 256 allowed; limits.max_connections allows 16384 clients"
+            "node 2 has 40 open file descriptors, 256 allowed; limits.max_connections allows 16384 clients"
         );
         assert_eq!(next, "sudo prlimit --pid 4711 --nofile=65536:65536");
         assert_eq!(wrong(|host| host.files_open = Some(15_000)).0, Verdict::Problem);
@@ -222,7 +226,7 @@ mod tests {
 
     #[test]
     fn swap_and_little_memory_are_named() {
-        assert!(wrong(|host| host.memory_swapped = Some(1 << 30)).1.contains("1.00 GiB of node 2 are in swap"));
+        assert!(wrong(|host| host.memory_swapped = Some(1 << 30)).1.contains("node 2 has 1.00 GiB in swap"));
         assert_eq!(wrong(|host| host.memory_used = Some(6 << 30)).0, Verdict::Warning);
         assert_eq!(wrong(|host| host.memory_used = Some(79 << 27)).0, Verdict::Problem);
     }

@@ -31,21 +31,21 @@ use host::Subject;
 /// How long a node has for an answer, unless --timeout says otherwise. One that is dead must not make the others wait.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Checks a cluster: members, clocks, disks, limits, versions, certificates; each with a verdict and what to do
+/// Checks a cluster's members, clocks, disks, limits, versions and certificates, and suggests fixes
 #[derive(Debug, Args)]
 #[command(after_help = "\
-With --data, --config or --set, it also checks the machine that it runs on, before a node is started there: how fast its disk syncs,
-whether the port is free, whether the names of the others are known. Then no cluster needs to run.
+With --data, --config or --set, it also checks whether this machine is ready to run a node: fsync latency, whether the port is free,
+and whether the peers' host names resolve. These checks do not require a running cluster.
 
-The exit code is 1 if there is a problem; warnings leave it at 0.")]
+The exit code is 1 if a problem is found. Warnings do not affect the exit code.")]
 pub(crate) struct Doctor {
-    /// Checks this machine for a node that stores in this directory, which need not exist
+    /// Checks this machine for a node with this data directory, which does not have to exist yet
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Checks this machine for a node with this configuration file; - is standard input
+    /// Checks this machine for a node with this configuration file; - reads standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A key of that configuration with its value
+    /// Sets a configuration key for that node
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
     #[command(flatten)]
@@ -140,7 +140,7 @@ fn report(findings: &[Finding], client: &ClientArguments) -> Result<(), Failure>
         Format::Plain => findings.iter().map(Finding::fields).collect(),
         _ => findings.iter().flat_map(Finding::rows).collect(),
     };
-    client.output.print_rows(&["VERDICT", "CHECK", "FOUND"], &rows, || {
+    client.output.print_rows(&["VERDICT", "CHECK", "FINDING"], &rows, || {
         let worst = findings.iter().map(|finding| finding.verdict).max().unwrap_or(Verdict::Ok);
         json!({ "verdict": worst, "problems": problems, "warnings": warnings, "findings": findings })
     });
@@ -158,7 +158,7 @@ fn report(findings: &[Finding], client: &ClientArguments) -> Result<(), Failure>
 
 fn counted(count: usize, what: &str) -> String {
     match count {
-        0 => format!("no {what}"),
+        0 => format!("no {what}s"),
         1 => format!("1 {what}"),
         _ => format!("{count} {what}s"),
     }

@@ -23,10 +23,15 @@ pub(super) fn is_about_certificates(why: &str) -> bool {
 
 /// A node whose certificate is refused here, or that refuses this side's.
 pub(super) fn refused(node: &NodeView, name: &str, why: &str) -> Finding {
-    Finding::problem(CERTIFICATES, format!("{name} cannot be asked: {why}"))
+    Finding::problem(CERTIFICATES, format!("cannot connect to {name}: {why}"))
         .of(node.node)
-        .expected("certificates that have not expired, from the authorities that the other side trusts, for the names dialled")
-        .advice("replace the files: a node takes new ones within seconds, without a restart. This shows what it has now:")
+        .expected(
+            "unexpired certificates that cover the host names in use and are signed by a CA that the other side trusts",
+        )
+        .advice(
+            "replace the certificate files; a node reloads them within seconds, without a restart. To show its current \
+            certificate:",
+        )
         .next(shown(&node.address))
 }
 
@@ -50,7 +55,7 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
         first_end = Some(first_end.unwrap_or(ends).min(ends));
         let left = ends.saturating_sub(now);
         let own = format!(
-            "its certificate expires in {}; replace the files before, and the node takes the new ones by itself",
+            "its certificate expires in {}; replace the files before then, and the node reloads them automatically",
             duration(left)
         );
         // What the node says names the file, and what to do.
@@ -62,12 +67,12 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
         findings.extend(notices.into_iter().map(|notice| {
             Finding::problem_if(left < VERY_SOON_S, CERTIFICATES, format!("node {}: {notice}", node.node))
                 .of([node.node])
-                .expected("30 days or more, and the name at which others reach the node")
+                .expected("a certificate that is valid for at least 30 more days and covers the node's advertised name")
         }));
     }
     let is_refused = |node: &NodeView| node.report.as_ref().is_err_and(|why| is_about_certificates(why));
     if let (true, Some(ends)) = (findings.is_empty() && !evidence.view.nodes.iter().any(is_refused), first_end) {
-        let found = format!("all are accepted here; the first expires in {}", duration(ends.saturating_sub(now)));
+        let found = format!("all certificates are valid; the first expires in {}", duration(ends.saturating_sub(now)));
         findings.push(Finding::ok(CERTIFICATES, found));
     }
     findings
@@ -82,24 +87,22 @@ pub(super) fn access(evidence: &Evidence) -> Vec<Finding> {
     let (nodes, listens): (Vec<u64>, Vec<&str>) = open.map(|(node, told)| (node, &*told.settings.listen)).unzip();
     if !nodes.is_empty() {
         let found =
-            format!("whoever reaches {} at {} can read and change everything", named(&nodes), listens.join(", "));
+            format!("anyone who can reach {} at {} can read and modify all data", named(&nodes), listens.join(", "));
         return vec![
             Finding::warning(ACCESS, found)
                 .of(nodes)
-                .expected(
-                    "users with tokens, or TLS with certificates for clients, unless the network lets nobody else in",
-                )
-                .advice("give each user a token; this prints the first one, for an admin:")
+                .expected("access control or TLS client certificates, unless the network is trusted")
+                .advice("turn on access control, which prints the admin's token, then create a token for each user:")
                 .next("d-engine access on"),
         ];
     }
     let how = match settings().next() {
         None => return Vec::new(),
-        Some((_, told)) if told.access_control => "callers need a token",
+        Some((_, told)) if told.access_control => "clients need a token",
         Some((_, told)) if told.settings.tls_required && told.settings.client_certificates => {
             "clients need a certificate"
         }
-        Some(_) => "the nodes listen to their own machine only",
+        Some(_) => "the nodes listen on loopback addresses only",
     };
     vec![Finding::ok(ACCESS, how)]
 }

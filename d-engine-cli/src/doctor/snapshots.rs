@@ -11,7 +11,7 @@ const LONG: u64 = 4;
 pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
     let mut findings: Vec<Finding> = evidence.told().filter_map(|(node, told)| overdue(node, told)).collect();
     if findings.is_empty() && evidence.told().next().is_some() {
-        findings.push(Finding::ok(CHECK, "each node makes them when they are due"));
+        findings.push(Finding::ok(CHECK, "no node is overdue for a snapshot"));
     }
     findings
 }
@@ -25,13 +25,19 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
     // One is due once the log has grown by this, or by the size of the last snapshot.
     let usual = inspection.settings.snapshot_bytes.max(directory("snapshots").map_or(0, |snapshots| snapshots.used));
     let (found, expected) = if let Some(why) = &inspection.snapshot_failure {
-        (format!("{name} could not make the last one: {why}"), "one whenever the log has grown enough".to_owned())
+        (
+            format!("the last snapshot on {name} failed: {why}"),
+            "a snapshot whenever the log reaches its threshold".to_owned(),
+        )
     } else if since > inspection.settings.snapshot_entries.saturating_mul(2) {
         let every = inspection.settings.snapshot_entries;
-        (format!("{name} has made none for {since} entries"), format!("one every {every} entries (snapshot.entries)"))
+        (
+            format!("{name} has not taken a snapshot for {since} entries"),
+            format!("a snapshot every {every} entries (snapshot.entries)"),
+        )
     } else if log > usual.saturating_mul(LONG) {
-        let found = format!("the log of {name} takes {}", bytes(log));
-        (found, format!("about {}: a member that is away or far behind may need the rest", bytes(usual)))
+        let found = format!("the log of {name} has grown to {}", bytes(log));
+        (found, format!("about {}; the rest may be retained for a member that is down or far behind", bytes(usual)))
     } else {
         return None;
     };
@@ -39,7 +45,7 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
         Finding::warning(CHECK, found)
             .of([node.node])
             .expected(expected)
-            .advice("without snapshots the log grows until the disk is full. This makes one, or says why it cannot:")
+            .advice("without snapshots, the log grows until the disk is full. To take one now, or see why it fails:")
             .next(format!("d-engine snapshot make --endpoints {}", address_of(node))),
     )
 }

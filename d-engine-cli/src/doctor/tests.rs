@@ -89,7 +89,7 @@ fn a_dead_member_is_a_problem_and_says_how_to_replace_it() {
     }
     let evidence = evidence(nodes, &[(3, "connection refused")]);
     let findings = judge(&evidence);
-    assert_eq!(findings[0].found, "node 3 at 10.0.0.3:9081 does not answer: connection refused");
+    assert_eq!(findings[0].found, "node 3 at 10.0.0.3:9081 is unreachable: connection refused");
     assert_eq!(findings[0].next.as_deref(), Some("d-engine member replace 3 3 10.0.0.3:9081"));
     let verdicts: Vec<_> = wrong(&evidence).iter().map(|(verdict, check, _)| (*verdict, *check)).collect();
     assert_eq!(verdicts, [(Verdict::Problem, "members"), (Verdict::Warning, "quorum")]);
@@ -101,7 +101,10 @@ fn a_member_that_only_this_machine_cannot_reach_is_a_warning() {
     nodes.pop();
     let found = wrong(&evidence(nodes, &[(3, "no route to host")]));
     assert_eq!(found[0].0, Verdict::Warning);
-    assert!(found[0].2.contains("does not answer here, though nodes 1 and 2 reached it: no route"), "{found:?}");
+    assert!(
+        found[0].2.contains("is unreachable from this machine, although nodes 1 and 2 can reach it: no route"),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -112,11 +115,11 @@ fn two_members_that_do_not_reach_each_other_are_named() {
         &evidence(nodes, &[]),
         Verdict::Problem,
         "connections",
-        "node 2 does not reach node 3 at 10.0.0.3:9081: timed out",
+        "node 2 cannot reach node 3 at 10.0.0.3:9081: timed out",
     );
     let mut nodes = healthy();
     nodes[1].1.as_mut().unwrap().inspection.peers[1].round_trip_micros = Some(150_000);
-    only(&evidence(nodes, &[]), Verdict::Warning, "connections", "an answer of node 3 takes 150 ms to node 2");
+    only(&evidence(nodes, &[]), Verdict::Warning, "connections", "the round trip from node 2 to node 3 takes 150 ms");
 }
 
 #[test]
@@ -137,7 +140,7 @@ fn an_even_number_of_voters_leads_to_the_learner_that_could_vote() {
         report.status.members[2].kind = "learner".to_owned();
     }
     let evidence = evidence(nodes, &[]);
-    only(&evidence, Verdict::Warning, "quorum", "There are 2 voters, of which 0 may fail, as of 1");
+    only(&evidence, Verdict::Warning, "quorum", "2 voters tolerate no more failures than 1");
     let findings = judge(&evidence);
     let quorum = findings.iter().find(|finding| finding.check == "quorum").unwrap();
     assert_eq!(quorum.next.as_deref(), Some("d-engine member promote 3"));
@@ -153,17 +156,22 @@ fn a_node_that_does_not_catch_up_is_named_and_one_a_moment_behind_is_not() {
         &evidence(nodes.clone(), &[]),
         Verdict::Warning,
         "replication",
-        "node 3 is 40 entries behind the leader, more than 400 ms",
+        "node 3 is 40 entries and more than 400 ms behind the leader",
     );
     nodes[2].0.status.receiving = Some(TransferProgress { done: 1, total: 4 });
-    only(&evidence(nodes, &[]), Verdict::Warning, "replication", "gets a snapshot: 25 % have arrived");
+    only(&evidence(nodes, &[]), Verdict::Warning, "replication", "from a snapshot: 25 % received");
 }
 
 #[test]
 fn voters_on_one_machine_fail_together() {
     let mut nodes = healthy();
     nodes[2].1.as_mut().unwrap().inspection.host.boot = Some("machine 1".to_owned());
-    only(&evidence(nodes, &[]), Verdict::Warning, "machines", "nodes 1 and 3 run on one machine: they fail together");
+    only(
+        &evidence(nodes, &[]),
+        Verdict::Warning,
+        "machines",
+        "nodes 1 and 3 run on the same machine, so they can fail together",
+    );
 }
 
 #[test]
@@ -174,10 +182,10 @@ fn nothing_is_guessed_about_a_node_that_does_not_tell() {
         &evidence(nodes.clone(), &[]),
         Verdict::Warning,
         "versions",
-        "node 2 runs 0.3.0 and does not tell about its machine",
+        "node 2 runs 0.3.0, which does not report host diagnostics",
     );
     nodes[1].1 = Err(Untold::Forbidden);
-    only(&evidence(nodes, &[]), Verdict::Warning, "versions", "node 2 tells only an admin about its machine");
+    only(&evidence(nodes, &[]), Verdict::Warning, "versions", "node 2 reports host diagnostics only to admins");
     let mut nodes = healthy();
     nodes[1].0.status.version = "0.4.0".to_owned();
     only(&evidence(nodes, &[]), Verdict::Warning, "versions", "nodes 1 and 3 run 0.3.0, node 2 runs 0.4.0");
@@ -187,14 +195,14 @@ fn nothing_is_guessed_about_a_node_that_does_not_tell() {
 fn a_log_that_no_snapshot_shortens_is_named() {
     let mut nodes = healthy();
     nodes[0].1.as_mut().unwrap().inspection.snapshot_failure = Some("no space".to_owned());
-    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "node 1 could not make the last one: no space");
+    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "the last snapshot on node 1 failed: no space");
     let mut nodes = healthy();
     for (report, _) in &mut nodes {
         (report.status.commit, report.status.applied) = (5_000_000, 5_000_000);
         report.status.snapshot = Some(4_500_000);
     }
     nodes[1].0.status.snapshot = None;
-    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "node 2 has made none for 5000000 entries");
+    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "node 2 has not taken a snapshot for 5000000 entries");
 }
 
 #[test]
@@ -203,7 +211,7 @@ fn a_cluster_that_lets_everybody_in_is_named() {
     for (_, told) in &mut nodes {
         told.as_mut().unwrap().inspection.settings.listen = "0.0.0.0:9081".to_owned();
     }
-    let open = "whoever reaches nodes 1, 2 and 3 at 0.0.0.0:9081";
+    let open = "anyone who can reach nodes 1, 2 and 3 at 0.0.0.0:9081";
     only(&evidence(nodes.clone(), &[]), Verdict::Warning, "access", open);
     nodes.iter_mut().for_each(|(_, told)| told.as_mut().unwrap().inspection.access_control = true);
     assert_eq!(wrong(&evidence(nodes, &[])), []);
@@ -218,7 +226,7 @@ fn founders_that_wait_for_each_other_are_a_problem() {
     (status.waiting_for, status.members) = (vec![2, 3], Vec::new());
     let found = wrong(&evidence(nodes, &[]));
     assert_eq!(found[0].0, Verdict::Problem);
-    assert!(found[0].2.contains("belongs to no cluster yet: waits for 2, 3"), "{found:?}");
+    assert!(found[0].2.contains("is not part of a cluster yet: waits for 2, 3"), "{found:?}");
 }
 
 #[test]
