@@ -70,7 +70,7 @@ impl Description {
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(format!("{} cannot be read: {error}", path.display())),
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         let parsed: Option<Self> = serde_json::from_str(&text).ok();
         let described = parsed.filter(|description| !description.nodes.is_empty());
@@ -89,7 +89,8 @@ impl Description {
 impl LocalCluster {
     /// Finds ports and a temporary directory; starts nothing. `detached` nodes can be [kept](LocalCluster::keep).
     pub(crate) fn temporary(nodes: u64, engine: Engine, detached: bool) -> Result<Self, String> {
-        let directory = Temporary::new("demo").map_err(|error| format!("no temporary directory: {error}"))?;
+        let directory =
+            Temporary::new("demo").map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let ports = free_ports(usize::try_from(nodes).unwrap_or(usize::MAX))?;
         let description = Description::new(engine, ports);
         let lifetime = if detached { Lifetime::Detached } else { Lifetime::WithParent };
@@ -102,11 +103,14 @@ impl LocalCluster {
     /// # Errors
     /// Another process runs the nodes of this directory, or it cannot be written.
     pub(crate) fn in_directory(directory: &Path, description: &Description) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("{} cannot be used: {error}", directory.display());
+        let failed = |error: io::Error| format!("cannot use {}: {error}", directory.display());
         fs::create_dir_all(directory).map_err(failed)?;
         let lock = File::create(directory.join(LOCK)).map_err(failed)?;
         if lock.try_lock().is_err() {
-            return Err(format!("the nodes of {} run already, started by another d-engine", directory.display()));
+            return Err(format!(
+                "the cluster in {} is already running under another d-engine process",
+                directory.display()
+            ));
         }
         Self::new(description, directory, Lifetime::WithParent, Some(lock))
     }
@@ -117,10 +121,11 @@ impl LocalCluster {
         lifetime: Lifetime,
         lock: Option<File>,
     ) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("{} cannot be used: {error}", directory.display());
+        let failed = |error: io::Error| format!("cannot use {}: {error}", directory.display());
         description.write(directory).map_err(failed)?;
         let directory = directory.canonicalize().map_err(failed)?;
-        let program = std::env::current_exe().map_err(|error| format!("this program cannot find itself: {error}"))?;
+        let program =
+            std::env::current_exe().map_err(|error| format!("cannot find the path of this executable: {error}"))?;
         let nodes =
             d_engine_harness::processes::LocalCluster::with_addresses(&directory, description.nodes.clone(), lifetime)?;
         let engine = description.engine;

@@ -23,25 +23,25 @@ const DEFAULT_PORT: u16 = 9081;
 /// How often the processes are checked.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Runs a cluster on this machine, each node a process, until it is interrupted
+/// Runs a local cluster, with one process per node, until Ctrl-C
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// Number of nodes of a new cluster; 3 by default
+    /// Number of nodes in a new cluster; 3 by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Directory of the nodes' data and logs; an existing cluster is started again
+    /// Directory for the nodes' data and logs; if it contains a cluster, that cluster is restarted
     #[arg(long, value_name = "DIR", default_value = "d-engine-cluster")]
     data: PathBuf,
-    /// Storage engine of a new cluster; `file` by default
+    /// Storage engine for a new cluster; `file` by default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
-    /// Port of the first node of a new cluster, 9081 by default; the others have the next ones
+    /// Port of the first node in a new cluster, 9081 by default; the other nodes use consecutive ports
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: Option<u16>,
-    /// Encrypts all connections, and demands a certificate of clients; the files are made in the directory
+    /// Uses TLS for all connections and requires client certificates, which are generated in the data directory
     #[arg(long)]
     tls: bool,
-    /// Serves the etcd v3 API as well: the first node on port 2379 or this one, the others on the next ones
+    /// Also serves the etcd v3 API, on consecutive ports starting at this one (2379 by default)
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "2379")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_000))]
     etcd: Option<u16>,
@@ -49,12 +49,12 @@ pub(crate) struct Up {
 
 pub(crate) async fn up(arguments: Up) -> Result<(), Failure> {
     // The nodes run on when the reader of the output closes the pipe.
-    streams::never_wait(|lines| format!("{lines} lines are missing here, because the reader was too slow\n"));
+    streams::never_wait(|lines| format!("{lines} lines were dropped because the output was not read fast enough\n"));
     let (description, is_new) = arguments.description()?;
     available(description.engine)?;
     let data = arguments.data.display();
     let mut cluster = LocalCluster::in_directory(&arguments.data, &description)
-        .or_try("d-engine status, or another directory: d-engine up --data DIR")?;
+        .or_try("d-engine status, or use another directory: d-engine up --data DIR")?;
     if arguments.tls {
         cluster.secure().or_try("d-engine up --tls --data ANOTHER_DIR")?;
     }
@@ -75,7 +75,7 @@ pub(crate) async fn up(arguments: Up) -> Result<(), Failure> {
         return Err(Failure::new(format!("{why}{logs}")).next(format!("d-engine log check {data}/n1")));
     }
     shut_down.or_try(format_args!("d-engine up --data {data}{flags}"))?;
-    print(format_args!("all nodes have ended; to start them again: d-engine up --data {data}{flags}"));
+    print(format_args!("all nodes have stopped; to restart them, run: d-engine up --data {data}{flags}"));
     Ok(())
 }
 
@@ -87,8 +87,9 @@ impl Up {
         let Some(found) = found else {
             let is_empty = std::fs::read_dir(&self.data).map_or(true, |mut entries| entries.next().is_none());
             if !is_empty {
-                let why =
-                    format!("{data} holds something else than a cluster of `d-engine up`; nothing in it was touched");
+                let why = format!(
+                    "{data} is not empty and does not contain a cluster created by `d-engine up`; nothing was changed"
+                );
                 return Err(Failure::new(why).next("d-engine up --data ANOTHER_DIR"));
             }
             let first = self.port.unwrap_or(DEFAULT_PORT);
@@ -100,7 +101,7 @@ impl Up {
         let other = if self.nodes.is_some_and(|nodes| usize::from(nodes) != count) {
             format!("{count} nodes")
         } else if self.engine.is_some_and(|wanted| wanted != engine) {
-            format!("the engine {engine}")
+            format!("the {engine} engine")
         } else if self.port.is_some_and(|port| !first.ends_with(&format!(":{port}"))) {
             format!("its first node on {first}")
         } else {
@@ -116,22 +117,22 @@ async fn run(cluster: &mut LocalCluster, is_new: bool) -> Result<(), String> {
     let leader = cluster.leader_of(&cluster.client()?).await?;
     let what = if is_new { "a new cluster" } else { "the cluster" };
     let directory = cluster.directory().display();
-    print(format_args!("{what} of {} in {directory}; node {leader} leads", nodes(cluster.addresses().len())));
+    print(format_args!("started {what} of {} in {directory}; node {leader} leads", nodes(cluster.addresses().len())));
     print("");
     cluster.exports().iter().for_each(|line| print(format_args!("  {line}")));
     print("  d-engine status\n  d-engine put colour blue\n  d-engine get colour\n  d-engine watch\n");
-    print(format_args!("Logs are {directory}/n*.log. Ctrl-C ends the nodes; the files stay."));
+    print(format_args!("Logs are in {directory}/n*.log. Press Ctrl-C to stop the nodes; their data is kept."));
     while !cluster.pids().is_empty() {
         for (id, how) in cluster.ended() {
             let log = cluster.log(id);
             print_error(format_args!(
-                "node {id} has ended by itself, {how}, and is not started again; see {}",
+                "node {id} exited unexpectedly ({how}) and will not be restarted; see {}",
                 log.display()
             ));
         }
         sleep(POLL).await;
     }
-    Err("no node runs any more".to_owned())
+    Err("all nodes have exited".to_owned())
 }
 
 fn nodes(count: usize) -> String {

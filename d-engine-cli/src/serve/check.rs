@@ -19,7 +19,7 @@ pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
         1 => first.why.clone(),
         count => {
             let each: Vec<String> = failures.iter().map(|failure| format!("\n- {}", failure.why)).collect();
-            format!("{count} things keep node {} from starting:{}", config.node.id, each.concat())
+            format!("{count} problems prevent node {} from starting:{}", config.node.id, each.concat())
         }
     };
     let is_usage = failures.iter().any(|failure| failure.exit == Exit::Usage);

@@ -14,21 +14,22 @@ use serde_json::{Value, json};
 use crate::common::failure::Failure;
 use crate::common::output::{Format, print_error};
 
-/// Lists the keys of a node's configuration with the values that `serve` would use, and where they come from
+/// Lists the configuration keys, the values that `serve` would use, and the source of each value
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "A file has sections, as in `[node]` with `id = 1` below it. In the environment node.id is D_ENGINE__NODE__ID."
+    after_help = "The configuration file is TOML: node.id is `id = 1` in the `[node]` section. Its environment variable is \
+        D_ENGINE__NODE__ID."
 )]
 pub(crate) struct ConfigArguments {
     #[command(subcommand)]
     command: Option<ConfigCommand>,
     #[command(flatten)]
     layers: Layers,
-    /// Shows the defaults
+    /// Shows the default values
     #[arg(long, conflicts_with_all = ["config", "settings"])]
     defaults: bool,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -38,7 +39,7 @@ enum ConfigCommand {
     Init(init::Init),
     Check(check::Check),
     Explain(explain::Explain),
-    /// Prints the keys as they stand on the page docs/configuration.md
+    /// Prints the reference tables for docs/configuration.md
     #[command(hide = true)]
     Reference,
 }
@@ -46,10 +47,10 @@ enum ConfigCommand {
 /// What a configuration is made of, beside the environment.
 #[derive(Debug, Args)]
 struct Layers {
-    /// Configuration file; the environment (D_ENGINE__SECTION__KEY) and flags override it; - is standard input
+    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A key with its value
+    /// Sets a configuration key
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
 }
@@ -64,7 +65,8 @@ impl Layers {
 
 /// `SECTION.KEY=VALUE`.
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
+    let (key, value) =
+        text.split_once('=').ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -89,7 +91,7 @@ pub(crate) fn ineffective_variables(names: impl Iterator<Item = String>) -> Vec<
         .filter_map(|name| {
             let key = meant(&name)?;
             let (right, key) = (key.variable(), key.name());
-            Some(format!("WARNING: the environment variable {name} has no effect; {key} is set by {right}"))
+            Some(format!("WARNING: the environment variable {name} has no effect; use {right} to set {key}"))
         })
         .collect()
 }
@@ -109,7 +111,7 @@ pub(crate) fn config(arguments: ConfigArguments) -> Result<(), Failure> {
     };
     let (_, keys) = found.map_err(|errors| Failure::usage(errors).next("d-engine config --defaults"))?;
     let rows: Vec<_> = keys.iter().map(row).collect();
-    output.print_rows(&["KEY", "VALUE", "FROM", "MEANING"], &rows, || keys.iter().map(as_json).collect());
+    output.print_rows(&["KEY", "VALUE", "SOURCE", "DESCRIPTION"], &rows, || keys.iter().map(as_json).collect());
     Ok(())
 }
 
@@ -140,6 +142,6 @@ mod tests {
         let names = ["D_ENGINE_NODE_ID", "D_ENGINE__NODE__ID", "D_ENGINE_ENDPOINTS", "D_ENGINE_SERVICE_HOST", "PATH"];
         let said = ineffective_variables(names.map(str::to_owned).into_iter());
         assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("D_ENGINE_NODE_ID has no effect; node.id is set by D_ENGINE__NODE__ID"), "{said:?}");
+        assert!(said[0].contains("D_ENGINE_NODE_ID has no effect; use D_ENGINE__NODE__ID to set node.id"), "{said:?}");
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn raise_limit() {
             && current.is_some_and(|current| current < OPEN_MAX)
             && let Err(error) = raise_to(Some(OPEN_MAX))
         {
-            tracing::warn!(%error, ?current, "the limit of file descriptors cannot be raised");
+            tracing::warn!(%error, current, "cannot raise the file descriptor limit");
         }
     }
 }

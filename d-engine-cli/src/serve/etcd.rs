@@ -25,7 +25,7 @@ pub(super) async fn bind(config: &NodeConfig) -> Result<Option<EtcdPort>, Failur
         // Its clients would find an empty store, and take their data for deleted.
         Some(_) if etcds.exists() => {
             let why = format!(
-                "{} is a data directory of etcd; start d-engine in an empty one, and import the keys",
+                "{} is an etcd data directory; start d-engine with an empty data directory, then import the keys",
                 config.node.data_dir.display()
             );
             Err(Failure::usage(why)
@@ -46,13 +46,14 @@ pub(super) async fn warn_if_open(node: &Node) {
     let etcd = &node.config().etcd;
     let address = etcd.listen.as_ref().and_then(|listen| listen.parse::<SocketAddr>().ok());
     if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
-        let reachable = format!("WARNING: the etcd port {address} can be reached from the network");
+        let reachable = format!("WARNING: the etcd port {address} is reachable from the network");
         if etcd.cert_file.is_none() {
-            warn(format_args!("{reachable}, and is not encrypted. Give it --etcd-cert-file and --etcd-key-file."));
+            warn(format_args!("{reachable} and is not encrypted. Set --etcd-cert-file and --etcd-key-file."));
         }
         if etcd.trusted_ca_file.is_none() && !is_access_on(node).await {
             warn(format_args!(
-                "{reachable}, and anyone can read and change everything there. Use --etcd-trusted-ca-file, or: etcdctl auth enable"
+                "{reachable}, and anyone can read and modify all data through it. Set --etcd-trusted-ca-file, or run: \
+                 etcdctl auth enable"
             ));
         }
     }

@@ -82,7 +82,7 @@ impl Logged {
                 Some(failure) => {
                     Event::Warning(format!("node {node} has a problem: {failure}{}", remedy(status, warnings)))
                 }
-                None => Event::Info(format!("the problem of node {node} is over")),
+                None => Event::Info(format!("node {node} has recovered")),
             });
             self.failure.clone_from(&status.failure);
         }
@@ -91,15 +91,16 @@ impl Logged {
             if !status.waiting_for.is_empty() {
                 let waiting: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
                 let waiting = waiting.join(", ");
-                events
-                    .push(Event::Warning(format!("node {node} waits for these nodes to found the cluster: {waiting}")));
+                events.push(Event::Warning(format!(
+                    "node {node} is waiting for these nodes to bootstrap the cluster: {waiting}"
+                )));
             }
         }
         let is_led = status.leader.is_some() || status.failure.is_some() || status.cluster == 0;
         self.checks_without_leader = if is_led { 0 } else { self.checks_without_leader.saturating_add(1) };
         if self.checks_without_leader == CHECKS_WITHOUT_LEADER_MAX {
             events.push(Event::Warning(format!(
-                "node {node} knows no leader; a majority of the voters must run and reach each other"
+                "node {node} has no leader; a majority of the voters must be running and able to reach each other"
             )));
         }
         events
@@ -119,7 +120,7 @@ impl Logged {
 fn remedy(status: &NodeStatus, warnings: &Warnings) -> String {
     let failure = status.failure.as_deref().unwrap_or_default().to_ascii_lowercase();
     match status.role.as_str() {
-        "failed" if failure.contains("no space left") => "; free some space, then restart the node".to_owned(),
+        "failed" if failure.contains("no space left") => "; free up disk space, then restart the node".to_owned(),
         "unformed" => warnings.way_back(&failure).unwrap_or_default(),
         _ => String::new(),
     }
@@ -159,9 +160,7 @@ mod tests {
         assert_eq!(logged.leader(&status(), &warnings, 5, 1), leads(1, 5));
         let lost = NodeStatus { leader: None, ..status() };
         assert_eq!(logged.check(&lost, &warnings), [], "an election");
-        assert!(
-            matches!(&logged.check(&lost, &warnings)[..], [Event::Warning(why)] if why.contains("knows no leader"))
-        );
+        assert!(matches!(&logged.check(&lost, &warnings)[..], [Event::Warning(why)] if why.contains("has no leader")));
         assert_eq!(logged.check(&lost, &warnings), []);
         assert_eq!(logged.leader(&status(), &warnings, 5, 1), leads(1, 5), "it is back");
     }
@@ -175,7 +174,7 @@ mod tests {
             [Event::Warning("node 1 has a problem: damaged data at x".into())]
         );
         assert_eq!(logged.check(&problem, &warnings), []);
-        assert_eq!(logged.check(&status(), &warnings), [Event::Info("the problem of node 1 is over".into())]);
+        assert_eq!(logged.check(&status(), &warnings), [Event::Info("node 1 has recovered".into())]);
         let waits = NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() };
         assert!(
             matches!(&logged.check(&waits, &warnings)[..], [Event::Warning(why)] if why.ends_with("cluster: 2, 3"))

@@ -102,7 +102,7 @@ fn unknown_word(filter: &str) -> Option<String> {
     };
     let word = filter.split(',').map(str::trim).find(is_unknown)?;
     Some(format!(
-        "{word:?} is neither a level ({}) nor a part of this program, such as d_engine or d_engine_net=debug",
+        "{word:?} is neither a level ({}) nor a log target of this program, such as d_engine or d_engine_net=debug",
         LEVELS.join(", ")
     ))
 }
@@ -146,7 +146,7 @@ fn lost_as_json(lines: u64) -> String {
 }
 
 fn lost_text(lines: u64) -> String {
-    format!("here {lines} lines of the log are missing, because the reader was too slow")
+    format!("dropped {lines} log lines because the output was not read fast enough")
 }
 
 fn now() -> String {
@@ -186,6 +186,6 @@ mod tests {
     fn the_mark_of_lost_lines_has_the_form_of_the_others() {
         let line: serde_json::Value = serde_json::from_str(&lost_as_json(3)).unwrap();
         assert!(line["timestamp"].as_str().unwrap().ends_with('Z'), "{line}");
-        assert!(lost(3).contains("here 3 lines"));
+        assert!(lost(3).contains("dropped 3 log lines"));
     }
 }

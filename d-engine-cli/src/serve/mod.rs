@@ -35,8 +35,8 @@ pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 /// How long a node may take to end after its parent process has; everything that it has acknowledged is on disk already.
 const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(400);
 /// What to try when the cause of a failure is outside of this program.
-const RETRY: &str = "d-engine serve, once the cause is repaired";
-const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST, for a set of certificates that fit each other";
+const RETRY: &str = "d-engine serve, after fixing the cause";
+const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST, to generate a matching set of certificates";
 
 /// Flags that set a key of the configuration, which also says what they mean.
 pub(crate) const FLAGS: &[(&str, &str)] = &[
@@ -108,22 +108,22 @@ pub(crate) struct Serve {
     engine: Option<Engine>,
     #[arg(long, help = about("allow-unsafe-voters"))]
     allow_unsafe_voters: bool,
-    /// Configuration file; the environment (D_ENGINE__SECTION__KEY) and flags override it; - is standard input
+    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Any other key of the configuration; `d-engine config` lists them
+    /// Sets any configuration key; `d-engine config` lists them
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
-    /// Starts nothing: checks the configuration, the certificates, the data directory, and whether the address is free
+    /// Checks the configuration, certificates, data directory and listen address without starting the node
     #[arg(long)]
     check: bool,
-    /// What to log in addition to what an operator must know, such as `info` or `d_engine=debug`
+    /// Log filter, such as `info` or `d_engine=debug`; essential operator messages are always logged
     #[arg(long, value_name = "FILTER", env = "RUST_LOG", default_value = "warn")]
     log: String,
-    /// Writes the log as JSON on both streams, one object per line
+    /// Writes log lines as JSON objects, on both standard output and standard error
     #[arg(long)]
     log_json: bool,
-    /// Ends when standard input does, so that the node never outlives the process that started it
+    /// Exits when standard input is closed, so that the node never outlives its parent process
     #[arg(long, hide = true)]
     exit_with_parent: bool,
 }
@@ -138,14 +138,14 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let listen = config.node.listen.clone().unwrap_or_default();
     let is_default = arguments.data.is_none() && config.node.data_dir == NodeConfig::default().node.data_dir;
     if is_default && arguments.config.is_none() && config.storage.engine != Some(Engine::Mem) {
-        warn(format_args!("note: no --data; the node stores under ./{}", config.node.data_dir.display()));
+        warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
     }
     if listen.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback())
         && let Some(why) = open_to_all(&config)
     {
         warn(format_args!(
-            "WARNING: {listen} can be reached from the network, and {why}: anyone who reaches it can read and change everything. \
-             Keep it inside a network you trust."
+            "WARNING: {listen} is reachable from the network, and {why}: anyone who can reach it can read and modify \
+             all data. Expose it only to a trusted network."
         ));
     }
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);
@@ -165,8 +165,8 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
     let etcd_server = etcd::serve(etcd_port, &node)?;
     tokio::select! {
-        () = interrupted() => info(format_args!("node {id} ends, because it was interrupted")),
-        () = parent_gone => info(format_args!("node {id} ends with the process that started it")),
+        () = interrupted() => info(format_args!("node {id} is shutting down after a signal")),
+        () = parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
         () = events::log_until_end(&node, &warnings) => {}
         () = warnings.if_join_has_no_effect(&node) => {}
         () = warnings.if_open_to_everybody(&node) => {}
@@ -177,15 +177,15 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     etcd::stop(etcd_server).await;
     drop(stop);
     let ended = node.shutdown().await;
-    info(format_args!("node {id} has ended"));
+    info(format_args!("node {id} has stopped"));
     ended.or_try(RETRY)
 }
 
 /// Why strangers are not kept out; `None`: they are.
 fn open_to_all(config: &NodeConfig) -> Option<&'static str> {
     match config.tls.effective_mode() {
-        TlsMode::Off => Some("there is no encryption and no authentication"),
-        TlsMode::Optional => Some("with tls.mode = optional, encryption and authentication are not demanded"),
+        TlsMode::Off => Some("there is no encryption or authentication"),
+        TlsMode::Optional => Some("tls.mode = optional does not require encryption or authentication"),
         // Who its clients are, access control may ask.
         TlsMode::Required => None,
     }
@@ -218,7 +218,7 @@ impl Serve {
         flags.extend(text("storage.engine", self.engine.map(|engine| engine.to_string())));
         // Without --peers, a node would found a cluster of one.
         if let Some((key, _)) = flags[self.settings.len()..].iter().find(|(_, value)| value.is_empty()) {
-            let why = format!("{key} is given and empty, as by a variable that is not set");
+            let why = format!("{key} is empty; check for an unset shell variable");
             return Err(Failure::usage(why).next("d-engine serve --help"));
         }
         if self.allow_unsafe_voters {

@@ -10,7 +10,7 @@ pub(super) fn adjust_defaults(_: &mut NodeConfig, _: &[Explained]) {}
 
 pub(super) async fn bind(config: &NodeConfig) -> Result<NoPort, Failure> {
     match config.etcd.listen {
-        Some(_) => Err(Failure::usage("etcd.listen is set, and this build has no etcd API")
+        Some(_) => Err(Failure::usage("etcd.listen is set, but this binary was built without the etcd API")
             .next("cargo build --release -p d-engine-cli --features etcd")),
         None => Ok(NoPort),
     }

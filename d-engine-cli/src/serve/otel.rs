@@ -28,7 +28,7 @@ pub(super) struct Export(SdkTracerProvider);
 impl Drop for Export {
     fn drop(&mut self) {
         if let Err(error) = self.0.shutdown_with_timeout(FLUSH_TIMEOUT) {
-            tracing::warn!(%error, "the last spans were not exported");
+            tracing::warn!(%error, "cannot export the remaining spans");
         }
     }
 }
@@ -44,12 +44,13 @@ where
     }
     let protocols = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
     if let Some(other) = protocols.into_iter().find_map(variable).filter(|protocol| protocol != "grpc") {
-        let why =
-            format!("OTEL_EXPORTER_OTLP_PROTOCOL is {other}; nodes export over gRPC, to port 4317 of most collectors");
+        let why = format!(
+            "OTEL_EXPORTER_OTLP_PROTOCOL is {other}, but only grpc is supported (port 4317 on most collectors)"
+        );
         return Err(Failure::usage(why).next("OTEL_EXPORTER_OTLP_PROTOCOL=grpc d-engine serve"));
     }
     let exporter = SpanExporter::builder().with_tonic().build();
-    let exporter = exporter.map_err(|error| Failure::usage(format!("traces cannot be exported: {error}")))?;
+    let exporter = exporter.map_err(|error| Failure::usage(format!("cannot export traces: {error}")))?;
     let has_name = variable("OTEL_SERVICE_NAME").is_some()
         || variable("OTEL_RESOURCE_ATTRIBUTES").is_some_and(|attributes| attributes.contains("service.name="));
     let resource = Resource::builder();

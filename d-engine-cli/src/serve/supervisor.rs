@@ -28,12 +28,12 @@ pub(super) async fn report(node: &Node, request_timeout: Duration) {
 
 /// The node reads what it has stored, which may take long.
 pub(super) fn report_start() {
-    tell(&[NotifyState::Status("reads its data")]);
+    tell(&[NotifyState::Status("loading data")]);
 }
 
 /// The node ends from now on.
 pub(super) fn report_end() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("ends")]);
+    tell(&[NotifyState::Stopping, NotifyState::Status("shutting down")]);
 }
 
 async fn report_state(node: &Node) {
@@ -101,13 +101,13 @@ fn in_words(status: &NodeStatus) -> String {
     match status.leader {
         _ if status.failure.is_some() => format!("has a problem: {}", status.failure.as_deref().unwrap_or_default()),
         Some(leader) if leader == *node => format!("leads in term {term}"),
-        Some(leader) => format!("follows node {leader} in term {term}"),
+        Some(leader) => format!("following node {leader} in term {term}"),
         None if !status.waiting_for.is_empty() => {
             let others: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
-            format!("waits for these nodes to found the cluster: {}", others.join(", "))
+            format!("waiting for these nodes to bootstrap the cluster: {}", others.join(", "))
         }
-        None if status.cluster == 0 => "belongs to no cluster yet".to_owned(),
-        None => "knows no leader; a majority of the voters must run and reach each other".to_owned(),
+        None if status.cluster == 0 => "not part of a cluster yet".to_owned(),
+        None => "no leader; a majority of the voters must be running and able to reach each other".to_owned(),
     }
 }
 
@@ -116,7 +116,7 @@ fn tell(news: &[NotifyState<'_>]) {
         return;
     }
     if let Err(error) = sd_notify::notify(news) {
-        warn(format_args!("the service manager could not be told {news:?} by NOTIFY_SOCKET: {error}"));
+        warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
     }
 }
 
@@ -143,9 +143,11 @@ mod tests {
         let status = NodeStatus { node: 1, cluster: 7, term: 3, ..NodeStatus::default() };
         let said = |status: NodeStatus| in_words(&status);
         assert_eq!(said(NodeStatus { leader: Some(1), ..status.clone() }), "leads in term 3");
-        assert_eq!(said(NodeStatus { leader: Some(2), ..status.clone() }), "follows node 2 in term 3");
-        assert!(said(status.clone()).starts_with("knows no leader"));
-        assert!(said(NodeStatus { waiting_for: vec![2, 3], ..status.clone() }).ends_with("found the cluster: 2, 3"));
+        assert_eq!(said(NodeStatus { leader: Some(2), ..status.clone() }), "following node 2 in term 3");
+        assert!(said(status.clone()).starts_with("no leader"));
+        assert!(
+            said(NodeStatus { waiting_for: vec![2, 3], ..status.clone() }).ends_with("bootstrap the cluster: 2, 3")
+        );
         assert_eq!(said(NodeStatus { failure: Some("x".into()), ..status }), "has a problem: x");
     }
 }

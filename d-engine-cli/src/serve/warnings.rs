@@ -60,8 +60,8 @@ impl Warnings {
         };
         (!is_there).then(|| {
             format!(
-                "WARNING: --peers has node {} at {listed}, but {flag} says {own}: nodes that use --peers do not find \
-                 it, unless {listed} leads there. Use the same address in both, on every node",
+                "WARNING: --peers lists node {} at {listed}, but {flag} is {own}. Other nodes cannot reach this node \
+                 unless {listed} routes to it. Use the same address in both flags, on every node",
                 self.node
             )
         })
@@ -76,11 +76,11 @@ impl Warnings {
             let node = self.node;
             let own_id = match self.is_id_given {
                 true => "",
-                false => "; to join as another node, start it with an id that no member has: --id N",
+                false => "; to join as a new node, start it with an unused id: --id N",
             };
             format!(
-                "{own_id}; if node {node} has lost its directory, this brings it back: d-engine member replace {node} {node} \
-                 {} --endpoints {}",
+                "{own_id}; if node {node} has lost its data directory, add it back with: d-engine member replace \
+                 {node} {node} {} --endpoints {}",
                 self.address(),
                 endpoints.join(",")
             )
@@ -94,9 +94,9 @@ impl Warnings {
             let ours = node.status().cluster;
             if theirs != ours {
                 warn(format_args!(
-                    "WARNING: --join has no effect: this directory belongs to cluster {ours:032x} already, and the node at {join} \
-                     to another cluster, {theirs:032x}. To join that one, start with an empty directory: d-engine serve --data \
-                     EMPTY_DIR --id {} --listen {} --join {join}",
+                    "WARNING: --join has no effect: this data directory already belongs to cluster {ours:032x}, but \
+                     the node at {join} belongs to another cluster, {theirs:032x}. To join that cluster, start with \
+                     an empty data directory: d-engine serve --data EMPTY_DIR --id {} --listen {} --join {join}",
                     self.node,
                     self.address()
                 ));
@@ -111,8 +111,8 @@ impl Warnings {
         let is_reachable = listen.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback());
         if is_reachable && !self.demands_certificates && !is_access_on(node).await {
             warn(format_args!(
-                "WARNING: access control is off, and {listen} can be reached from the network: anyone who reaches it can read \
-                     and change everything. Turn it on: d-engine access on --endpoints {}",
+                "WARNING: access control is off, and {listen} is reachable from the network: anyone who can reach it \
+                 can read and modify all data. To turn it on, run: d-engine access on --endpoints {}",
                 self.address()
             ));
         }
@@ -129,8 +129,8 @@ impl Warnings {
         let alone = self.peers.is_empty() && status.members.len() == 1;
         (alone && term <= FIRST_TERM_LED).then(|| {
             format!(
-                "note: node {} founds a NEW cluster of one, {:032x}, because its directory is empty and no --peers are \
-                 given; a member of an existing cluster must not be started like this",
+                "note: node {} is bootstrapping a NEW cluster of one, {:032x}, because its data directory is empty \
+                 and --peers is not set; do not start a member of an existing cluster this way",
                 self.node, status.cluster
             )
         })
@@ -143,7 +143,7 @@ impl Warnings {
         let mut differences = Vec::new();
         for member in &status.members {
             match self.peers.iter().find(|(node, _)| *node == member.node) {
-                None => differences.push(format!("node {} is a member too", member.node)),
+                None => differences.push(format!("node {} is also a member", member.node)),
                 Some((_, address)) if *address != member.address => {
                     differences.push(format!("node {} is at {}, not {address}", member.node, member.address));
                 }
@@ -151,12 +151,12 @@ impl Warnings {
             }
         }
         let unknown = self.peers.iter().filter(|(node, _)| status.members.iter().all(|member| member.node != *node));
-        differences.extend(unknown.map(|(node, _)| format!("node {node} is no member")));
+        differences.extend(unknown.map(|(node, _)| format!("node {node} is not a member")));
         (!differences.is_empty()).then(|| {
             let differences = differences.join(", ");
             format!(
-                "note: the cluster is formed already, and --peers change no member of it; in it {differences}. Members are \
-                 looked for at both addresses"
+                "note: the cluster is already bootstrapped, so --peers does not change its membership, in which \
+                 {differences}. Where addresses differ, both are tried"
             )
         })
     }
@@ -171,8 +171,9 @@ impl Warnings {
         // An embedded cluster of one has no address, and needs none.
         (!same && !known.is_empty()).then(|| {
             format!(
-                "note: the membership has node {} at {known}, but it is at {own} now. The others follow it there, if they reach it \
-                 and not {known}; with --advertise {own} they do so in any case",
+                "note: the membership lists node {} at {known}, but the node is now at {own}. Other nodes switch to \
+                 the new address if they can reach it and cannot reach {known}; set --advertise {own} to make them \
+                 switch in any case",
                 self.node
             )
         })
@@ -251,7 +252,10 @@ mod tests {
         let config = config("127.0.0.1:1").peers([(1, "a:1"), (2, "b:2"), (4, "d:1")]);
         let said = Warnings::new(&config, true).after_start(&status);
         assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("node 2 is at b:1, not b:2, node 3 is a member too, node 4 is no member"), "{said:?}");
+        assert!(
+            said[0].contains("node 2 is at b:1, not b:2, node 3 is also a member, node 4 is not a member"),
+            "{said:?}"
+        );
     }
 
     #[test]

@@ -52,7 +52,8 @@ impl History {
         self.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
         while let Some(ended) = self.tasks.join_next().await {
-            operations.extend(ended.map_err(|error| format!("a client of the history ended: {error}"))??);
+            operations
+                .extend(ended.map_err(|error| format!("a client task of the linearizability check failed: {error}"))??);
         }
         tokio::task::spawn_blocking(move || check(&operations)).await.map_err(|error| error.to_string())
     }

@@ -200,7 +200,11 @@ impl Found {
         } else {
             self.wrong += 1;
         }
-        self.examples.push(format!("{} holds version {version}, acknowledged was {}", name(key.number), key.acked));
+        self.examples.push(format!(
+            "{} has version {version}, but version {} was acknowledged",
+            name(key.number),
+            key.acked
+        ));
     }
 }
 
@@ -239,7 +243,7 @@ impl Overwriting {
     pub(super) fn plots(&self) -> [String; 2] {
         let killed = self.shared.killed.load(Ordering::Acquire);
         let back = self.shared.back.load(Ordering::Acquire);
-        let marks = [(killed, "kill -9 of the leader"), (back, "writes go on")];
+        let marks = [(killed, "kill -9 of the leader"), (back, "writes resume")];
         let marks: Vec<_> =
             marks.into_iter().filter(|(at, _)| *at != NEVER).map(|(at, text)| (at, text.to_owned())).collect();
         self.shared.timeline.plots(nanos(self.origin.elapsed()), &marks)
@@ -272,7 +276,7 @@ impl Writer {
         let started = Instant::now();
         while key.unknown.is_none() && self.try_write(key).await? == Outcome::Refused {
             if started.elapsed() > DEADLINE {
-                return Err(format!("a write was refused for {} s", DEADLINE.as_secs()));
+                return Err(format!("a write kept failing for {} s", DEADLINE.as_secs()));
             }
             sleep(PAUSE).await;
         }
@@ -304,7 +308,7 @@ async fn read(client: &Client, number: u32) -> Result<Option<Bytes>, String> {
             Ok(got) => return Ok(got.value),
             Err(error @ ClientError::Rejected { .. }) => return Err(format!("a read was rejected: {error}")),
             Err(error) if started.elapsed() > DEADLINE => {
-                return Err(format!("a read was refused for {} s: {error}", DEADLINE.as_secs()));
+                return Err(format!("a read kept failing for {} s: {error}", DEADLINE.as_secs()));
             }
             Err(_) => sleep(PAUSE).await,
         }
@@ -314,7 +318,7 @@ async fn read(client: &Client, number: u32) -> Result<Option<Bytes>, String> {
 async fn gathered<T: 'static>(mut tasks: JoinSet<Result<T, String>>) -> Result<Vec<T>, String> {
     let mut all = Vec::new();
     while let Some(ended) = tasks.join_next().await {
-        all.push(ended.map_err(|error| format!("a task of the load ended: {error}"))??);
+        all.push(ended.map_err(|error| format!("a load task failed: {error}"))??);
     }
     Ok(all)
 }

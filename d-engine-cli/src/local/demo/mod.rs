@@ -42,29 +42,29 @@ const IDLE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// Prints one JSON object instead of the table
+    /// Prints the results as one JSON object instead of a table
     #[arg(long)]
     json: bool,
     /// Number of keys
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=5_000_000))]
     keys: u32,
-    /// Bytes of each value
+    /// Size of each value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(32..=1_000_000))]
     value_size: u32,
-    /// Concurrent requests
+    /// Number of concurrent requests
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     tasks: u32,
-    /// Storage engine of the nodes
+    /// Storage engine for the nodes
     #[arg(long, value_parser = engine(), default_value = "file")]
     engine: Engine,
-    /// Also writes an HTML page with the results and plots of the writes during the failover to this file; with - it goes to
-    /// standard output, and everything else to standard error
+    /// Also writes an HTML report with the results and plots of the failover to this file; with -, the report goes to standard
+    /// output and everything else to standard error
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Keeps the cluster running afterwards if everything was right
+    /// Leaves the cluster running if all checks pass
     #[arg(long)]
     keep: bool,
-    /// Encrypts all connections, and demands a certificate of clients
+    /// Uses TLS for all connections and requires client certificates
     #[arg(long)]
     tls: bool,
 }
@@ -74,8 +74,7 @@ pub(crate) async fn demo(arguments: Demo) -> Result<(), Failure> {
     make_room_for(arguments.report.as_deref());
     available(arguments.engine)?;
     if arguments.engine == Engine::Mem {
-        let why =
-            "the demo starts a killed node again, which must find what it has promised; storage in memory forgets it";
+        let why = "the demo kills and restarts a node, so it requires durable storage; the mem engine loses its data on restart";
         return Err(Failure::usage(why).next("d-engine demo"));
     }
     let cluster = LocalCluster::temporary(NODES, arguments.engine, arguments.keep);
@@ -181,7 +180,7 @@ impl Run<'_> {
             self.report.rss_mib.push(after.resident_bytes / (1 << 20));
         }
         let (cpu, memory) = (self.report.idle_cpu(), self.report.rss());
-        print_error(format_args!("without load, the nodes take {cpu} of one CPU core, and {memory} of memory"));
+        print_error(format_args!("when idle, the nodes use {cpu} of one CPU core and {memory} of memory"));
     }
 
     /// Kills the leader while all tasks write, and measures how long it takes until a write begun afterwards is acknowledged.
@@ -194,7 +193,7 @@ impl Run<'_> {
         let kill = Instant::now();
         self.cluster.kill(old_leader)?;
         overwriting.killed(kill);
-        print_error(format_args!("killed node {old_leader}, the leader, with kill -9 while clients write"));
+        print_error(format_args!("killed the leader, node {old_leader}, with kill -9 while clients were writing"));
         let failover = loop {
             if let Some(time) = overwriting.back_after() {
                 break millis(time);
@@ -202,7 +201,7 @@ impl Run<'_> {
             if kill.elapsed() > DEADLINE {
                 overwriting.stop().await?;
                 let seconds = DEADLINE.as_secs();
-                return Err(format!("no write was acknowledged within {seconds} s after the kill of the leader"));
+                return Err(format!("no write was acknowledged within {seconds} s of killing the leader"));
             }
             sleep(Duration::from_millis(5)).await;
         };
@@ -212,11 +211,11 @@ impl Run<'_> {
         self.report.failover_ms = Some(failover);
         self.report.acked_writes = self.load.acked();
         self.report.unknown_writes = self.load.unknown();
-        print_error(format_args!("a new leader acknowledges writes after {failover} ms"));
+        print_error(format_args!("writes resumed under a new leader after {failover} ms"));
 
         let checked = history.end().await?;
         print_error(format_args!(
-            "{} operations of concurrent clients on the same keys: {}",
+            "{} operations by concurrent clients on the same keys: {}",
             thousands(checked.operations),
             if checked.wrong.is_empty() { "linearizable" } else { "NOT LINEARIZABLE" }
         ));
@@ -227,7 +226,7 @@ impl Run<'_> {
         let watched = watches.end(&self.client).await?;
         let (received, wrong) = (thousands(watched.received), thousands(watched.wrong));
         print_error(format_args!(
-            "{NODES} watches received {received} changes each; {wrong} were missing, repeated or out of order"
+            "{NODES} watches received {received} changes each; {wrong} were missing, duplicated or out of order"
         ));
         self.report.watched_events = Some(watched.received);
         self.report.wrong_events = watched.wrong;
@@ -247,7 +246,7 @@ impl Run<'_> {
                 let is_equal = digests.iter().all(|digest| digest.digest == digests[0].digest);
                 (self.report.caught_up_ms, self.report.digests_equal) = (Some(took), is_equal);
                 print_error(format_args!(
-                    "node {killed} has restarted and caught up after {took} ms; the states of all nodes at entry {} are {}",
+                    "node {killed} restarted and caught up in {took} ms; the states of all nodes at entry {} are {}",
                     applied[0],
                     if is_equal { "equal" } else { "DIFFERENT" }
                 ));
@@ -256,7 +255,8 @@ impl Run<'_> {
             self.cluster.check()?;
             if started.elapsed() > DEADLINE {
                 let seconds = DEADLINE.as_secs();
-                return Err(format!("node {killed} did not catch up within {seconds} s: applied {applied:?}"));
+                let applied = applied.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+                return Err(format!("node {killed} did not catch up within {seconds} s; applied indexes: {applied}"));
             }
             sleep(Duration::from_millis(20)).await;
         }

@@ -43,6 +43,6 @@ impl Progress {
         }
         let done = self.done.load(Ordering::Relaxed);
         let (count, rate, seconds) = (thousands(done), thousands(super::rate(done, took)), took.as_secs_f64());
-        print_error(format_args!("{}: {count} in {seconds:.1} s, {rate} per s", self.step));
+        print_error(format_args!("{}: {count} in {seconds:.1} s, {rate} requests/s", self.step));
     }
 }

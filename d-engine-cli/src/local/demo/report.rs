@@ -77,16 +77,16 @@ impl Report {
     pub(super) fn reasons(&self) -> String {
         let mut reasons: Vec<String> = self.failure.iter().cloned().collect();
         if self.lost_writes > 0 {
-            reasons.push(format!("{} acknowledged writes are lost", self.lost_writes));
+            reasons.push(format!("{} acknowledged writes were lost", self.lost_writes));
         }
         if self.wrong_reads > 0 {
-            reasons.push(format!("{} reads were wrong", self.wrong_reads));
+            reasons.push(format!("{} reads returned a wrong value", self.wrong_reads));
         }
         if self.not_linearizable > 0 {
-            reasons.push(format!("the history is not linearizable, for {} reasons", self.not_linearizable));
+            reasons.push(format!("the history is not linearizable: {} violations", self.not_linearizable));
         }
         if self.wrong_events > 0 {
-            reasons.push(format!("watches received {} changes twice, out of order or not at all", self.wrong_events));
+            reasons.push(format!("{} watch events were missing, duplicated or out of order", self.wrong_events));
         }
         if !self.digests_equal && self.failure.is_none() {
             reasons.push("the nodes have different states".to_owned());
@@ -105,18 +105,18 @@ impl Report {
 
     pub(super) fn print_table(&self) {
         print("");
-        print_table(&["WHAT", "FOUND"], &self.rows());
+        print_table(&["MEASUREMENT", "RESULT"], &self.rows());
     }
 
     /// Writes the table and the plots as HTML; the error says why that failed.
     pub(super) fn write_page(&self, path: &Path) -> Result<(), String> {
         let mut page = Page::new("d-engine demo");
         page.paragraph(
-            "Three nodes on one machine under load. The leader is killed, and every answer is checked. The plots show the writes \
-             before and after the kill, in steps of 50 ms.",
+            "Three nodes run on one machine under load. The leader is killed, and every response is verified. The \
+             plots show the writes before and after the kill, in 50 ms intervals.",
         );
         self.plots.iter().for_each(|plot| page.plot(plot));
-        page.table(&["what".to_owned(), "found".to_owned()], &self.rows());
+        page.table(&["measurement".to_owned(), "result".to_owned()], &self.rows());
         if !self.ok() {
             page.paragraph(&self.reasons());
         }
@@ -126,27 +126,27 @@ impl Report {
     fn rows(&self) -> Vec<Vec<String>> {
         let millis = |time: Option<u64>| time.map_or("-".to_owned(), |time| format!("{} ms", thousands(time)));
         let rows = [
-            ("nodes", format!("{} processes, {} storage, every write synced", self.nodes, self.engine)),
+            ("nodes", format!("{} processes, {} storage, fsync before every acknowledgement", self.nodes, self.engine)),
             ("acknowledged writes", thousands(self.acked_writes)),
             ("lost writes", thousands(self.lost_writes)),
             ("wrong reads", thousands(self.wrong_reads)),
             ("writes with unknown outcome", thousands(self.unknown_writes)),
-            ("writes", format!("{} per s", thousands(self.writes_per_s))),
+            ("write throughput", format!("{} requests/s", thousands(self.writes_per_s))),
             (
-                "linearizable reads",
-                self.reads_per_s.map_or("-".to_owned(), |rate| format!("{} per s", thousands(rate))),
+                "linearizable read throughput",
+                self.reads_per_s.map_or("-".to_owned(), |rate| format!("{} requests/s", thousands(rate))),
             ),
             (
                 "failover: kill -9 of the leader to next write",
                 format!("{} (election timeout up to {} ms)", millis(self.failover_ms), election_timeout_max_ms()),
             ),
-            ("restart of the killed node until caught up", millis(self.caught_up_ms)),
+            ("catch-up: restart of the killed node", millis(self.caught_up_ms)),
             ("watches during the failover", self.watches()),
             ("concurrent clients on the same keys", self.linearizability()),
-            ("states of the three nodes", if self.digests_equal { "equal" } else { "NOT SHOWN EQUAL" }.to_owned()),
+            ("states of the three nodes", if self.digests_equal { "equal" } else { "NOT VERIFIED EQUAL" }.to_owned()),
             ("idle CPU per node", self.idle_cpu()),
             ("memory per node", self.rss()),
-            ("result", if self.ok() { "everything is right" } else { "FAILED" }.to_owned()),
+            ("result", if self.ok() { "all checks passed" } else { "FAILED" }.to_owned()),
         ];
         rows.map(|(what, found)| vec![what.to_owned(), found]).into()
     }
@@ -165,9 +165,9 @@ impl Report {
         match self.watched_events {
             None => "NOT CHECKED".to_owned(),
             Some(received) if self.wrong_events == 0 => {
-                format!("one on each node, {} changes, each once and in order", thousands(received))
+                format!("one per node, {} changes, each delivered once and in order", thousands(received))
             }
-            Some(_) => format!("{} CHANGES WRONG", thousands(self.wrong_events)),
+            Some(_) => format!("{} WRONG EVENTS", thousands(self.wrong_events)),
         }
     }
 
@@ -215,9 +215,9 @@ impl Kept {
         lines.extend([
             "  d-engine status".to_owned(),
             "  d-engine put colour blue && d-engine get colour".to_owned(),
-            "to end it:".to_owned(),
+            "to stop it:".to_owned(),
             format!("  kill {}", pids.join(" ")),
-            "afterwards, to start it again or to delete its data:".to_owned(),
+            "after that, to restart it or to delete its data:".to_owned(),
             format!("  d-engine up --data {}{}", self.directory, self.tls),
             format!("  rm -r {}", self.directory),
         ]);

@@ -59,7 +59,7 @@ impl Timeline {
         let line = |name: &str, points| Line { name: name.to_owned(), points };
         [
             lines("Acknowledged writes", "seconds", "per second", &[line("writes", rate)], &marks),
-            lines("Latency of writes", "seconds", "ms", &[line("mean", mean), line("longest", longest)], &marks),
+            lines("Write latency", "seconds", "ms", &[line("mean", mean), line("maximum", longest)], &marks),
         ]
     }
 }
@@ -75,7 +75,7 @@ mod tests {
         timeline.acked(60_000_000, 3_000_000);
         timeline.acked(u64::MAX, 1);
         let [rate, latency] = timeline.plots(120_000_000, &[(70_000_000, "kill -9".to_owned())]);
-        assert!(rate.contains("kill -9") && latency.contains("longest"));
+        assert!(rate.contains("kill -9") && latency.contains("maximum"));
         assert_eq!(rate.matches("polyline points").count(), 1);
         let points = rate.split("points=\"").nth(1).unwrap().split('"').next().unwrap();
         assert_eq!(points.split(' ').count(), 2, "two whole steps: {points}");

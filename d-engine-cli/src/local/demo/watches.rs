@@ -40,7 +40,7 @@ impl Watches {
         let (last, known) = watch::channel(None);
         let mut tasks = JoinSet::new();
         for _ in 0..count {
-            let watcher = client.watch(Watch::all()).await.map_err(|error| format!("no watch began: {error}"))?;
+            let watcher = client.watch(Watch::all()).await.map_err(|error| format!("cannot start a watch: {error}"))?;
             tasks.spawn(follow(watcher, known.clone()));
         }
         Ok(Self { tasks, last })
@@ -51,7 +51,7 @@ impl Watches {
         self.last.send_replace(Some(revision(client).await?));
         let mut all = Received { received: u64::MAX, ..Received::default() };
         while let Some(ended) = self.tasks.join_next().await {
-            let one = ended.map_err(|error| format!("a watch's task ended: {error}"))??;
+            let one = ended.map_err(|error| format!("a watch task failed: {error}"))??;
             all.received = all.received.min(one.received);
             all.wrong += one.wrong;
             all.examples.extend(one.examples);
@@ -83,7 +83,7 @@ async fn follow(mut watcher: Watcher, mut known: watch::Receiver<Option<u64>>) -
                     received.take(&mut revision, at, changes.len());
                 }
                 Ok(Ok(_)) => {}
-                Ok(Err(error @ ClientError::Rejected { .. })) => return Err(format!("a watch broke: {error}")),
+                Ok(Err(error @ ClientError::Rejected { .. })) => return Err(format!("a watch failed: {error}")),
                 // The watch resumes by itself.
                 Ok(Err(_)) => {}
                 Err(()) => {
@@ -92,7 +92,7 @@ async fn follow(mut watcher: Watcher, mut known: watch::Receiver<Option<u64>>) -
                 }
             },
             changed = known.wait_for(Option::is_some), if last.is_none() => {
-                last = *changed.map_err(|_| "the demo has ended")?;
+                last = *changed.map_err(|_| "the demo was stopped")?;
             }
         }
     }
@@ -106,7 +106,7 @@ impl Received {
             // A repeated revision is one wrong change, a gap one for each missing revision.
             self.miss(at.saturating_sub(*before + 1).max(1), format!("a watch received revision {at} after {before}"));
         } else if changes != 1 {
-            self.miss(1, format!("a watch received {changes} changes of revision {at}, which has one"));
+            self.miss(1, format!("a watch received {changes} changes for revision {at}, expected 1"));
         }
         *before = at.max(*before);
     }
@@ -130,7 +130,7 @@ async fn revision(client: &Client) -> Result<u64, String> {
             }
         }
     };
-    timeout(DEADLINE, asking).await.unwrap_or_else(|_| Err("no node answers a read".to_owned()))
+    timeout(DEADLINE, asking).await.unwrap_or_else(|_| Err("no node responded to a read".to_owned()))
 }
 
 #[cfg(test)]

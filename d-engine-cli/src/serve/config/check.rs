@@ -10,13 +10,13 @@ use crate::common::failure::Failure;
 use crate::common::input::quoted;
 use crate::common::output::print;
 
-/// Finds all mistakes of a configuration: unknown keys, wrong values, and what contradicts what
+/// Validates a configuration and reports all unknown keys, invalid values and conflicting settings
 ///
-/// The environment counts as it does for `serve`. What is outside of the configuration, such as the data directory and the
-/// certificates, is checked by `d-engine serve --check`.
+/// Environment variables apply as they do for `serve`. To check the data directory and the certificates as well, use `d-engine
+/// serve --check`.
 #[derive(Debug, Args)]
 pub(super) struct Check {
-    /// The configuration file; - is standard input
+    /// Configuration file, or - for standard input
     #[arg(conflicts_with = "config")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -41,6 +41,6 @@ pub(super) fn check(arguments: Check) -> Result<(), Failure> {
     let elsewhere =
         if elsewhere > 0 { format!(", and {elsewhere} come from the environment or flags") } else { String::new() };
     let name = name.unwrap_or_else(|| "the configuration".to_owned());
-    print(format_args!("{name} has no mistakes: it sets {in_file} of {} keys{elsewhere}", keys.len()));
+    print(format_args!("{name} is valid: it sets {in_file} of {} keys{elsewhere}", keys.len()));
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::common::failure::Failure;
 use crate::common::output::{Format, print};
 use crate::serve::FLAGS;
 
-/// Shows each value and where it comes from, or all about one key
+/// Shows each value and its source, or describes one key in detail
 #[derive(Debug, Args)]
 pub(super) struct Explain {
     /// A key such as raft.lease_reads, or a section such as raft
@@ -18,7 +18,7 @@ pub(super) struct Explain {
     key: Option<String>,
     #[command(flatten)]
     layers: Layers,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -46,7 +46,7 @@ pub(super) fn explain(arguments: Explain) -> Result<(), Failure> {
                 vec![setting.key.to_owned(), setting.value.clone(), from(setting), default]
             };
             let rows: Vec<_> = shown.iter().map(row).collect();
-            output.print_rows(&["KEY", "VALUE", "FROM", "DEFAULT"], &rows, || {
+            output.print_rows(&["KEY", "VALUE", "SOURCE", "DEFAULT"], &rows, || {
                 shown.iter().map(|(setting, key)| as_json(setting, key, &from(setting))).collect()
             });
         }
@@ -81,7 +81,7 @@ impl Wanted {
         // As a file with such a key would be refused.
         let refused = d_engine::NodeConfig::load(None, [], [(name.to_owned(), String::new())]);
         let why = refused.err().and_then(|errors| errors.problems().first().map(|problem| problem.why.clone()));
-        let why = why.unwrap_or_else(|| "is no known key".to_owned());
+        let why = why.unwrap_or_else(|| "is not a known key".to_owned());
         Err(Failure::usage(format!("{name} {why}")).next("d-engine config explain"))
     }
 }
@@ -96,7 +96,7 @@ fn about(setting: &Explained, key: &Key, from: &str, format: Format) {
     if format == Format::Plain {
         return print(format!("{name}\t{value}\t{from}"));
     }
-    print(format!("{name} = {value}{readable}, from: {from}\n"));
+    print(format!("{name} = {value}{readable}, source: {from}\n"));
     print(format!("{}. {}\n", key.about(), key.details()).replace(". \n", ".\n"));
     let example = key.default_value().or_else(|| key.example().map(str::to_owned)).unwrap_or_default();
     let unit = key.unit().map(|unit| format!(", {unit}")).unwrap_or_default();
@@ -105,7 +105,7 @@ fn about(setting: &Explained, key: &Key, from: &str, format: Format) {
     let facts = [
         ("value", format!("{}{unit}{bounds}", key.form())),
         ("default", key.default_value().unwrap_or_else(|| "(none)".to_owned())),
-        ("file", format!("{} = … below [{}]", key.name_in_section(), key.section())),
+        ("file", format!("{} = … in [{}]", key.name_in_section(), key.section())),
         ("variable", format!("{}={example}", key.variable())),
         ("flag", format!("{}--set {name}={example}", flag.unwrap_or_default())),
         ("see also", key.related().join(", ")),

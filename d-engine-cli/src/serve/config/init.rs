@@ -12,12 +12,12 @@ use crate::common::failure::Failure;
 use crate::common::input::quoted;
 use crate::common::output::{print, print_bytes};
 
-/// Makes a configuration file with every key, its meaning, unit and default, as comments; never replaces a file
+/// Creates a configuration file that documents every key in comments; never overwrites an existing file
 #[derive(Debug, Args)]
 pub(super) struct Init {
-    /// The file to make; without it, or with -, the text goes to standard output
+    /// File to create; standard output if omitted or -
     file: Option<PathBuf>,
-    /// A key that is set in the file, with its value
+    /// Sets a key in the new file
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
 }
@@ -33,15 +33,15 @@ pub(super) fn init(arguments: Init) -> Result<(), Failure> {
     let made = OpenOptions::new().write(true).create_new(true).open(&path);
     match made.and_then(|mut file| file.write_all(text.as_bytes())) {
         Ok(()) => {
-            print(format_args!("{name} is made; edit it, then: d-engine serve --config {name}"));
+            print(format_args!("created {name}; edit it, then run: d-engine serve --config {name}"));
             Ok(())
         }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let why = format!("{} exists already, and stays as it is", path.display());
+            let why = format!("{} already exists and was not overwritten", path.display());
             Err(Failure::new(why).next(format!("d-engine config check {name}")))
         }
         Err(error) => {
-            Err(Failure::new(format!("{} cannot be written: {error}", path.display())).next("d-engine config init"))
+            Err(Failure::new(format!("cannot write {}: {error}", path.display())).next("d-engine config init"))
         }
     }
 }
