@@ -24,32 +24,33 @@ const FILL_TASKS: u32 = 200;
 
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
-    /// Kinds of calls, one measurement each
+    /// Workloads to measure, one run each
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Put, Work::Get])]
     works: Vec<Work>,
-    /// Numbers of concurrent callers, one measurement each
+    /// Numbers of concurrent clients, one run each
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 10, 100])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: Vec<u32>,
-    /// Open loop: begins this many calls per second; by default (closed loop) a caller waits for each answer
+    /// Sends this many requests per second (open loop); by default each client waits for a response first (closed loop)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     rate: Option<u64>,
-    /// Bytes of each value
+    /// Size of each value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_size: u32,
-    /// Number of keys, written before the measurement
+    /// Number of keys to write before measuring
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     keys: u32,
-    /// Prefix of all keys; every key with this prefix is removed at the end
+    /// Prefix for the benchmark's keys; every key with this prefix is deleted at the end
     #[arg(long, default_value = "d-engine-bench/", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: String,
-    /// Seconds per round
+    /// Duration of each round in seconds
     #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = seconds(0.1, 3600.0))]
     duration: Duration,
-    /// Rounds per measurement, after one for warm-up
+    /// Number of rounds per run, not counting one warm-up round
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Also writes an HTML page with plots to this file; with - it goes to standard output, and the figures to standard error
+    /// Also writes an HTML report with plots to this file; with -, the report goes to standard output and the results to standard
+    /// error
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
@@ -59,13 +60,13 @@ pub(crate) struct Bench {
 /// One kind of call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Work {
-    /// Writes a key that exists
+    /// Overwrites an existing key
     Put,
-    /// Reads a key, linearizable
+    /// Linearizable read
     Get,
-    /// Reads a key by the leader's lease, if the nodes allow that
+    /// Lease read, if the nodes have lease reads enabled
     GetLease,
-    /// Reads one node's own copy
+    /// Local read from one node
     GetLocal,
 }
 
@@ -136,12 +137,12 @@ pub(crate) async fn bench(arguments: Bench) -> Result<(), Failure> {
     show(&arguments, &found?)?;
     removed.map(drop).map_err(|error| {
         let check = format!("d-engine delete --prefix {}", quoted(&arguments.prefix));
-        Failure::new(format!("the keys of the load could not be removed: {error}")).next(check)
+        Failure::new(format!("cannot delete the benchmark's keys: {error}")).next(check)
     })
 }
 
 async fn measure(arguments: &Bench, caller: &Arc<Caller>) -> Result<Vec<Figures>, Failure> {
-    let filled = caller.fill().await.map_err(|error| format!("writing the keys of the load: {error}"));
+    let filled = caller.fill().await.map_err(|error| format!("cannot write the benchmark's keys: {error}"));
     filled.or_try("d-engine status")?;
     if arguments.client.output == Format::Table {
         print(Figures::HEADINGS);
@@ -187,15 +188,15 @@ fn show(arguments: &Bench, found: &[Figures]) -> Result<(), Failure> {
         write_report(path, &page(arguments, found)).map_err(Failure::new)?;
     }
     if let Some(error) = found.iter().find_map(Figures::first_error) {
-        print_error(format_args!("some calls failed; the first one: {error}"));
+        print_error(format_args!("some requests failed; first error: {error}"));
     }
     Ok(())
 }
 
 fn page(arguments: &Bench, found: &[Figures]) -> String {
-    let mut page = Page::new("Load on a d-engine cluster");
+    let mut page = Page::new("d-engine cluster benchmark");
     page.paragraph(&format!(
-        "{} keys, values of {} bytes, {} rounds of {} s each, through one client of {}.",
+        "{} keys, {}-byte values, {} rounds of {} s each, using one client for {}.",
         arguments.keys,
         arguments.value_size,
         arguments.rounds,
@@ -205,7 +206,7 @@ fn page(arguments: &Bench, found: &[Figures]) -> String {
     let groups = |bar: &dyn Fn(&Figures, &str) -> Bar| -> Vec<Group> {
         let of_work = |work: &Work| {
             let mine = found.iter().filter(|figures| figures.work() == work.name());
-            let bars = mine.map(|figures| bar(figures, &format!("{} callers", figures.clients())));
+            let bars = mine.map(|figures| bar(figures, &format!("{} clients", figures.clients())));
             Group { name: work.name().to_owned(), bars: bars.collect() }
         };
         arguments.works.iter().map(of_work).collect()
@@ -214,13 +215,13 @@ fn page(arguments: &Bench, found: &[Figures]) -> String {
         let (min, max) = figures.extremes();
         Bar::new(label, figures.median()).range(min, max)
     });
-    page.plot(&bars("Rate; thin lines: spread of the rounds", "calls per second", &rates));
+    page.plot(&bars("Throughput (thin lines show the range across rounds)", "requests/s", &rates));
     let latencies = groups(&|figures, label| {
         let (p50, p99) = figures.latencies_ns();
         #[allow(clippy::cast_precision_loss, reason = "a bar for people")]
         let micros = |nanos: u64| nanos as f64 / 1e3;
         Bar::new(label, micros(p50)).range(micros(p50), micros(p99))
     });
-    page.plot(&bars("Latency; thin lines: to the 99th percentile", "µs, median", &latencies));
+    page.plot(&bars("Latency (thin lines extend to the 99th percentile)", "µs, median", &latencies));
     page.html()
 }

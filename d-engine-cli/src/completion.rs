@@ -5,10 +5,10 @@ use clap_complete::Shell;
 
 use crate::common::output::print_bytes;
 
-/// Prints the script that completes commands and flags in a shell
+/// Prints a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Where the script goes; a new shell reads it:
+To install the script, run the line for your shell, then start a new shell:
 
   bash        d-engine completion bash > ~/.local/share/bash-completion/completions/d-engine
   zsh         d-engine completion zsh > \"${fpath[1]}/_d-engine\"
@@ -16,7 +16,7 @@ Where the script goes; a new shell reads it:
   elvish      d-engine completion elvish >> ~/.config/elvish/rc.elv
   powershell  d-engine completion powershell >> $PROFILE")]
 pub(crate) struct Completion {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

@@ -13,7 +13,7 @@ use crate::common::output::print;
 /// A node that takes longer is of no use to a client either.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Asks one node whether it can serve; for health checks, as it needs neither a token nor certificates
+/// Checks whether one node is ready to serve requests; requires no token or certificate, so it suits health probes
 #[derive(Debug, Args)]
 pub(crate) struct Health {
     /// Address of the node
@@ -23,15 +23,16 @@ pub(crate) struct Health {
 
 pub(crate) async fn health(Health { address }: Health) -> Result<(), Failure> {
     let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&address)).await.unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", ANSWER_WITHIN.as_secs())))
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {} s", ANSWER_WITHIN.as_secs())))
     });
-    let answer = answer.map_err(|error| Failure::new(format!("asking {address}: {error}")).next("d-engine status"))?;
-    let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "it does not speak HTTP"));
+    let answer =
+        answer.map_err(|error| Failure::new(format!("cannot query {address}: {error}")).next("d-engine status"))?;
+    let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "the response is not HTTP"));
     if head.split(' ').nth(1) == Some("200") {
         print(reason.trim());
         return Ok(());
     }
-    Err(Failure::new(format!("{address} cannot serve: {}", reason.trim())).next("d-engine status"))
+    Err(Failure::new(format!("{address} is not ready: {}", reason.trim())).next("d-engine status"))
 }
 
 async fn ask(address: &str) -> io::Result<String> {

@@ -34,28 +34,28 @@ use key_value::KeyValue;
 const LAST_MOMENT: Duration = Duration::from_secs(1);
 
 const AFTER_HELP: &str = "\
-Try it, with three nodes on this machine:
-  d-engine demo                 kills the leader under load and checks every answer
-  d-engine up                   runs a cluster until Ctrl-C; meanwhile, in another terminal:
+Try it with three nodes on this machine:
+  d-engine demo                 kills the leader under load and verifies every response
+  d-engine up                   runs a cluster until Ctrl-C; then, in another terminal:
   d-engine put colour blue
   d-engine get colour
 
-A cluster of three machines; here all three nodes are on one:
+Start a three-node cluster manually (in production, run each node on its own machine):
   d-engine serve --data n1 --id 1 --listen 127.0.0.1:9081 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
   d-engine serve --data n2 --id 2 --listen 127.0.0.1:9082 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
   d-engine serve --data n3 --id 3 --listen 127.0.0.1:9083 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
 
 Exit codes:
-  0  done
-  1  failed, without effect; for `demo`: something was wrong; for `status`: nothing can be written now, or the nodes belong to
-     different clusters; for `doctor`: there is a problem; for `log check`: something is damaged
-  2  wrong flags or configuration
-  3  the key or lease does not exist, or does not hold what was expected; for `txn`: `else` was carried out
-  4  it is not known whether the write was applied; read before writing again
-  5  done, but standard output could not be written, as on a full disk
-`lock` and `elect` end with the exit code of their command; see `d-engine help lock`";
+  0  success
+  1  the command failed and had no effect; for `demo`: a check failed; for `status`: the cluster cannot accept writes, or the nodes
+     belong to different clusters; for `doctor`: a problem was found; for `log check`: the log is corrupt
+  2  invalid flags or configuration
+  3  the key or lease does not exist, or does not have the expected value; for `txn`: the `else` branch ran
+  4  the write may or may not have been applied; read the key before retrying
+  5  the command succeeded, but writing to standard output failed, for example because the disk is full
+`lock` and `elect` exit with the exit code of the command that they run; see `d-engine help lock`";
 
-/// A replicated, durable key-value store on Raft: runs a node, or asks a cluster
+/// Server and command-line client for a replicated, durable key-value store built on Raft
 #[derive(Debug, Parser)]
 #[command(name = "d-engine", version, after_help = AFTER_HELP, arg_required_else_help = true)]
 struct Arguments {
@@ -65,26 +65,26 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs three nodes on this machine, kills the leader under load, and checks every answer
+    /// Runs three local nodes, kills the leader under load, and verifies every response
     Demo(local::demo::Demo),
     Up(local::up::Up),
-    /// Runs one node until it is interrupted
+    /// Runs one node until Ctrl-C or SIGTERM
     Serve(serve::Serve),
     #[command(flatten)]
     KeyValue(KeyValue),
-    /// Has the commands about keys once more, where users of consul look for them: kv get, kv put, kv export …
+    /// Consul-style aliases: kv get, kv put, kv export and the other key commands
     #[command(subcommand)]
     Kv(KeyValue),
-    /// Grants, revokes, renews and shows leases; a lease removes its keys when it ends
+    /// Grants, revokes, renews and lists leases; keys attached to a lease are deleted when it expires
     #[command(subcommand)]
     Lease(key_value::lease::Lease),
     Lock(coordination::lock::LockArguments),
     Elect(coordination::elect::Elect),
-    /// Shows and sets which earlier revisions can be read
+    /// Shows or configures the retention of past revisions
     #[command(subcommand)]
     History(key_value::history::History),
     Compact(key_value::history::Compact),
-    /// Shows who leads, how far each node is behind, and how many more nodes may fail
+    /// Shows the leader, each node's replication lag, and how many more failures the cluster can tolerate
     Status(ClientArguments),
     Top(cluster::top::Top),
     Health(health::Health),
@@ -95,20 +95,20 @@ enum Command {
     /// Shows the leader, or transfers leadership
     #[command(subcommand)]
     Leader(cluster::leader::Leader),
-    /// Controls who may do what: users, their tokens, and the keys that they may read and write
+    /// Manages access control: users, tokens and permissions
     #[command(subcommand)]
     Access(cluster::access::Access),
-    /// Saves the state in an archive, inspects one, or restores one into a new cluster
+    /// Saves the state to an archive, inspects an archive, or restores one into a new cluster
     #[command(subcommand)]
     Snapshot(archives::Snapshot),
     Recover(archives::recover::Recover),
     Config(serve::config::ConfigArguments),
     #[command(subcommand)]
     Certs(certs::Certs),
-    /// Shows and verifies the log and the hard state of a stopped node
+    /// Inspects and verifies the log and hard state of a stopped node
     #[command(subcommand)]
     Log(log::Log),
-    /// Measures rate and latency of a running cluster under load
+    /// Measures the throughput and latency of a running cluster
     Bench(bench::Bench),
     Completion(completion::Completion),
     Man(man::ManArguments),
@@ -126,7 +126,7 @@ pub fn main() -> ExitCode {
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let failure = Failure::new(format!("the system starts no threads: {error}")).next("ulimit -u");
+            let failure = Failure::new(format!("cannot start the runtime's threads: {error}")).next("ulimit -u");
             failure.report(format);
             return failure.exit.into();
         }

@@ -11,29 +11,30 @@ use clap_mangen::roff::{Roff, roman};
 use crate::common::failure::Failure;
 use crate::common::output::{print, print_bytes};
 
-/// Writes the manual pages, one for each command
+/// Generates man pages, one for each command
 #[derive(Debug, Args)]
 #[command(after_help = "\
-  d-engine man | man -l -                     # reads the first page
-  d-engine man ~/.local/share/man/man1        # installs all pages; then: man d-engine-serve")]
+Examples:
+  d-engine man | man -l -                     # shows the main page
+  d-engine man ~/.local/share/man/man1        # installs all pages; then try: man d-engine-serve")]
 pub(crate) struct ManArguments {
-    /// Directory for the pages, made if it does not exist; without it, the page of d-engine itself is printed
+    /// Directory to write the pages to, created if necessary; if omitted, the main page is printed
     #[arg(value_name = "DIR")]
     directory: Option<PathBuf>,
 }
 
 /// `command` is the whole binary.
 pub(crate) fn man(command: Command, ManArguments { directory }: ManArguments) -> Result<(), Failure> {
-    let pages = pages(command).map_err(|error| Failure::new(format!("making the manual pages: {error}")))?;
+    let pages = pages(command).map_err(|error| Failure::new(format!("cannot generate the man pages: {error}")))?;
     let Some(directory) = directory else {
         pages.last().iter().for_each(|(_, page)| print_bytes(page));
         return Ok(());
     };
     write(&directory, &pages).map_err(|error| {
-        let why = format!("writing the manual pages into {}: {error}", directory.display());
+        let why = format!("cannot write the man pages to {}: {error}", directory.display());
         Failure::new(why).next("d-engine man ANOTHER_DIR")
     })?;
-    print(format_args!("{} pages in {}", pages.len(), directory.display()));
+    print(format_args!("wrote {} pages to {}", pages.len(), directory.display()));
     Ok(())
 }
 

@@ -19,18 +19,18 @@ use crate::common::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Saves the state of a running cluster in an archive file, verified before it gets its name
+    /// Saves the state of a running cluster to an archive file, and verifies the file
     Save(save::Save),
-    /// Verifies an archive, and shows what it holds
+    /// Verifies an archive and shows a summary of its contents
     Inspect {
-        /// The archive; - is standard input
+        /// Archive file, or - for standard input
         file: PathBuf,
-        /// How to print the answer
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
     Restore(restore::Restore),
-    /// Makes a snapshot on the disk of the first endpoint's node, which may then purge its log
+    /// Takes a snapshot on the first endpoint's node, which allows that node to purge its log
     Make(ClientArguments),
 }
 
@@ -63,7 +63,7 @@ fn open(file: &Path) -> Result<Archive, Failure> {
 fn unusable(error: &Error) -> Failure {
     match error {
         Error::Corrupt { .. } => {
-            Failure::new(format!("{error}. The archive cannot be used; take another copy of it or another archive"))
+            Failure::new(format!("{error}. The archive is unusable; use another copy or a different archive"))
                 .next("d-engine snapshot inspect ANOTHER_FILE")
         }
         Error::Unsupported { .. } => Failure::new(error).next("d-engine --version"),

@@ -12,22 +12,22 @@ use crate::common::engine::available;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
 
-/// Makes a new cluster of one from a stopped node's directory, when a majority of the old one is lost for good
+/// Creates a new single-node cluster from a stopped node's data directory after a permanent loss of quorum
 ///
-/// Writes that the lost nodes had acknowledged without this one are lost. If a majority of the voters can still be started, start
-/// them instead. The old directory is kept.
+/// Acknowledged writes that never reached this node are lost. If a majority of the voters can still be started, start them instead.
+/// The old data directory is kept.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// The data directory of the stopped node
+    /// Data directory of the stopped node
     #[arg(long, value_name = "DIR", required = true)]
     force_new_cluster: PathBuf,
-    /// Does not ask for confirmation
+    /// Skips the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// Turns access control off in the new cluster, for when no admin has a token any more
+    /// Turns access control off in the new cluster; use this if every admin token is lost
     #[arg(long)]
     access_off: bool,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -37,7 +37,9 @@ pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
     let survivor = open_stopped(&dir).await?;
     warning(&survivor).iter().for_each(print_error);
     if !yes && !is_confirmed(&survivor)? {
-        return Err(Failure::new("nothing was recovered").next("d-engine status --endpoints ANOTHER_NODE"));
+        return Err(
+            Failure::new("recovery cancelled; nothing was changed").next("d-engine status --endpoints ANOTHER_NODE")
+        );
     }
     let node = survivor.node();
     let address = survivor.membership().member(node).map(|member| member.address.clone()).unwrap_or_default();
@@ -65,29 +67,30 @@ fn warning(survivor: &Survivor) -> Vec<String> {
     let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
     let mut lines = vec![
         format!(
-            "WARNING: node {node} becomes the only member of a NEW cluster; cluster {:032x} ends here. Other members: {others}",
+            "WARNING: node {node} will become the only member of a NEW cluster that replaces cluster {:032x}. Other \
+             members: {others}",
             membership.cluster
         ),
         format!(
-            "  - LOST: every write after entry {last} that the other members have acknowledged. This directory does not \
-             show how many there were."
+            "  - LOST: all writes after entry {last} that the other members acknowledged. Their number cannot be \
+             determined from this directory."
         ),
     ];
     if last > applied {
         lines.push(format!(
-            "  - COMMITTED NOW: entries {} to {last}, which this node holds and does not know to be committed; their \
-             writers may have got no answer, or that the outcome is unknown.",
+            "  - COMMITTED NOW: entries {} to {last}, which are in this node's log but are not known to be committed. \
+             The clients that wrote them may have received no response, or an unknown outcome.",
             applied + 1
         ));
     }
     if !membership.is_voter(node) {
         lines.push(format!(
-            "  - Node {node} is a learner: it may be far behind the voters. Recover a voter if one is left."
+            "  - Node {node} is a learner and may be far behind the voters. Recover from a voter if one survives."
         ));
     }
     lines.push(
-        "  - The other members are refused by the new cluster; they join it with empty directories (serve --join). If a \
-         majority of the voters can still be started, start them instead: then nothing is lost."
+        "  - The new cluster rejects the other members until they rejoin with empty data directories (serve --join). \
+         If a majority of the voters can still be started, start them instead, and no writes are lost."
             .to_owned(),
     );
     lines.push(format!("  - The old directory is kept next to {}.", survivor.dir().display()));
@@ -97,11 +100,12 @@ fn warning(survivor: &Survivor) -> Vec<String> {
 fn is_confirmed(survivor: &Survivor) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         let again = format!("d-engine recover --force-new-cluster {} --yes", survivor.dir().display());
-        return Err(
-            Failure::usage("nobody confirms this: standard input is no terminal. Nothing was recovered").next(again)
-        );
+        return Err(Failure::usage(
+            "cannot ask for confirmation because standard input is not a terminal. Nothing was changed",
+        )
+        .next(again));
     }
-    print_error("Type `yes` to go on:");
+    print_error("Type `yes` to continue:");
     let mut answer = String::new();
     // An error is no confirmation.
     let _ = std::io::stdin().lock().read_line(&mut answer);
@@ -113,8 +117,8 @@ fn print_recovered(node: u64, dir: &str, recovered: &Recovered, start: &str, for
     let (cluster, index, old) = (format!("{cluster:032x}"), at.index, old.display().to_string());
     format.print(
         format_args!(
-            "{dir} is now node {node}, the only member of the new cluster {cluster}, with the state up to entry {index}\n\
-             the old directory is {old}"
+            "{dir} now holds node {node}, the only member of the new cluster {cluster}, with the state up to entry \
+             {index}\nthe old data directory was moved to {old}"
         ),
         format_args!("{node}\t{dir}\t{cluster}\t{index}\t{old}"),
         json!({ "node": node, "dir": dir, "cluster": cluster, "index": index, "applied": applied, "old": old }),

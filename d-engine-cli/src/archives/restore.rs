@@ -14,34 +14,34 @@ use crate::common::failure::Failure;
 use crate::common::input::{member, quoted};
 use crate::common::output::{Format, print_error};
 
-/// Makes the directory of one node of a new cluster from an archive
+/// Creates the data directory for one node of a new cluster from an archive
 ///
-/// Run it once for each member, with the same archive, members and name. The directories then form one cluster with a new id,
-/// which no node of the old cluster can join. A member that later loses its directory is replaced (`member replace`) and never
-/// restored a second time: it has voted and acknowledged entries since.
+/// Run this once for each member, with the same archive, members and cluster name. The restored nodes form a cluster with a new id,
+/// which nodes of the old cluster cannot join. If a member later loses its data directory, use `member replace`. Never restore it a
+/// second time, because it would forget the votes and entries that it has acknowledged since.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The archive; - is standard input
+    /// Archive file, or - for standard input
     file: PathBuf,
-    /// The node whose directory is made
+    /// Id of the node to restore
     #[arg(long, value_name = "N")]
     node_id: u64,
-    /// All members of the new cluster, this node too
+    /// All members of the new cluster, including this node
     #[arg(long, value_name = "1=HOST:PORT,…", value_delimiter = ',', required = true, value_parser = member)]
     members: Vec<(u64, String)>,
-    /// The data directory to make; it must be empty or not exist
+    /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Storage engine of the new directory
+    /// Storage engine for the new data directory
     #[arg(long, value_parser = engine(), default_value = "file")]
     engine: Engine,
-    /// Tells this cluster from others that are restored from the same archive with the same members
+    /// Name that distinguishes this cluster from others restored from the same archive with the same members
     #[arg(long, value_name = "NAME", default_value = "")]
     cluster_name: String,
-    /// Turns access control off in the new cluster, for when no admin has a token any more; give it for all members or for none
+    /// Turns access control off in the new cluster; use this if every admin token is lost. Pass it for all members or for none
     #[arg(long)]
     access_off: bool,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -59,7 +59,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());
     output.print(
         format_args!(
-            "{shown} is the directory of node {node_id} of the new cluster {cluster:032x}, with the state up to entry {index}"
+            "restored node {node_id} of the new cluster {cluster:032x} in {shown}, with the state up to entry {index}"
         ),
         format_args!("{node_id}\t{shown}\t{cluster:032x}\t{index}"),
         json!({ "node": node_id, "dir": shown, "cluster": format!("{cluster:032x}"), "index": index, "term": term }),
@@ -73,7 +73,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
 
 /// The next command. Neither an archive nor a directory tells whether the nodes had certificates.
 pub(super) fn print_start(command: &str) {
-    print_error(format_args!("start it: {command}\nwith the --tls-* flags of the old nodes, if they had any"));
+    print_error(format_args!("start it with: {command}\nadd the --tls-* flags if the old nodes used TLS"));
 }
 
 /// The command that starts the node of a directory at its address in the membership. That may be a host name, on which a node
@@ -96,7 +96,7 @@ fn refusal(error: &RebuildError) -> Failure {
         }
         RebuildError::Startup(StartupError::Storage { source: source @ Error::Corrupt { .. }, .. }) => unusable(source),
         RebuildError::TooNew { .. } => Failure::new(error).next("d-engine --version"),
-        _ => Failure::new(error).next("d-engine snapshot restore, once the cause is repaired"),
+        _ => Failure::new(error).next("d-engine snapshot restore, after fixing the cause"),
     }
 }
 

@@ -24,15 +24,15 @@ const SMALL: u64 = 8 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct Save {
-    /// The archive to write; with - it goes to standard output, and the answer to standard error
+    /// Archive file to write; with -, the archive goes to standard output and the summary to standard error
     file: PathBuf,
     /// Overwrites an existing file
     #[arg(long)]
     force: bool,
-    /// Takes the state of the first endpoint without asking the leader: it may lack acknowledged writes, but needs no quorum
+    /// Saves the first endpoint's local state, which requires no quorum but may miss acknowledged writes
     #[arg(long)]
     local: bool,
-    /// Takes the state from the data directory of a stopped node, up to the last entry that the node had applied
+    /// Saves the state from a stopped node's data directory, up to the last entry that the node applied
     #[arg(long, value_name = "DIR", conflicts_with = "local")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -55,11 +55,11 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
     if to_output {
         streams::keep_output_for_data();
         if std::io::stdout().is_terminal() {
-            let why = "an archive is no text, and standard output is a terminal";
+            let why = "refusing to write a binary archive to a terminal";
             return Err(Failure::usage(why).next("d-engine snapshot save FILE"));
         }
     } else if !force && file.symlink_metadata().is_ok() {
-        let why = format!("{} is there already, and is left as it is", file.display());
+        let why = format!("{} already exists and was not overwritten", file.display());
         return Err(Failure::new(why).next(format!("d-engine snapshot save --force {name}")));
     }
     let source: Box<dyn SnapshotSource> = match dir {
@@ -88,7 +88,7 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
             Ok(())
         }
         Err(error @ Error::Backend(_)) => {
-            Err(Failure::new(format!("the archive was not saved: {error}"))
+            Err(Failure::new(format!("cannot save the archive: {error}"))
                 .next(format!("d-engine snapshot save {name}")))
         }
         Err(error) => Err(unusable(&error)),
@@ -110,7 +110,7 @@ impl Write for StandardOutput {
 async fn download(connection: &Client, local: bool) -> Result<Download, Failure> {
     connection.download_snapshot(local).await.map_err(|error| match error {
         ClientError::Unavailable { .. } if !local => {
-            let why = format!("{error}. With --local an endpoint's own state is taken, which needs no quorum");
+            let why = format!("{error}. Use --local to save one node's local state, which requires no quorum");
             Failure::new(why).next("d-engine status")
         }
         error => Failure::of_request(&error, "d-engine member list"),
@@ -124,8 +124,8 @@ async fn from_directory(dir: &Path) -> Result<Box<dyn SnapshotSource>, Failure> 
     let source = stopped.into_snapshot().await.map_err(|error| refusal(&error))?;
     if last > applied {
         print_error(format_args!(
-            "note: entries {} to {last} of the log are not in the archive: a stopped node does not know which of them are \
-             committed. Those that were, the running members have, or this node once it runs again",
+            "note: log entries {} to {last} are not in the archive, because a stopped node cannot tell which of them \
+             are committed. To include the committed ones, save from a running member, or restart this node first",
             applied + 1
         ));
     }
@@ -143,7 +143,7 @@ fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, form
     let bytes = thousands(size);
     format.print(
         format_args!(
-            "{path} holds the state of node {node} up to entry {index}, {bytes} bytes; {verified}SHA-256 {checksum}"
+            "saved the state of node {node} up to entry {index} to {path}: {bytes} bytes, {verified}SHA-256 {checksum}"
         ),
         format_args!("{path}\t{checksum}\t{index}\t{size}"),
         json!({

@@ -15,26 +15,26 @@ use set::CertificateSet;
 const PORT: u16 = 9081;
 const LOCAL: &str = "localhost";
 
-/// Makes certificates for TLS
+/// Generates TLS certificates
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
     Dev(Dev),
 }
 
-/// Makes an authority for nodes, one for clients, a certificate for each node, and one for a client
+/// Generates a node CA, a client CA, a certificate for each node and one client certificate
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Called again, it adds what is missing, as for another host, and leaves other files as they are. With --renew it makes the certificates of
-these hosts and of the client anew, from the same authorities. Whoever has a file *-ca.key can make certificates: keep these two where no
-node runs.")]
+Running the command again creates only the missing files, such as the certificate for a new host. With --renew, it reissues the
+certificates for the given hosts and for the client from the same CAs. Anyone who has a *-ca.key file can issue certificates, so do
+not keep these two files on a machine that runs a node.")]
 pub(crate) struct Dev {
-    /// Directory for the files
+    /// Directory to write the files to
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Host name or IP address of each node, as the others and clients dial it; localhost by default
+    /// Host name or IP address that peers and clients use to reach each node; localhost by default
     #[arg(value_name = "HOST", value_parser = host)]
     hosts: Vec<String>,
-    /// Replaces the certificates of these hosts and of the client, before they expire
+    /// Reissues the certificates for these hosts and for the client
     #[arg(long)]
     renew: bool,
 }
@@ -48,9 +48,9 @@ fn host(text: &str) -> Result<String, String> {
     let is_name =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_'));
     match text.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => Err(format!("write the host without a port: {name}")),
+        Some((name, port)) if port.parse::<u16>().is_ok() => Err(format!("expected a host without a port: {name}")),
         _ if is_name(text) && !text.is_empty() && !text.starts_with(['-', '.']) => Ok(text.to_owned()),
-        _ => Err("write a host name or an IP address, such as node1 or 10.0.0.1".to_owned()),
+        _ => Err("expected a host name or an IP address, such as node1 or 10.0.0.1".to_owned()),
     }
 }
 
@@ -61,13 +61,11 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     }
     let (set, made) = CertificateSet::make(&directory, &hosts, renew).or_try("d-engine certs dev ANOTHER_DIR")?;
     match &made[..] {
-        [] => print(format_args!("{} has all these files already; none was changed", directory.display())),
-        made => print(format_args!("made in {}: {}", directory.display(), made.join(", "))),
+        [] => print(format_args!("all files already exist in {}; nothing was changed", directory.display())),
+        made => print(format_args!("created in {}: {}", directory.display(), made.join(", "))),
     }
     if renew {
-        print(
-            "running nodes use new files in the place of their old ones after a few seconds; nothing has to be restarted",
-        );
+        print("running nodes reload replaced certificate files within a few seconds; no restart is required");
         return Ok(());
     }
     print("");
@@ -75,16 +73,16 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     let joins = hosts.len() == 1 && !made.is_empty() && !made.iter().any(|file| file == "nodes-ca.pem");
     if joins {
         print(
-            "a node that had a certificate takes the new one by itself. To start a new node of the running cluster, with an id that no \
-             member has, and the address of any member:",
+            "an existing node reloads its certificate automatically. To add a new node to the running cluster, use an \
+             unused id and the address of any member:",
         );
     } else if hosts.len() > 1 {
-        print("to start the nodes, each on its host, with its own two files and both *-ca.pem:");
+        print("to start the nodes, copy each node's certificate and key and both *-ca.pem files to its host, and run:");
     } else {
         print("to start the node:");
     }
     next_commands(&set, &hosts, joins).iter().for_each(print);
-    print("to use them, in another terminal:");
+    print("to connect from another terminal:");
     set.exports().iter().for_each(|line| print(format_args!("  {line}")));
     if hosts[0] != LOCAL && !joins {
         let endpoints: Vec<_> = hosts.iter().map(|host| address(host)).collect();

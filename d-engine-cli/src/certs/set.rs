@@ -37,7 +37,7 @@ impl CertificateSet {
     /// # Errors
     /// A file cannot be written, or one of a pair is missing.
     pub(crate) fn make(directory: &Path, hosts: &[String], renew: bool) -> Result<(Self, Vec<String>), String> {
-        fs::create_dir_all(directory).map_err(|error| format!("{} cannot be made: {error}", directory.display()))?;
+        fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let set = Self { directory: directory.to_owned(), renew };
         let mut made = Vec::new();
         let nodes = set.authority(NODES, "nodes", &mut made)?;
@@ -155,8 +155,7 @@ impl CertificateSet {
         params.extended_key_usages = usages.to_vec();
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &authority.certificate, &authority.key);
-        let certificate =
-            certificate.map_err(|error| format!("a certificate for {subject} cannot be made: {error}"))?;
+        let certificate = certificate.map_err(|error| format!("cannot create a certificate for {subject}: {error}"))?;
         for (path, text, is_secret) in
             [(self.path(name, "key"), key.serialize_pem(), true), (self.path(name, "pem"), certificate.pem(), false)]
         {
@@ -170,9 +169,9 @@ impl CertificateSet {
     fn pair_exists(&self, name: &str) -> Result<bool, String> {
         let (certificate, key) = (self.path(name, "pem"), self.path(name, "key"));
         match (certificate.exists(), key.exists()) {
-            (true, false) => Err(format!("{} is there without its key {}", certificate.display(), key.display())),
+            (true, false) => Err(format!("{} exists, but its key {} is missing", certificate.display(), key.display())),
             (false, true) => {
-                Err(format!("{} is there without its certificate {}", key.display(), certificate.display()))
+                Err(format!("{} exists, but its certificate {} is missing", key.display(), certificate.display()))
             }
             (both, _) => Ok(both),
         }
@@ -181,7 +180,7 @@ impl CertificateSet {
 
 fn params(subject: &str, hosts: Vec<String>, lasts: Duration) -> Result<CertificateParams, String> {
     let params = CertificateParams::new(hosts);
-    let mut params = params.map_err(|error| format!("{subject} cannot stand in a certificate: {error}"))?;
+    let mut params = params.map_err(|error| format!("{subject} is not a valid name for a certificate: {error}"))?;
     params.distinguished_name.push(DnType::CommonName, subject);
     let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // The clocks of the other machines may be behind.

@@ -16,25 +16,25 @@ const CHECK: &str = "d-engine access list";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Access {
-    /// Turns access control on, and prints the token of the first admin: from then on every request needs a token
+    /// Turns access control on and prints the first admin's token; every later request requires a token
     On {
-        /// The name of the admin
+        /// Name of the admin user
         #[arg(long, value_name = "NAME", default_value = "admin")]
         admin: String,
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Turns access control off: everybody who reaches a node may do everything; the users stay for the next time
+    /// Turns access control off, which gives full access to anyone who can reach a node; users are kept
     Off(ClientArguments),
-    /// Lists the users and what they may do
+    /// Lists users and their permissions
     List(ClientArguments),
-    /// Adds rights to a user; makes the user if there is none, and prints the token
+    /// Grants permissions to a user; a user who does not exist is created, and the new token is printed
     Grant(OfUser),
-    /// Takes rights from a user, for exactly the prefixes that were granted; without any, removes the user
+    /// Revokes permissions for prefixes exactly as they were granted; without a permission flag, removes the user
     Revoke(OfUser),
-    /// Gives a user a new token and prints it; the old one stops working
+    /// Issues and prints a new token for a user; the old token stops working
     Token {
-        /// The user
+        /// User name
         name: String,
         #[command(flatten)]
         client: ClientArguments,
@@ -43,15 +43,15 @@ pub(crate) enum Access {
 
 #[derive(Debug, Args)]
 pub(crate) struct OfUser {
-    /// The user
+    /// User name
     name: String,
-    /// Keys with this prefix: may be read and watched. '' is every key. Can be given several times
+    /// Permission to read and watch keys with this prefix; '' matches every key. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     read: Vec<OsString>,
-    /// Keys with this prefix: may be read and written. '' is every key. Can be given several times
+    /// Permission to read and write keys with this prefix; '' matches every key. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     write: Vec<OsString>,
-    /// Everything: all keys, members, leadership, snapshots, and access itself
+    /// Full permissions: all keys, membership, leadership, snapshots and access control
     #[arg(long)]
     admin: bool,
     #[command(flatten)]
@@ -124,14 +124,14 @@ async fn turn_on(admin: &str, client: &ClientArguments) -> Result<(), Failure> {
         Ok(()) => {
             print_token(&token, client.output);
             if client.output == Format::Table {
-                print_error("access control is on: every request needs a token now");
+                print_error("access control is on: every request now requires a token");
             }
             Ok(())
         }
         Err(ClientError::Unknown) => {
             // Without it nobody could get in if access control is on.
             print_token(&token, client.output);
-            let why = "it is not known whether access control was turned on; if it was, the token is the admin's";
+            let why = "access control may or may not have been turned on; if it was, the printed token is the admin's";
             Err(Failure { exit: Exit::Unknown, ..Failure::new(why).next(CHECK) })
         }
         Err(error) => Err(error).or_check(CHECK),
@@ -144,7 +144,8 @@ fn print_token(token: &AccessToken, format: Format) {
     format.print(text, text, json!({ "user": user, "token": text }));
     if format == Format::Table {
         print_error(format_args!(
-            "this is the token of {user}; it is shown only now. Keep it in a file that only its user can read: --token-file FILE"
+            "this token for {user} is shown only once. Store it in a file that only its owner can read, and pass it \
+             with --token-file FILE"
         ));
     }
 }
@@ -157,11 +158,11 @@ async fn list(client: &ClientArguments) -> Result<(), Failure> {
     let list = client.connect()?.access_list().await.or_check(CHECK)?;
     let rows: Vec<_> = list.users.iter().map(|user| vec![user.name.clone(), rights(user)]).collect();
     if client.output == Format::Table {
-        let state = if list.is_on { "on" } else { "off: everybody who reaches a node may do everything" };
+        let state = if list.is_on { "on" } else { "off: anyone who can reach a node has full access" };
         print_error(format_args!("access control is {state}"));
     }
     client.output.print_rows(
-        &["USER", "MAY"],
+        &["USER", "PERMISSIONS"],
         &rows,
         || json!({ "on": list.is_on, "users": list.users.iter().map(user_json).collect::<Value>() }),
     );

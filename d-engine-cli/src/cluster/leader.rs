@@ -11,7 +11,7 @@ use crate::common::failure::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Leader {
-    /// Shows who leads, and in which term
+    /// Shows the current leader and term
     Show(ClientArguments),
     /// Transfers leadership to another voter
     Transfer(OfMember),
@@ -21,7 +21,12 @@ pub(crate) async fn leader(command: Leader) -> Result<(), Failure> {
     let client = match command {
         Leader::Show(client) => client,
         Leader::Transfer(OfMember { node, client }) => {
-            return change(&client, Operation::Transfer { to: node }, &format!("node {node} takes over")).await;
+            return change(
+                &client,
+                Operation::Transfer { to: node },
+                &format!("transferred leadership to node {node}"),
+            )
+            .await;
         }
     };
     let status = status_of_leader(&client.connect()?).await?;

@@ -24,41 +24,41 @@ const ELECTION: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
-    /// Lists the members, as the leader has them and a quorum confirms
+    /// Lists the members, as reported by the leader and confirmed by a quorum
     List {
-        /// Asks one node for what it knows, which may be stale but needs no quorum
+        /// Shows one node's local view, which may be stale but requires no quorum
         #[arg(long)]
         local: bool,
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Adds a node that runs and waits to be added (`serve --join`), shows how it catches up, and lets it vote
+    /// Adds a node that was started with `serve --join`, waits for it to catch up, and promotes it to voter
     Add {
         /// Id of the new member
         node: u64,
-        /// The address that other nodes and clients reach it at
+        /// Address at which peers and clients reach the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// Adds it without a vote
+        /// Adds the node as a non-voting learner
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Lets a learner vote that has caught up
+    /// Promotes a learner that has caught up to voter
     Promote(OfMember),
-    /// Removes a member; refuses what would lose the quorum
+    /// Removes a member, unless the cluster would lose its quorum
     Remove(OfMember),
-    /// Replaces a dead or wiped member by another node in one step; both may have the same id
+    /// Replaces a dead or wiped member with another node in one step; the new node may have the same id
     Replace {
         /// Id of the member to remove
         old: u64,
         /// Id of the node to add
         new: u64,
-        /// The address of the new node; by default that of the old one
+        /// Address of the new node; defaults to the old member's address
         #[arg(value_name = "HOST:PORT")]
         address: Option<String>,
-        /// Replaces a member although it answers
+        /// Replaces the member even if it is still responding
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -68,7 +68,7 @@ pub(crate) enum Member {
 
 #[derive(Debug, Args)]
 pub(crate) struct OfMember {
-    /// Its id
+    /// Id of the member
     pub(super) node: u64,
     #[command(flatten)]
     pub(super) client: ClientArguments,
@@ -81,14 +81,14 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
             add(&client, node, Operation::AddLearner { node, address, promote: !learner }, !learner).await
         }
         Member::Promote(OfMember { node, client }) => {
-            change(&client, Operation::Promote { node }, &format!("node {node} votes")).await
+            change(&client, Operation::Promote { node }, &format!("node {node} is now a voter")).await
         }
         Member::Remove(OfMember { node, client }) => {
             let status = status_of_leader(&client.connect()?).await?;
             // The cluster answers that as done, too; a mistyped id should be noticed.
             let done = match status.members.iter().any(|member| member.node == node) {
-                true => format!("node {node} is removed"),
-                false => format!("node {node} is no member of this cluster: nothing to do"),
+                true => format!("removed node {node}"),
+                false => format!("node {node} is not a member of this cluster; nothing to do"),
             };
             change(&client, Operation::Remove { node }, &done).await
         }
@@ -99,8 +99,9 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 None => address_of(&connection, old).await?,
             };
             if !force && is_in_service(&connection, old, new, &address).await? {
-                let why =
-                    format!("node {old} answers and takes part; to replace it would retire its directory for good");
+                let why = format!(
+                    "node {old} is still an active member; replacing it would make its data directory permanently unusable"
+                );
                 return Err(Failure::new(why).next(format!("d-engine member replace {old} {new} {address} --force")));
             }
             add(&client, new, Operation::Replace { old, node: new, address, promote: true }, true).await
@@ -126,17 +127,18 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         print_done(client.output, &format!("node {node} is a learner"), added.index);
         return Ok(());
     }
-    print_error(format_args!("node {node} is a learner and catches up"));
+    print_error(format_args!("node {node} is a learner and is catching up"));
     let mut shown = String::new();
     let mut last_progress = Instant::now();
     loop {
         // During an election nobody leads for a moment.
         if let Ok(status) = status_of_leader(&connection).await {
             let Some(member) = status.members.iter().find(|member| member.node == node) else {
-                return Err(Failure::new(format!("node {node} was removed meanwhile")).next("d-engine member list"));
+                return Err(Failure::new(format!("node {node} was removed while it was catching up"))
+                    .next("d-engine member list"));
             };
             if member.kind == "voter" {
-                print_done(client.output, &format!("node {node} votes"), added.index);
+                print_done(client.output, &format!("node {node} is now a voter"), added.index);
                 return Ok(());
             }
             let progress = progress(member, &status);
@@ -151,7 +153,8 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         }
         if last_progress.elapsed() > client.timeout().max(Duration::from_secs(30)) {
             let why = format!(
-                "node {node} is a learner and makes no progress; the leader lets it vote once it has caught up"
+                "node {node} is still a learner and is not making progress; the leader will promote it once it has \
+                 caught up"
             );
             return Err(Failure::new(why).next("d-engine status"));
         }

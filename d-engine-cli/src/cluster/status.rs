@@ -35,7 +35,7 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),
         Ok(_) => {}
-        Err(why) => return Err(Failure::new(why).next("d-engine serve …, for every member that does not run")),
+        Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
     Ok(())
 }
@@ -49,7 +49,7 @@ pub(super) async fn observe(client: &ClientArguments) -> Result<ClusterObserver,
         Err(error) => {
             let endpoints = client.endpoints.join(", ");
             let next = after_refused_connection(&error).unwrap_or("d-engine serve --data DIR --id N --listen IP:PORT");
-            Err(Failure::new(format!("none of {endpoints} answers: {error}")).next(next))
+            Err(Failure::new(format!("no response from {endpoints}: {error}")).next(next))
         }
     }
 }
@@ -62,7 +62,7 @@ fn disagreement(view: &ClusterView) -> Option<(String, &str)> {
         format!("node {} at {} belongs to cluster {:032x}", status.node, node.address, status.cluster)
     });
     let why = format!(
-        "the nodes asked belong to different clusters: {}, the others to {:032x}",
+        "the nodes belong to different clusters: {}, and the others belong to cluster {:032x}",
         named.collect::<Vec<_>>().join(", "),
         view.cluster
     );
@@ -89,7 +89,7 @@ pub(super) fn print_view(view: &ClusterView, format: Format) {
             *note = shortened(note);
         }
     }
-    print_table(&["NODE", "ADDRESS", "ROLE", "TERM", "COMMIT", "APPLIED", "BEHIND", "SYNC p50/p99", "NOTE"], &rows);
+    print_table(&["NODE", "ADDRESS", "ROLE", "TERM", "COMMIT", "APPLIED", "BEHIND", "FSYNC p50/p99", "NOTE"], &rows);
     notes.iter().for_each(print_error);
 }
 

@@ -91,7 +91,7 @@ fn is_in_foreground() -> bool {
 /// Why a command could not be started, with the exit code that shells have for it.
 pub(crate) fn not_started(command: &[OsString], error: &io::Error) -> Failure {
     let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
-    Failure { exit: Exit::OfCommand(code), ..Failure::new(format!("{} cannot be started: {error}", name_of(command))) }
+    Failure { exit: Exit::OfCommand(code), ..Failure::new(format!("cannot start {}: {error}", name_of(command))) }
 }
 
 /// The program, for messages.
@@ -110,7 +110,7 @@ impl Signals {
         let caught = CAUGHT.into_iter().filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0);
         let streams = caught.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
         let streams: io::Result<_> = streams.collect();
-        streams.map(Self).map_err(|error| Failure::new(format!("the system lets no signal be caught: {error}")))
+        streams.map(Self).map_err(|error| Failure::new(format!("cannot install signal handlers: {error}")))
     }
 
     /// The next one. Cancel safe.

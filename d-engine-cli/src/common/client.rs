@@ -24,28 +24,28 @@ const COMMANDS: &str = "put,get,delete,cas,range,txn,watch,export,import,kv,hist
 /// Where the cluster is, how long a request may take, and how to print the answer.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClientArguments {
-    /// Addresses of some or all nodes, separated by commas; any node accepts any request
+    /// Comma-separated addresses of some or all nodes; any node accepts any request
     #[arg(long, env = ENDPOINTS, value_name = "HOST:PORT,…", value_delimiter = ',')]
     #[arg(default_value = DEFAULT_ENDPOINT)]
     pub(crate) endpoints: Vec<String>,
-    /// Deadline of the whole request in seconds; 5 by default. `watch` ends after this time, and `lock` and `elect` wait no longer; by
-    /// default they do so until Ctrl-C
+    /// Request timeout in seconds; 5 by default. For `watch`, the time after which it exits; for `lock` and `elect`, the maximum
+    /// wait. These three have no timeout by default
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0.001, 86_400.0))]
     pub(crate) timeout: Option<Duration>,
-    /// A file with the token of a user, where access control is on; without it, D_ENGINE_TOKEN is the token
+    /// File that contains the access token; by default the token is read from D_ENGINE_TOKEN
     // No flag takes the token itself: every user of the machine sees the arguments of its processes.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// The authorities that sign the nodes' certificates; connects with TLS
+    /// CA certificates for verifying the nodes; enables TLS
     #[arg(long, env = "D_ENGINE_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// Certificate of this client, for nodes that demand one
+    /// Client certificate, if the nodes require one
     #[arg(long, env = "D_ENGINE_TLS_CERT", value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// The certificate's private key
+    /// Private key for the client certificate
     #[arg(long, env = "D_ENGINE_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: Format,
 }
@@ -80,7 +80,7 @@ impl ClientArguments {
         let options = options.timeout(self.timeout());
         let Some(ca) = &self.tls_ca else {
             if self.tls_cert.is_some() {
-                let why = "a client's certificate (--tls-cert) needs the authority of the nodes' certificates (--tls-ca) beside it";
+                let why = "a client certificate (--tls-cert) also requires the CA that signed the nodes' certificates (--tls-ca)";
                 return Err(Failure::usage(why).next("d-engine status --tls-ca FILE"));
             }
             return Client::with_options(&self.endpoints, options).map_err(|error| {

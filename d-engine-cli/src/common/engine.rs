@@ -14,10 +14,12 @@ pub(crate) fn engine() -> impl TypedValueParser<Value = Engine> {
 
 fn about(engine: Engine) -> &'static str {
     match engine {
-        Engine::File => "Files, with the data in memory as well; the engine of a new directory",
-        Engine::Mem => "Memory; a restart loses everything",
-        Engine::Rocksdb => "RocksDB, for data larger than memory; the log is in files",
-        Engine::Sled => "sled, experimental; a loss of power may lose data",
+        Engine::File => {
+            "Log and checkpoint files, with all data also held in memory; the default for a new data directory"
+        }
+        Engine::Mem => "Memory only; all data is lost on restart",
+        Engine::Rocksdb => "RocksDB, for data sets larger than memory; the log is stored in files",
+        Engine::Sled => "sled (experimental); a power failure may lose data",
         _ => "",
     }
 }
@@ -33,7 +35,13 @@ pub(crate) fn available(engine: Engine) -> Result<(), Failure> {
     if engine.is_available() {
         return Ok(());
     }
-    let needs = if engine == Engine::Rocksdb { " (it takes a C++ compiler, libclang and half an hour)" } else { "" };
-    let why = format!("this d-engine was built without the storage engine {engine}; build one that has it{needs}");
+    let needs = if engine == Engine::Rocksdb {
+        " (this requires a C++ compiler and libclang, and takes about half an hour)"
+    } else {
+        ""
+    };
+    let why = format!(
+        "this d-engine binary was built without the {engine} storage engine; rebuild it with that feature{needs}"
+    );
     Err(Failure::usage(why).next(format!("cargo install --path d-engine-cli --features {engine}")))
 }

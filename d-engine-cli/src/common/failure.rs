@@ -94,8 +94,7 @@ impl Failure {
             ClientError::Rejected { why: Reason::Membership(why) } => Self::new(why).next(after_refused_change(why)),
             // A new token would end the old one, which the user may have and only forgot to give.
             ClientError::Rejected { why: Reason::Access(AccessError::NoToken) } => {
-                let why =
-                    "access control is on, and the request has no token; --token-file or D_ENGINE_TOKEN gives it one";
+                let why = "access control is on, but the request has no token; pass --token-file or set D_ENGINE_TOKEN";
                 Self::new(why).next("d-engine status --token-file FILE")
             }
             ClientError::Rejected { why: Reason::Access(why) } => Self { next: why.remedy(), ..Self::new(why.cause()) },

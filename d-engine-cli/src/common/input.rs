@@ -20,7 +20,7 @@ const SUGGESTED_LEN_MAX: usize = 100;
 /// How keys and values are spelled on the command line.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Spelling {
-    /// Keys and values on the command line are hexadecimal digits, as in key_hex of `-o json`
+    /// Interprets keys and values on the command line as hexadecimal, like key_hex in `-o json`
     #[arg(long)]
     hex: bool,
 }
@@ -34,7 +34,7 @@ impl Spelling {
         }
         from_hex(&bytes).map(Bytes::from).ok_or_else(|| {
             let shown = String::from_utf8_lossy(&bytes);
-            Failure::usage(format!("--hex: {shown:?} is no even number of hexadecimal digits"))
+            Failure::usage(format!("--hex: {shown:?} is not an even number of hexadecimal digits"))
                 .next("d-engine get --hex 6b6579")
         })
     }
@@ -63,8 +63,8 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
 
 /// `ID=HOST:PORT`.
 pub(crate) fn member(text: &str) -> Result<(u64, String), String> {
-    let (node, address) = text.split_once('=').ok_or("write ID=HOST:PORT, such as 1=h1:9081")?;
-    let node = node.trim().parse().map_err(|_| format!("{node:?} is no node id"))?;
+    let (node, address) = text.split_once('=').ok_or("expected ID=HOST:PORT, such as 1=h1:9081")?;
+    let node = node.trim().parse().map_err(|_| format!("{node:?} is not a valid node id"))?;
     Ok((node, address.trim().to_owned()))
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
 pub(crate) fn read_input(what: &str) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let read = std::io::stdin().read_to_end(&mut bytes);
-    read.map_err(|error| Failure::new(format!("reading {what} from standard input: {error}")))?;
+    read.map_err(|error| Failure::new(format!("cannot read {what} from standard input: {error}")))?;
     Ok(bytes)
 }
 
@@ -92,8 +92,8 @@ pub(crate) fn missing_value() -> Result<Bytes, Failure> {
     let value = read_input("the value")?;
     if value.is_empty() {
         return missing(
-            "the value is missing, and standard input is empty, so nothing was changed. An empty value is written '', and - \
-             takes standard input whatever it holds",
+            "the value is missing and standard input is empty; nothing was changed. Pass '' for an empty value, or - \
+             to accept empty input",
         );
     }
     Ok(value.into())
@@ -107,13 +107,13 @@ pub(crate) fn input_as_file(what: &str) -> Result<File, Failure> {
 /// A file that can be read twice. What is none, such as a named pipe, is copied.
 pub(crate) fn open_file(path: &Path, what: &str) -> Result<File, Failure> {
     let name = path.display();
-    let failed = |error| Failure::usage(format!("reading {name}: {error}"));
+    let failed = |error| Failure::usage(format!("cannot read {name}: {error}"));
     let mut file = File::open(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.is_file() { Ok(file) } else { copied(&mut file, what, name) }
 }
 
 fn copied(input: &mut impl std::io::Read, what: &str, from: impl std::fmt::Display) -> Result<File, Failure> {
-    let failed = |error| Failure::new(format!("copying {what} from {from} to a temporary file: {error}"));
+    let failed = |error| Failure::new(format!("cannot copy {what} from {from} to a temporary file: {error}"));
     let mut file = tempfile::tempfile().map_err(failed)?;
     std::io::copy(input, &mut file).map_err(failed)?;
     std::io::Seek::rewind(&mut file).map_err(failed)?;
@@ -126,7 +126,7 @@ pub(crate) fn read_text(file: Option<&Path>, what: &str) -> Result<(String, Stri
         None => ("standard input".to_owned(), read_input(what)?),
         Some(file) => {
             let name = file.display().to_string();
-            let bytes = std::fs::read(file).map_err(|error| Failure::usage(format!("reading {name}: {error}")))?;
+            let bytes = std::fs::read(file).map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
             (name, bytes)
         }
     };
@@ -185,7 +185,7 @@ mod tests {
     fn members_are_ids_with_addresses() {
         assert_eq!(member("1=h1:9081"), Ok((1, "h1:9081".to_owned())));
         assert!(member("h1:9081").unwrap_err().contains("ID=HOST:PORT"));
-        assert!(member("one=h1:9081").unwrap_err().contains("no node id"));
+        assert!(member("one=h1:9081").unwrap_err().contains("not a valid node id"));
     }
 
     #[test]

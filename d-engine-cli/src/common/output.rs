@@ -16,13 +16,13 @@ use super::text::{hex, table};
 /// How answers are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// For people; `get` writes the value unchanged to a file or a pipe
+    /// Human-readable; `get` writes the raw value when its output is a file or a pipe
     #[default]
     Table,
-    /// One JSON object. Keys and values are strings; bytes that are no UTF-8 text are hexadecimal digits, and their name ends
-    /// with _hex, as in key_hex
+    /// One JSON object. Keys and values are strings; data that is not valid UTF-8 is hex-encoded in a field with the suffix _hex,
+    /// such as key_hex
     Json,
-    /// For scripts: fields separated by tabs, no heading, keys and values unchanged
+    /// For scripts: tab-separated fields, no header, raw keys and values
     Plain,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn progress_bar(total: u64, template: &str) -> Option<ProgressBar> {
 /// pipe, as `head` does, has what it wanted.
 pub(crate) fn written() -> Result<(), Failure> {
     let Some(why) = streams::failure() else { return Ok(()) };
-    let why = format!("standard output cannot be written: {why}. What was asked for is done; only the answer is lost");
+    let why = format!("cannot write to standard output: {why}. The command succeeded; only its output was lost");
     Err(Failure { exit: Exit::Unwritten, ..Failure::new(why) })
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn make_room_for(report: Option<&Path>) {
 pub(crate) fn write_report(path: &Path, page: &str) -> Result<(), String> {
     let written: io::Result<()> =
         if path == Path::new("-") { streams::data(page.as_bytes()) } else { std::fs::write(path, page) };
-    written.map_err(|error| format!("could not write the report {}: {error}", path.display()))
+    written.map_err(|error| format!("cannot write the report to {}: {error}", path.display()))
 }
 
 /// Puts bytes into a JSON object: as text under `name`, or under `name_hex` if they are none.

@@ -25,7 +25,7 @@ pub(crate) async fn until_ctrl_c(command: impl Future<Output = Result<(), Failur
     tokio::select! {
         ended = command => ended,
         interrupted = tokio::signal::ctrl_c() => {
-            interrupted.map_err(|error| Failure::new(format!("waiting for an interrupt: {error}")))
+            interrupted.map_err(|error| Failure::new(format!("cannot wait for Ctrl-C: {error}")))
         }
     }
 }

@@ -15,18 +15,18 @@ use crate::common::signals::until_ctrl_c;
 use crate::common::streams;
 use crate::common::text::readable;
 
-/// Runs a command once this process is elected, or shows who is; it has nothing to do with the leader of the cluster
+/// Runs a command after winning an application-level election, or shows the winner; unrelated to the Raft leader
 #[derive(Debug, Args)]
 #[command(after_help = "\
-As `d-engine lock`, which says more, but others see the value: for example the address of a service's first instance. In the command's
-environment are D_ENGINE_ELECTION_KEY and D_ENGINE_ELECTION_TOKEN.
+This works like `d-engine lock` (see its help), but also publishes a value, such as the address of a service's primary instance. The
+command's environment contains D_ENGINE_ELECTION_KEY and D_ENGINE_ELECTION_TOKEN.
 
   d-engine elect primary 10.0.0.7:80 ./serve --primary
-  d-engine elect primary                # shows the elected one, and each next one")]
+  d-engine elect primary                # prints the current winner and each later one")]
 pub(crate) struct Elect {
-    /// The election: any name without a slash
+    /// Name of the election; must not contain a slash
     name: String,
-    /// What others see if this process is elected; without it, the elected ones are shown until Ctrl-C
+    /// Value to publish if this process is elected; if omitted, prints each winner's value until Ctrl-C
     value: Option<OsString>,
     #[command(flatten)]
     spelling: Spelling,
@@ -68,7 +68,7 @@ fn show(leader: Option<&Leader>, format: Format) {
         }
         (None, Format::Json) => print(json!({ "token": null })),
         (Some(leader), _) => print(readable(&leader.value)),
-        (None, Format::Table) => print("(nobody is elected)"),
+        (None, Format::Table) => print("(no winner)"),
         (None, Format::Plain) => print(""),
     }
 }

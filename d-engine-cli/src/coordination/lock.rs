@@ -5,26 +5,26 @@ use clap::Args;
 use super::{Holding, Kind, hold};
 use crate::common::failure::Failure;
 
-/// Runs a command while it holds a lock, which one process in the cluster has at a time; others wait in order
+/// Runs a command while holding a cluster-wide lock; waiters acquire the lock in order
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Options stand before the command. The lease is renewed while the command runs, which gets all signals. If the lock is lost, as when the
-cluster is out of reach for longer than --ttl, the command is ended by SIGTERM, and by SIGKILL 10 seconds later.
+Options must come before the command. While the command runs, the lease is renewed and signals are forwarded to it. If the lock is
+lost, for example because the cluster is unreachable for longer than --ttl, the command receives SIGTERM, then SIGKILL after 10 seconds.
 
-In the command's environment:
-  D_ENGINE_LOCK_KEY     the key that exists as long as the lock is held
-  D_ENGINE_LOCK_TOKEN   the fencing token, which is larger than those of all earlier holders
+The command's environment contains:
+  D_ENGINE_LOCK_KEY     the key that exists while the lock is held
+  D_ENGINE_LOCK_TOKEN   the fencing token, which is greater than that of every earlier holder
 
-The exit code is the command's, or
-  125  the lock was not taken, or was lost
-  126  the command cannot be run
-  127  there is no such command
-  128  and the number of the signal that ended it
+The exit code is that of the command, or:
+  125    the lock was not acquired, or was lost
+  126    the command could not be executed
+  127    the command was not found
+  128+N  the command was terminated by signal N
 
   d-engine lock deploy ./deploy.sh --all
   d-engine lock --timeout 10 backup -- sh -c 'make backup'     # gives up after 10 s")]
 pub(crate) struct LockArguments {
-    /// The lock: any name without a slash
+    /// Name of the lock; must not contain a slash
     name: String,
     #[command(flatten)]
     holding: Holding,

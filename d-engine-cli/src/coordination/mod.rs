@@ -32,10 +32,10 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What is common to `lock` and `elect`.
 #[derive(Debug, Args)]
 pub(crate) struct Holding {
-    /// The command to run meanwhile, with its arguments; without one, until Ctrl-C
+    /// Command to run, with its arguments; if omitted, the lock or leadership is held until Ctrl-C
     #[arg(trailing_var_arg = true, value_hint = clap::ValueHint::CommandWithArguments)]
     command: Vec<OsString>,
-    /// Seconds after which others may have it when this process has died or cannot reach the cluster
+    /// Lease TTL in seconds: how soon another process can take over if this one dies or cannot reach the cluster
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1.0, 86_400.0), default_value = "10")]
     ttl: Duration,
     #[command(flatten)]
@@ -104,7 +104,7 @@ async fn claim_and_run(kind: Kind, name: &str, value: Bytes, holding: Holding) -
         signal = signals.end() => return Err(interrupted(&what, signal)),
     };
     if let Some(holder) = holder.filter(|_| client.output == Format::Table) {
-        print_error(format_args!("waiting for {what}, which is with {}", shown(&holder.value)));
+        print_error(format_args!("waiting for {what}, held by {}", shown(&holder.value)));
     }
     let mut interrupt = None;
     let given_up = async {
@@ -119,7 +119,7 @@ async fn claim_and_run(kind: Kind, name: &str, value: Bytes, holding: Holding) -
             Some(signal) => interrupted(&what, signal),
             None => {
                 let limit = client.timeout.unwrap_or_default().as_secs_f64();
-                Failure::new(format!("{what} did not become free within {limit} s")).next(look)
+                Failure::new(format!("timed out after {limit} s waiting for {what}")).next(look)
             }
         });
     };
@@ -160,11 +160,11 @@ impl Held {
         let (key, token, lease) = (shown(self.claim.key()), self.claim.token(), self.claim.lease());
         format.print(&key, format_args!("{key}\t{token}"), json!({ "key": key, "token": token, "lease": lease }));
         if format == Format::Table {
-            print_error(format_args!("held with fencing token {token}; interrupt to give it back"));
+            print_error(format_args!("acquired with fencing token {token}; press Ctrl-C to release"));
         }
         tokio::select! {
             _ = signals.end() => Ok(()),
-            why = self.lost() => Err(Failure::new(format!("{} is lost: {why}", self.what)).next("d-engine status")),
+            why = self.lost() => Err(Failure::new(format!("{} was lost: {why}", self.what)).next("d-engine status")),
         }
     }
 
@@ -177,7 +177,7 @@ impl Held {
         let why = loop {
             tokio::select! {
                 ended = child.ended() => {
-                    let status = ended.map_err(|error| Failure::new(format!("waiting for the command: {error}")))?;
+                    let status = ended.map_err(|error| Failure::new(format!("cannot wait for the command: {error}")))?;
                     let code = exit_code(status);
                     return if code == 0 { Ok(()) } else { Err(Failure::of_command(code)) };
                 }
@@ -186,19 +186,19 @@ impl Held {
             }
         };
         let program = name_of(command);
-        print_error(format_args!("{} is lost: {why}. Ending {program}", self.what));
+        print_error(format_args!("{} was lost: {why}. Terminating {program}", self.what));
         child.end().await;
-        Err(Failure::new(format!("{program} was ended, because {} was lost", self.what)).next("d-engine status"))
+        Err(Failure::new(format!("{program} was terminated because {} was lost", self.what)).next("d-engine status"))
     }
 
     /// Returns once another process may have it, and says why.
     async fn lost(&self) -> String {
         tokio::select! {
             biased;
-            () = self.claim.lost() => "its lease has ended, and another process may have it now".to_owned(),
+            () = self.claim.lost() => "its lease expired or was revoked, and another process may hold it now".to_owned(),
             () = self.claim.doubtful() => {
                 let ttl = self.ttl.as_secs_f64();
-                format!("no node has renewed its lease for {ttl} s, and another process may have it now")
+                format!("its lease could not be renewed for {ttl} s, and another process may hold it now")
             }
         }
     }

@@ -16,18 +16,18 @@ use crate::common::text::shown;
 #[command(group(ArgGroup::new("condition").required(true).args(["expect", "absent"])))]
 #[command(group(ArgGroup::new("change").required(true).args(["new", "delete"])))]
 pub(crate) struct Cas {
-    /// The key
+    /// Key to change
     key: OsString,
-    /// The value to set, or - for standard input
+    /// New value, or - for standard input
     #[arg(allow_negative_numbers = true)]
     new: Option<OsString>,
-    /// What the key must hold, or - for standard input
+    /// Value that the key must currently have, or - for standard input
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     expect: Option<OsString>,
-    /// The key must not exist
+    /// Requires that the key does not exist
     #[arg(long)]
     absent: bool,
-    /// Removes the key instead of setting it
+    /// Deletes the key instead of setting it
     #[arg(long)]
     delete: bool,
     #[command(flatten)]
@@ -40,7 +40,9 @@ pub(crate) async fn cas(arguments: Cas) -> Result<(), Failure> {
     let Cas { key, new, expect, spelling, client, .. } = arguments;
     let key = read_key(spelling, key)?;
     if [&new, &expect].iter().all(|value| value.as_ref().is_some_and(|value| value == "-")) {
-        return Err(Failure::usage("standard input can be one of the two values, not both").next("d-engine help cas"));
+        return Err(
+            Failure::usage("only one of the two values can be read from standard input").next("d-engine help cas")
+        );
     }
     let value = |argument: Option<OsString>| argument.map(|argument| spelling.value(argument)).transpose();
     let check = command_to_read(&key);
@@ -56,7 +58,7 @@ pub(crate) async fn cas(arguments: Cas) -> Result<(), Failure> {
     }
     let why = match &swapped.current {
         _ if succeeded => return Ok(()),
-        Some(current) => format!("not changed: the key holds {}", shown(current)),
+        Some(current) => format!("not changed: the current value is {}", shown(current)),
         None => "not changed: the key does not exist".to_owned(),
     };
     Err(Failure::no_match(why).next(check))

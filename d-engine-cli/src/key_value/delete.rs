@@ -15,15 +15,15 @@ use crate::common::output::Format;
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// The key, or with --prefix or --to the beginning of a range
+    /// Key to delete, or the start of the range with --prefix or --to
     key: OsString,
-    /// Every key that begins with KEY; with an empty one all keys
+    /// Deletes every key that starts with KEY; an empty KEY matches all keys
     #[arg(long, conflicts_with = "to")]
     prefix: bool,
-    /// Every key from KEY up to this one, which stays
+    /// Deletes every key from KEY up to, but not including, this key
     #[arg(long, value_name = "KEY")]
     to: Option<OsString>,
-    /// Shows what is removed
+    /// Prints the deleted keys and values
     #[arg(long)]
     prev: bool,
     #[command(flatten)]

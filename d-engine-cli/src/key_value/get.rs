@@ -17,15 +17,15 @@ use crate::common::text::readable;
 
 #[derive(Debug, Args)]
 pub(crate) struct Get {
-    /// The key, or with --prefix, --to or --from-key the beginning of a range
+    /// Key to read, or the start of the range with --prefix, --to or --from-key
     key: OsString,
-    /// Every key that begins with KEY; with an empty one all keys
+    /// Reads every key that starts with KEY; an empty KEY matches all keys
     #[arg(long, conflicts_with_all = ["to", "from_key"])]
     prefix: bool,
-    /// Every key from KEY up to this one, exclusive
+    /// Reads every key from KEY up to, but not including, this key
     #[arg(long, value_name = "KEY")]
     to: Option<OsString>,
-    /// Every key from KEY on
+    /// Reads every key greater than or equal to KEY
     #[arg(long)]
     from_key: bool,
     #[command(flatten)]

@@ -17,22 +17,22 @@ const SHOW: &str = "d-engine history show";
 pub(crate) enum History {
     /// Shows which revisions can be read
     Show(ClientArguments),
-    /// Keeps earlier revisions from now on, for `get --revision`, `range --revision` and `watch --from`
+    /// Starts keeping past revisions, for use by `get --revision`, `range --revision` and `watch --from`
     On {
-        /// Seconds that they are kept; without it, until `compact`
+        /// Retention time in seconds; by default revisions are kept until `compact` discards them
         #[arg(long, value_name = "SECONDS", value_parser = ttl)]
         keep: Option<Duration>,
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Gives up all earlier revisions, and keeps none from now on
+    /// Discards all past revisions and stops keeping new ones
     Off(ClientArguments),
 }
 
-/// Gives up the history before a revision, which itself can still be read
+/// Discards the history before a revision; that revision remains readable
 #[derive(Debug, Args)]
 pub(crate) struct Compact {
-    /// The revision
+    /// Oldest revision to keep
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     revision: u64,
     #[command(flatten)]
@@ -58,13 +58,15 @@ fn print(kept: &Kept, client: &ClientArguments) {
     let Kept { keep, first_revision, index, revision, .. } = *kept;
     let until = match keep {
         Some(Duration::ZERO) => "until they are compacted".to_owned(),
-        Some(keep) => format!("each for {} s at least", keep.as_secs_f64()),
+        Some(keep) => format!("for at least {} s", keep.as_secs_f64()),
         None => String::new(),
     };
     let people = match first_revision {
-        Some(first) if first < revision => format!("revisions {first} to {revision} can be read, {until}"),
-        Some(_) => format!("later revisions than {revision} can be read as well from now on, {until}"),
-        None => format!("no history is kept; the store is at revision {revision}"),
+        Some(first) if first < revision => {
+            format!("revisions {first} to {revision} are readable; revisions are kept {until}")
+        }
+        Some(_) => format!("history is on from revision {revision}; revisions are kept {until}"),
+        None => format!("history is off; the store is at revision {revision}"),
     };
     let json = json!({
         "keep_ms": keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)),

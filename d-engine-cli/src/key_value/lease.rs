@@ -22,42 +22,42 @@ const ELECTION: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lease {
-    /// Begins a lease
+    /// Creates a lease
     Grant {
-        /// Seconds that the lease lasts without a keep-alive
+        /// Time to live (TTL) in seconds; the lease expires unless it is renewed within this time
         #[arg(value_name = "SECONDS", value_parser = ttl)]
         ttl: Duration,
-        /// The lease's id; without it, one is chosen
+        /// Id for the lease; assigned automatically by default
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Ends a lease and removes its keys
+    /// Revokes a lease and deletes its keys
     Revoke(OfLease),
-    /// Gives a lease its whole time again
+    /// Renews a lease for its full TTL
     KeepAlive {
-        /// Repeats it until Ctrl-C or until the lease has ended
+        /// Keeps renewing until Ctrl-C, or until the lease expires or is revoked
         #[arg(long)]
         forever: bool,
         #[command(flatten)]
         lease: OfLease,
     },
-    /// Shows how much time a lease has left
+    /// Shows the remaining TTL of a lease
     Ttl {
-        /// Shows its keys
+        /// Also lists the keys attached to the lease
         #[arg(long)]
         keys: bool,
         #[command(flatten)]
         lease: OfLease,
     },
-    /// Lists the leases
+    /// Lists all leases
     List(ClientArguments),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct OfLease {
-    /// The lease
+    /// Id of the lease
     id: u64,
     #[command(flatten)]
     client: ClientArguments,
@@ -70,14 +70,14 @@ pub(crate) async fn lease(command: Lease) -> Result<(), Failure> {
             let (id, seconds) = (granted.id, granted.ttl.as_secs_f64());
             let json =
                 json!({ "id": id, "ttl_ms": ms(granted.ttl), "revision": granted.revision, "index": granted.index });
-            client.output.print(format_args!("lease {id}, {seconds} s"), id, json);
+            client.output.print(format_args!("granted lease {id} with a TTL of {seconds} s"), id, json);
             Ok(())
         }
         Lease::Revoke(OfLease { id, client }) => {
             let revoked = client.connect()?.lease_revoke(id).await.map_err(failed)?;
             let (keys, revision) = (revoked.keys, revoked.revision);
             let json = json!({ "keys": keys, "revision": revision, "index": revoked.index });
-            client.output.print(format_args!("ended, {keys} keys removed, revision {revision}"), keys, json);
+            client.output.print(format_args!("revoked, {keys} keys deleted, revision {revision}"), keys, json);
             Ok(())
         }
         Lease::KeepAlive { lease, forever } => until_ctrl_c(keep_alive(lease, forever)).await,
@@ -101,7 +101,7 @@ async fn keep_alive(OfLease { id, client }: OfLease, forever: bool) -> Result<()
                 ends_at = Instant::now().checked_add(kept.ttl + ELECTION);
                 let seconds = kept.ttl.as_secs_f64();
                 let json = json!({ "id": id, "ttl_ms": ms(kept.ttl), "revision": kept.revision, "index": kept.index });
-                client.output.print(format_args!("lease {id} lasts {seconds} s from now on"), seconds, json);
+                client.output.print(format_args!("renewed lease {id} for {seconds} s"), seconds, json);
                 kept.ttl / 3
             }
             // An election passes: until the lease ends, it has time left.
@@ -110,7 +110,7 @@ async fn keep_alive(OfLease { id, client }: OfLease, forever: bool) -> Result<()
                     && ends_at.is_some_and(|end| Instant::now() < end) =>
             {
                 if printed.as_ref() != Some(&error) {
-                    print_error(format_args!("{error}. Trying again until the lease has ended"));
+                    print_error(format_args!("{error}. Retrying until the lease expires"));
                     printed = Some(error);
                 }
                 RETRY_PAUSE
@@ -134,7 +134,7 @@ async fn time_to_live(OfLease { id, client }: OfLease, keys: bool) -> Result<(),
         "id": lease.id, "ttl_ms": lease.ttl_ms, "remaining_ms": lease.remaining_ms, "renewals": renewals,
         "key_count": count, "keys": json_keys(&lease.keys), "revision": found.revision, "index": found.index,
     });
-    let people = format_args!("{left} s of {whole} s left, {count} keys, kept alive {renewals} times");
+    let people = format_args!("{left} s of {whole} s left, {count} keys, renewed {renewals} times");
     client.output.print(people, left, json);
     match client.output {
         Format::Table => lease.keys.iter().for_each(|key| print(format_args!("  {}", readable(key)))),

@@ -28,22 +28,22 @@ use crate::common::text::shown;
 pub(crate) enum KeyValue {
     /// Sets a key
     Put(put::Put),
-    /// Reads a key, or with --prefix all keys that begin with it
+    /// Reads a key, or all keys with a prefix
     Get(get::Get),
-    /// Removes a key or a range of keys
+    /// Deletes a key or a range of keys
     #[command(visible_alias = "del")]
     Delete(delete::Delete),
-    /// Changes a key if it holds the expected value (compare and swap)
+    /// Changes a key only if it has the expected value (compare-and-swap)
     Cas(cas::Cas),
     /// Lists keys in order
     Range(range::RangeArguments),
-    /// Carries out a transaction: if all comparisons hold, then some operations, else others
+    /// Runs a transaction: one list of operations if all comparisons are true, another if not
     Txn(txn::TxnArguments),
-    /// Prints changes as they happen, or runs a command for each
+    /// Prints changes as they happen, or runs a command for each change
     Watch(watch::WatchArguments),
-    /// Writes keys and values as JSON lines, or for consul
+    /// Exports keys and values as JSON lines or in Consul's format
     Export(transfer::export::Export),
-    /// Sets the keys of a file that `export` or consul has written, or those of an etcd
+    /// Imports keys from a file written by `export` or Consul, or from etcd
     Import(transfer::import::Import),
 }
 
@@ -64,11 +64,11 @@ pub(crate) async fn key_value(command: KeyValue) -> Result<(), Failure> {
 /// How fresh an answer must be; by default it is linearizable.
 #[derive(Debug, Args)]
 pub(crate) struct Freshness {
-    /// Reads one node's own copy, which may be stale, instead of a linearizable read
+    /// Performs a local read on one node, which may be stale, instead of a linearizable read
     #[arg(long)]
     local: bool,
-    /// Reads by the leader's lease, without a round of messages; this trusts that clocks run at nearly the same rate (needs
-    /// raft.lease_reads on the nodes; without it the read is linearizable)
+    /// Performs a lease read, which skips the quorum round trip but assumes bounded clock drift. Falls back to a linearizable read
+    /// unless raft.lease_reads is set on the nodes
     #[arg(long, alias = "by-lease", conflicts_with = "local")]
     lease: bool,
 }

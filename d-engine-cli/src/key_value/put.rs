@@ -16,21 +16,21 @@ use crate::common::text::shown;
 
 #[derive(Debug, Args)]
 pub(crate) struct Put {
-    /// The key
+    /// Key to set
     key: OsString,
-    /// The value, or - for standard input; without it, standard input is the value unless it is empty
+    /// Value, or - for standard input; if omitted, the value is read from standard input and must not be empty
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Attaches the key to a lease: it is removed when the lease ends
+    /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_lease"])]
     lease: Option<u64>,
-    /// Removes the key after this many seconds, by a new lease for it alone
+    /// Deletes the key after this many seconds, by attaching it to a new lease
     #[arg(long, value_name = "SECONDS", value_parser = ttl, conflicts_with = "keep_lease")]
     ttl: Option<Duration>,
-    /// Leaves the key attached to its present lease; without any of these options it is detached
+    /// Keeps the key attached to its current lease; by default a put detaches it
     #[arg(long)]
     keep_lease: bool,
-    /// Shows the previous value
+    /// Prints the previous value
     #[arg(long)]
     prev: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(crate) async fn put(arguments: Put) -> Result<(), Failure> {
         people += &format!(", lease {lease}");
     }
     if let Some(prev) = prev {
-        people += &format!("\nbefore: {}", shown(&prev.value));
+        people += &format!("\nprevious value: {}", shown(&prev.value));
         json["prev"] = record_json(&prev, false);
     }
     client.output.print(people, revision, json);

@@ -21,13 +21,13 @@ const CHECK: &str = "d-engine status";
 
 #[derive(Debug, Args)]
 pub(crate) struct RangeArguments {
-    /// The keys that begin with this; without it, all
+    /// Lists only the keys with this prefix; all keys by default
     #[arg(conflicts_with_all = ["from", "to"])]
     prefix: Option<OsString>,
-    /// The first key
+    /// Start of the range, inclusive
     #[arg(long, value_name = "KEY")]
     from: Option<OsString>,
-    /// The end of the range, exclusive
+    /// End of the range, exclusive
     #[arg(long, value_name = "KEY")]
     to: Option<OsString>,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) struct RangeArguments {
 /// Which records of a range are listed, and how.
 #[derive(Debug, Args)]
 pub(super) struct Listing {
-    /// Begins after this key: the next page, if it is the last key of the one before
+    /// Starts after this key; pass the last key of a page to get the next page
     #[arg(long, value_name = "KEY")]
     after: Option<OsString>,
     /// Maximum number of records; 1000 by default
@@ -49,10 +49,10 @@ pub(super) struct Listing {
     /// Lists in descending order
     #[arg(long)]
     reverse: bool,
-    /// Only counts the keys
+    /// Prints only the number of keys
     #[arg(long, alias = "count-only", conflicts_with_all = ["keys_only", "reverse", "limit", "after"])]
     pub(super) count: bool,
-    /// As the store was at this revision; `history on` keeps them
+    /// Reads the store at this past revision; requires `history on`
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) revision: Option<u64>,
     #[command(flatten)]
@@ -118,7 +118,7 @@ impl Listing {
             let at = at.map(|revision| format!(" --revision {revision}")).unwrap_or_default();
             let next = format!("{}{flags}{limit}{at}{}", command_for(&keys), freshness.flag());
             let next = client.with_endpoints(next);
-            print_error(format_args!("there are more than {}; the next ones: {next}", records.len()));
+            print_error(format_args!("showing the first {} keys; for the next page, run: {next}", records.len()));
         }
         Ok(records.len() as u64)
     }

@@ -18,7 +18,7 @@ pub(super) fn print_records(records: &[KvRecord], keys_only: bool) {
     let rows: Vec<_> = records.iter().map(row).collect();
     print_table(&heading[..columns], &rows);
     if rows.iter().flatten().any(|cell| cell.ends_with('…')) {
-        print_error("long keys and values are cut; -o json and -o plain show them whole");
+        print_error("long keys and values are truncated; use -o json or -o plain to see them in full");
     }
 }
 
@@ -58,6 +58,6 @@ fn print_lines<'a>(lines: impl Iterator<Item = (&'a Bytes, Option<&'a Bytes>)>) 
         print_bytes(&[&key[..], separator, value, b"\n"].concat());
     }
     if is_ambiguous {
-        print_error("some keys or values hold tabs or line breaks themselves; -o json tells them apart");
+        print_error("some keys or values contain tabs or line breaks; use -o json for unambiguous output");
     }
 }

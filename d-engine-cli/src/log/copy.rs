@@ -21,7 +21,8 @@ impl View {
     ) -> Result<Self, Error> {
         let reading = |error| Error::io(format!("reading the directory {}", dir.display()), error);
         if !dir.join("LOCK").exists() {
-            let what = format!("{} holds no log of the {engine} engine: it has no LOCK", dir.display());
+            let what =
+                format!("{} does not contain a log of the {engine} engine: there is no LOCK file", dir.display());
             return Err(Error::invalid(what));
         }
         let Some(_lock) = ReadOnlyDisk.try_lock(&dir.join("LOCK")).map_err(reading)? else {
@@ -89,7 +90,7 @@ async fn read_all<L: LogStore>(log: &L) -> Result<(), Error> {
     while next <= last {
         let entries = log.get_entries(next..=last.min(next + CHUNK - 1)).await?;
         if entries.is_empty() {
-            let place = format!("the log shows {last} as its last index, and nothing at {next}");
+            let place = format!("the log's last index is {last}, but entry {next} is missing");
             return Err(Error::Corrupt { place, indexes: Some(next..=last) });
         }
         next += entries.len() as u64;

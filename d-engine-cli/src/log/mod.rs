@@ -19,22 +19,22 @@ use view::View;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Log {
-    /// Shows segments, index ranges, terms, the purge boundary, the hard state, and what is damaged
+    /// Shows segments, index ranges, terms, the purge boundary, the hard state and any corruption
     Inspect(Target),
-    /// Reads and verifies every entry; the exit code is 1 if anything is damaged
+    /// Reads and verifies every entry; exits with 1 if anything is corrupt
     Check(Target),
 }
 
 /// What to read, and how to print.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The data directory of a node, or the directory of its log
+    /// Data directory of a node, or its log directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Storage engine of the log; found out by default. The data may be on another one
+    /// Storage engine of the log, which may differ from that of the state machine; detected by default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -61,9 +61,9 @@ fn damage(view: &View) -> Option<String> {
     let first = view.damage.first()?;
     let places = match view.damage.len() {
         1 => "in one place".to_owned(),
-        places => format!("in {} places, of which the first is", thousands(places as u64)),
+        places => format!("in {} places, starting with", thousands(places as u64)),
     };
-    Some(format!("{} is damaged {places}: {first}", view.dir.display()))
+    Some(format!("{} is corrupt {places}: {first}", view.dir.display()))
 }
 
 async fn read(target: &Target) -> Result<View, Failure> {
@@ -76,7 +76,8 @@ async fn read(target: &Target) -> Result<View, Failure> {
     available(engine)?;
     View::read(engine, &dir).await.map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
-            "{} belongs to a node that runs: what it is writing would look like damage; stop it, or look at a copy",
+            "{} is in use by a running node, whose incomplete writes would look like corruption; stop the node, or \
+             inspect a copy",
             dir.display()
         ))
         .next("d-engine status"),

@@ -34,7 +34,7 @@ pub(super) fn view(view: &View, format: Format) {
     }
     if !damage.is_empty() {
         print("");
-        print("DAMAGE");
+        print("CORRUPTION");
         damage.iter().for_each(print);
     }
 }
@@ -56,9 +56,9 @@ pub(super) fn check(view: &View, format: Format) {
         }
         Format::Table => {
             if let (true, Some(log)) = (view.damage.is_empty(), &view.log) {
-                print(format!("every byte that counts was read and is sound; {}", extent(log)));
+                print(format!("no corruption found; {}", extent(log)));
             } else if view.damage.is_empty() {
-                print("nothing was ever stored here");
+                print("the log has never been written to");
             }
             view.damage.iter().for_each(print);
         }

@@ -68,7 +68,9 @@ fn verdict(view: &ClusterView) -> [String; 2] {
     let why = match (view.leader(), view.summary()) {
         (Some(leader), Ok(_)) => {
             let (node, term, needed) = (leader.node, leader.term, view.quorum());
-            format!("node {node} leads in term {term}; {healthy} of {voters} voters take part, {needed} needed")
+            format!(
+                "node {node} leads in term {term}; {healthy} of {voters} voters are active, and a quorum needs {needed}"
+            )
         }
         (_, Ok(why) | Err(why)) => why,
     };
@@ -79,13 +81,13 @@ fn load(load: &ClusterLoad, past: &Past, width: usize) -> Vec<String> {
     let rate = |rate: Option<f64>| rate.map_or_else(|| "-".to_owned(), |rate| format!("{} /s", rounded(rate)));
     let time = |micros: Option<u64>| micros.map_or_else(|| "-".to_owned(), duration);
     let commit = match load.commit_micros_p99 {
-        Some(p99) => format!("{}, 99 % within {}", time(load.commit_micros_p50), duration(p99)),
+        Some(p99) => format!("p50 {}, p99 {}", time(load.commit_micros_p50), duration(p99)),
         None => time(load.commit_micros_p50),
     };
     let figures: [(&str, String, Figure); 3] = [
         ("Writes", rate(load.writes_per_s), |load| load.writes_per_s),
         ("Reads", rate(load.reads_per_s), |load| load.reads_per_s),
-        ("To commit", commit, |load| load.commit_micros_p50.map(|micros| micros as f64)),
+        ("Commit", commit, |load| load.commit_micros_p50.map(|micros| micros as f64)),
     ];
     let plot_width = width.saturating_sub(FIGURE_WIDTH);
     let line = |(name, value, figure): (&str, String, _)| {
@@ -98,7 +100,7 @@ fn load(load: &ClusterLoad, past: &Past, width: usize) -> Vec<String> {
 /// A line for each node; what is unusual about one stands below it.
 fn nodes(view: &ClusterView) -> Vec<String> {
     let rows: Vec<Vec<String>> = view.nodes.iter().map(cells).collect();
-    let mut rows = table(&["NODE", "ROLE", "BEHIND", "SYNC", "ADDRESS"], &rows).into_iter();
+    let mut rows = table(&["NODE", "ROLE", "BEHIND", "FSYNC", "ADDRESS"], &rows).into_iter();
     let mut lines: Vec<String> = rows.next().map(|heading| faint().apply_to(heading).to_string()).into_iter().collect();
     for (row, node) in rows.zip(&view.nodes) {
         let style = match node.status() {
@@ -120,12 +122,12 @@ fn cells(node: &NodeView) -> Vec<String> {
     let id = node.node.map_or_else(|| "?".to_owned(), |node| node.to_string());
     let Some(status) = node.status() else {
         let silent = node.silent_for_ms.map_or_else(|| "-".to_owned(), |ms| format!("silent {}", duration(ms * 1000)));
-        return vec![id, "no answer".to_owned(), silent, "-".to_owned(), node.address.clone()];
+        return vec![id, "unreachable".to_owned(), silent, "-".to_owned(), node.address.clone()];
     };
     let behind = match (node.behind, status.receiving) {
         (_, Some(snapshot)) => format!("snapshot {} %", 100 * snapshot.done / snapshot.total.max(1)),
         _ if status.role == "leader" => "-".to_owned(),
-        (Some(_), _) if node.is_in_step => "in step".to_owned(),
+        (Some(_), _) if node.is_in_step => "up to date".to_owned(),
         (Some(behind), _) => thousands(behind),
         (None, _) => "-".to_owned(),
     };
@@ -220,16 +222,16 @@ mod tests {
 d-engine  cluster 8f3a2b1c
 
 May lose no more nodes
-Node 1 leads in term 5; 2 of 3 voters take part, 2 needed
+Node 1 leads in term 5; 2 of 3 voters are active, and a quorum needs 2
 
 Writes     -
 Reads      -
-To commit  -
+Commit     -
 
-NODE  ROLE       BEHIND       SYNC  ADDRESS
-1     leader     -            -     10.0.0.1:9081
-2     follower   in step      -     10.0.0.2:9081
-3     no answer  silent 42 s  -     10.0.0.3:9081
+NODE  ROLE         BEHIND       FSYNC  ADDRESS
+1     leader       -            -      10.0.0.1:9081
+2     follower     up to date   -      10.0.0.2:9081
+3     unreachable  silent 42 s  -      10.0.0.3:9081
       it refuses\\x1b[2J connections
 
     90 s ago  node 1 leads in term 5";

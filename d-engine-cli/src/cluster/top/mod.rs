@@ -25,10 +25,10 @@ const PATIENCE: Duration = Duration::from_millis(300);
 /// Of lines for a pipe.
 const WIDTH_MAX: usize = 200;
 
-/// Shows the cluster live: who leads, who is behind, how many more nodes may fail, load, last events; `q` ends it
+/// Shows a live view of the cluster: leader, replication lag, fault tolerance, load and recent events; press `q` to quit
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Looks for a second, prints what it saw, and ends. So it does anyway if standard output is no terminal, or a dumb one
+    /// Samples for one second, prints the result and exits. This is the default if standard output is not an interactive terminal
     #[arg(long)]
     once: bool,
     #[command(flatten)]

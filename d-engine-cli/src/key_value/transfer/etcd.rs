@@ -27,31 +27,34 @@ const KUBERNETES_KEY: &[u8] = b"/namespaces/kube-system";
 /// Other stores to import from.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Store {
-    /// Copies the keys and leases of a running etcd, or of its snapshot
+    /// Imports keys and leases from a running etcd cluster or an etcd snapshot
     Etcd(Box<Etcd>),
 }
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("input").required(true)), after_help = "\
-d-engine import etcd --from http://127.0.0.1:2379
-d-engine import etcd --snapshot backup.db --prefix /service/
+Examples:
+  d-engine import etcd --from http://127.0.0.1:2379
+  d-engine import etcd --snapshot backup.db --prefix /service/
 
-Everything is read and checked before the first key is set. Leases keep their ids and begin their time to live anew. Revisions, history,
-users and roles are not copied: stop etcd's clients before, and restart them afterwards. --endpoints and --tls-… describe the target.")]
+All data is read and validated before the first key is written. Leases keep their ids and restart with their full TTL. Revisions,
+history, users and roles are not copied, so stop etcd's clients before the import and restart them afterwards. --endpoints and the
+--tls-* flags refer to the target cluster.")]
 pub(crate) struct Etcd {
-    /// Client URLs of a running etcd, separated by commas
+    /// Comma-separated client URLs of a running etcd cluster
     #[arg(long, group = "input", value_name = "URL,…", value_delimiter = ',')]
     from: Vec<String>,
-    /// A file of `etcdctl snapshot save`, or member/snap/db of a stopped etcd; - is standard input
+    /// File written by `etcdctl snapshot save`, or member/snap/db of a stopped etcd; - reads standard input
     #[arg(long, group = "input", value_name = "FILE")]
     snapshot: Option<PathBuf>,
-    /// Copies only the keys that begin with this, and their leases
+    /// Imports only the keys with this prefix, and their leases
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Imports although the target has keys (within --prefix): those that etcd has too are replaced, the others stay
+    /// Imports even if the target already has keys (under --prefix); keys that also exist in etcd are overwritten, and others are
+    /// kept
     #[arg(long)]
     overwrite: bool,
-    /// Reads and checks everything, and changes nothing
+    /// Reads and validates the data without writing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -65,25 +68,26 @@ pub(crate) struct Etcd {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Options for --from, as in etcdctl")]
 struct EtcdctlArguments {
-    /// The authorities that sign etcd's certificates
+    /// CA certificates for verifying etcd
     #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate of this client, if etcd demands one
+    /// Client certificate, if etcd requires one
     #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The certificate's private key
+    /// Private key for the client certificate
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Accepts any certificate of etcd
+    /// Skips verification of etcd's certificate
     #[arg(long)]
     insecure_skip_tls_verify: bool,
-    /// A user of etcd; a missing password is asked for
+    /// etcd user name; prompts for the password if none is given
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
-    /// The user's password. Prefer the variable: every user of this machine can see arguments
+    /// Password of the etcd user. Prefer the environment variable, because other users of this machine can see command-line
+    /// arguments
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// Deadline of each request to etcd in seconds; 30 by default
+    /// Timeout for each request to etcd in seconds; 30 by default
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0.001, 86_400.0))]
     command_timeout: Option<Duration>,
 }
@@ -137,7 +141,7 @@ fn name_and_password(user: String, password: Option<String>) -> Result<(String, 
     }
     let terminal = console::Term::stderr();
     if !terminal.is_term() || !std::io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("the password of {user} is missing; set ETCDCTL_PASSWORD")).next(HELP));
+        return Err(Failure::usage(format!("no password was given for {user}; set ETCDCTL_PASSWORD")).next(HELP));
     }
     let password = terminal.write_str("Password: ").and_then(|()| terminal.read_secure_line()).or_try(HELP)?;
     Ok((user, password))
@@ -175,7 +179,8 @@ async fn write(import: Import) -> Result<Summary, Failure> {
     let bar = bar("writing", summary.keys);
     import.run(|keys| bar.set_position(keys)).await.map_err(|error| {
         let (written, keys) = (thousands(bar.position()), thousands(summary.keys));
-        let failure = Failure::new(format!("{error}. The import is incomplete, after {written} of {keys} keys"));
+        let failure =
+            Failure::new(format!("{error}. The import is incomplete: it stopped after {written} of {keys} keys"));
         // Other transactions were in flight, whatever became of the one that failed.
         Failure { exit: Exit::Unknown, ..failure.next(OVERWRITE) }
     })?;
@@ -212,11 +217,12 @@ fn nothing_imported(error: &ImportError) -> Failure {
 /// How the copy differs from etcd.
 fn notes(summary: Summary, has_hash: bool, is_kubernetes: bool) -> Vec<String> {
     let Summary { expired_keys, shortened_leases, .. } = summary;
-    let kubernetes = "Kubernetes' resource versions start again: restart the API servers, then every controller, scheduler and kubelet";
+    let kubernetes =
+        "Kubernetes resource versions are reset; restart the API servers, then every controller, scheduler and kubelet";
     let notes = [
-        (!has_hash, "the file has no hash, so damage within a key or a value would go unnoticed"),
-        (expired_keys > 0, &format!("{} keys are left out, because their leases have ended", thousands(expired_keys))),
-        (shortened_leases > 0, &format!("{} leases are shortened to ten years", thousands(shortened_leases))),
+        (!has_hash, "the file has no hash, so corruption inside a key or a value cannot be detected"),
+        (expired_keys > 0, &format!("skipped {} keys whose leases have expired", thousands(expired_keys))),
+        (shortened_leases > 0, &format!("the TTL of {} leases was capped at ten years", thousands(shortened_leases))),
         (true, "revisions, history, users and roles are not copied; restart clients that remember a revision"),
         (is_kubernetes, kubernetes),
     ];
@@ -236,7 +242,7 @@ fn report(summary: Summary, notes: &[String], dry_run: bool, format: Format) {
     });
     let (keys, leases) = (thousands(summary.keys), thousands(summary.leases));
     let done = if dry_run { "can be imported" } else { "imported" };
-    let line = format!("{keys} keys and {leases} leases {done}, as of etcd's revision {}", summary.source_revision);
+    let line = format!("{keys} keys and {leases} leases {done}, as of etcd revision {}", summary.source_revision);
     format.print(line, summary.keys, json);
     if format != Format::Json {
         notes.iter().for_each(|note| print_error(format_args!("note: {note}")));

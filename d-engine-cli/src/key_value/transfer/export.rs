@@ -21,30 +21,32 @@ use crate::key_value::Freshness;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Examples:
   d-engine export > all.jsonl
   d-engine export config/ --file config.jsonl
   d-engine export config/ --consul | consul kv import -
 
-One line for each key: {\"key\":\"colour\",\"value\":\"blue\"}. Bytes that are no UTF-8 text are in base64, and their name ends with _base64.
+The output has one line per key: {\"key\":\"colour\",\"value\":\"blue\"}. Data that is not valid UTF-8 is base64-encoded in a field
+with the suffix _base64.
 
-Keys with a lease are left out: they belong to processes that run now, such as locks and registered services. With --leased they are
-written too, and an import makes them keys that stay.
+Keys attached to a lease, such as locks and service registrations, are skipped because they belong to running processes. With --leased
+they are exported too, and become permanent keys when imported.
 
-The keys are read page by page while others write, unless --revision names a moment, which needs `d-engine history on`.
-`d-engine snapshot save` has the state of one moment in any case, with all leases.")]
+Keys are read page by page, so concurrent writes can make the export inconsistent. For a consistent export, pass --revision, which
+requires `d-engine history on`. `d-engine snapshot save` is always consistent and includes leases.")]
 pub(crate) struct Export {
-    /// The keys that begin with this; without it, all
+    /// Exports only the keys with this prefix; all keys by default
     prefix: Option<OsString>,
-    /// Writes this file, which gets its name once it is whole; without it, or with -, standard output
+    /// Output file, which appears only once it is complete; standard output if omitted or -
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Writes what `consul kv import` reads
+    /// Writes the format that `consul kv import` reads
     #[arg(long)]
     consul: bool,
-    /// Also writes keys that have a lease, without the lease
+    /// Includes keys that are attached to a lease, but not the leases themselves
     #[arg(long)]
     leased: bool,
-    /// As the store was at this revision; `history on` keeps them
+    /// Exports the store at this past revision; requires `history on`
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
     #[command(flatten)]
@@ -68,7 +70,7 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
             written.write_all(&connection, range, &mut BufWriter::new(StandardOutput)).await?;
         }
         Some(path) => {
-            let failed = |error: io::Error| Failure::new(format!("writing {}: {error}", path.display()));
+            let failed = |error: io::Error| Failure::new(format!("cannot write {}: {error}", path.display()));
             let mut whole = BufWriter::new(beside(path).map_err(failed)?);
             written.write_all(&connection, range, &mut whole).await?;
             let whole = whole.into_inner().map_err(|error| failed(error.into_error()))?;
@@ -80,7 +82,10 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
     }
     let Written { keys, left_out, revision, .. } = written;
     if left_out > 0 {
-        print_error(format_args!("{} keys with a lease are left out; --leased writes them too", thousands(left_out)));
+        print_error(format_args!(
+            "skipped {} keys that are attached to a lease; use --leased to include them",
+            thousands(left_out)
+        ));
     }
     let json = json!({ "keys": keys, "left_out": left_out, "revision": revision });
     client.output.print(format_args!("{} keys, revision {revision}", thousands(keys)), keys, json);
@@ -151,7 +156,7 @@ impl Written {
     fn written(&mut self, to: &mut impl Write, key: &Bytes, value: &Bytes) -> Result<bool, Failure> {
         let text = if self.consul {
             let object = consul_object(key, value).ok_or_else(|| {
-                let why = format!("the key {} is no text, and consul has no such keys", shown(key));
+                let why = format!("the key {} is not valid UTF-8, which Consul requires", shown(key));
                 Failure::new(why).next("d-engine export")
             })?;
             object.map(|object| format!("{}\t{object}", if self.keys == 0 { "[\n" } else { ",\n" }))
@@ -159,7 +164,7 @@ impl Written {
             line(key, value).map(|line| line + "\n")
         };
         self.keys += 1;
-        put(to, &text.map_err(|error| Failure::new(format!("writing the key {}: {error}", shown(key))))?)
+        put(to, &text.map_err(|error| Failure::new(format!("cannot write the key {}: {error}", shown(key))))?)
     }
 }
 
@@ -172,6 +177,6 @@ fn is_read(written: io::Result<()>) -> Result<bool, Failure> {
     match written {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::new(format!("the keys cannot be written: {error}"))),
+        Err(error) => Err(Failure::new(format!("cannot write the keys: {error}"))),
     }
 }

@@ -74,7 +74,7 @@ pub(super) fn read(
 ) -> Result<(), String> {
     let mut beginning = Vec::new();
     let read = input.by_ref().take(MARK.len() as u64).read_to_end(&mut beginning);
-    read.map_err(|error| format!("reading {name}: {error}"))?;
+    read.map_err(|error| format!("cannot read {name}: {error}"))?;
     if text::is_utf16(&beginning) {
         return Err(format!("{name} {}", text::UTF16));
     }
@@ -94,9 +94,9 @@ fn described(name: &str, error: &serde_json::Error) -> String {
     let place = format!(" at line {line} column {column}");
     let what = text.strip_suffix(&place).unwrap_or(&text);
     let hint = match error.classify() {
-        Category::Io => return format!("reading {name}: {text}"),
-        Category::Eof => "; the rest of the file is missing",
-        Category::Syntax if what.contains("unicode") => "; the file is no UTF-8 text, save it as UTF-8",
+        Category::Io => return format!("cannot read {name}: {text}"),
+        Category::Eof => "; the file is truncated",
+        Category::Syntax if what.contains("unicode") => "; the file is not valid UTF-8, so save it as UTF-8",
         _ => "",
     };
     format!("{name}:{line}:{column}: {what}{hint}")
@@ -152,7 +152,7 @@ impl Object {
     fn pair(self) -> Result<Pair, String> {
         if self.kvs.is_some() {
             let convert = "jq -c '.kvs[] | {key_base64: .key, value_base64: .value}'";
-            return Err(format!("this is what etcdctl writes; convert it first: {convert}"));
+            return Err(format!("this is etcdctl output; convert it first: {convert}"));
         }
         let key = bytes("key", self.key, self.key_base64, self.key_hex)?;
         let value = match self.is_of_consul {
@@ -174,11 +174,11 @@ fn bytes(name: &str, text: Option<String>, base64: Option<String>, hex: Option<S
         (None, Some(digits), None) => BASE64
             .decode(digits.trim())
             .map(Bytes::from)
-            .map_err(|error| format!("the {name} is no base64: {}", error.to_string().trim_end_matches('.'))),
+            .map_err(|error| format!("the {name} is not valid base64: {}", error.to_string().trim_end_matches('.'))),
         (None, None, Some(digits)) => from_hex(digits.as_bytes())
             .map(Bytes::from)
-            .ok_or_else(|| format!("{name}_hex is no even number of digits")),
-        (None, None, None) => Err(format!("the {name} is missing: \"{name}\" for text, or \"{name}_base64\"")),
+            .ok_or_else(|| format!("{name}_hex is not an even number of hexadecimal digits")),
+        (None, None, None) => Err(format!("the {name} is missing: expected \"{name}\" or \"{name}_base64\"")),
         _ => Err(format!("the {name} is given twice")),
     }
 }
@@ -241,12 +241,12 @@ mod tests {
         let good = "{\"key\":\"a\",\"value\":\"1\"}\n";
         let cases: [(&[u8], &str); 10] = [
             (b"{\"key\":\"b\"}", "2:11: the value is missing"),
-            (b"{\"value\":\"b\"}", "the key is missing: \"key\" for text, or \"key_base64\""),
+            (b"{\"value\":\"b\"}", "the key is missing: expected \"key\" or \"key_base64\""),
             (b"{\"key\":\"b\",\"value\":5}", "2:21: invalid type: integer `5`, expected a string"),
-            (b"{\"key\":\"b\",\"value\":\"1", "the rest of the file is missing"),
+            (b"{\"key\":\"b\",\"value\":\"1", "the file is truncated"),
             (b"key,value", "2:1: expected value"),
             (b"\"text\"", "expected an object such as {\"key\":\"colour\",\"value\":\"blue\"}"),
-            (b"{\"key\":\"b\",\"value_base64\":\"?\"}", "the value is no base64"),
+            (b"{\"key\":\"b\",\"value_base64\":\"?\"}", "the value is not valid base64"),
             (b"{\"key\":\"b\",\"key_hex\":\"61\",\"value\":\"\"}", "the key is given twice"),
             (b"{\"key\":\"k\xe4se\",\"value\":\"\"}", "save it as UTF-8"),
             (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}]}", "etcdctl"),

@@ -32,23 +32,24 @@ const IN_FLIGHT_MAX: usize = 8;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Examples:
   d-engine import all.jsonl
   consul kv export config/ | d-engine import --strip-prefix config/ --prefix app/ -
 
-It reads what `d-engine export` and `consul kv export` write. The whole file is checked before the first key is set. Up to 128 keys are
-set at once; a larger file takes several transactions, so others can see a part of it. Other keys stay as they are. If it is interrupted,
-repeat it: it sets the same keys again. Imported keys have no lease.")]
+The input is the output of `d-engine export` or `consul kv export`. The whole file is validated before the first key is written. Each
+transaction writes up to 128 keys, so other clients can see a larger import while it is incomplete. Keys that are not in the file are
+left unchanged, and imported keys have no lease. The import is idempotent: if it is interrupted, run it again.")]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Import {
     #[cfg(feature = "etcd")]
     #[command(subcommand)]
     store: Option<super::etcd::Store>,
-    /// The file; without it, or with -, standard input
+    /// File to import; standard input if omitted or -
     file: Option<PathBuf>,
-    /// Puts this in front of every key
+    /// Adds this prefix to every key
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// Takes this from the beginning of every key; all of them must have it
+    /// Removes this prefix from every key; all keys must start with it
     #[arg(long, value_name = "PREFIX")]
     strip_prefix: Option<OsString>,
     #[command(flatten)]
@@ -67,7 +68,7 @@ struct Move {
 impl Move {
     fn moved(&self, key: &Bytes) -> Result<Bytes, String> {
         let rest = key.strip_prefix(&self.from[..]).ok_or_else(|| {
-            format!("the key {} does not begin with {}, as --strip-prefix says", shown(key), shown(&self.from))
+            format!("the key {} does not start with {} (--strip-prefix)", shown(key), shown(&self.from))
         })?;
         let key = Bytes::from([&self.to[..], rest].concat());
         let command = KvCommand::Delete { key: key.clone() };
@@ -94,7 +95,7 @@ pub(crate) async fn import(arguments: Import) -> Result<(), Failure> {
         bar.finish_and_clear();
     }
     let (transactions, revision) = imported?;
-    reader.await.map_err(|error| Failure::new(format!("reading the file: {error}")))?.map_err(Failure::new)?;
+    reader.await.map_err(|error| Failure::new(format!("cannot read the file: {error}")))?.map_err(Failure::new)?;
     // A session that stays open is evicted one day.
     let _ = connection.close_session().await;
     let json = json!({ "keys": keys, "transactions": transactions, "revision": revision });
@@ -106,7 +107,7 @@ fn open(path: Option<&Path>) -> Result<(String, File), Failure> {
     const WHAT: &str = "the keys";
     let Some(path) = path.filter(|path| *path != Path::new("-")) else {
         if std::io::stdin().is_terminal() {
-            return Err(Failure::usage("the file is missing").next("d-engine import FILE"));
+            return Err(Failure::usage("no input file was given").next("d-engine import FILE"));
         }
         return Ok(("standard input".to_owned(), input_as_file(WHAT)?));
     };
@@ -127,17 +128,17 @@ async fn checked(name: String, mut file: File, how: Move) -> Result<(File, u64),
             keys += 1;
             how.moved(&pair.key).map(drop)
         })?;
-        file.rewind().map_err(|error| format!("reading {name}: {error}"))?;
+        file.rewind().map_err(|error| format!("cannot read {name}: {error}"))?;
         Ok((file, keys))
     });
-    let checked = checked.await.map_err(|error| Failure::new(format!("reading the file: {error}")))?;
+    let checked = checked.await.map_err(|error| Failure::new(format!("cannot read the file: {error}")))?;
     checked.map_err(|why: String| Failure::usage(format!("{why}. Nothing was imported")).next("d-engine help import"))
 }
 
 /// Ends early if nobody takes the batches any more.
 fn read_batches(name: &str, file: &File, how: &Move, sender: Sender<Vec<Pair>>) -> Result<(), String> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    let send = |batch| sender.blocking_send(batch).map_err(|_| "the import has ended".to_owned());
+    let send = |batch| sender.blocking_send(batch).map_err(|_| "the import was stopped".to_owned());
     read(name, file, &mut |Pair { key, value }| {
         let key = how.moved(&key)?;
         let len = key.len() + value.len();
@@ -175,10 +176,13 @@ async fn write(
         };
         while must_wait(&writes, &in_flight) {
             let Some(written) = writes.join_next().await else { break };
-            let written = written.map_err(|error| Failure::new(format!("importing: {error}")))?;
+            let written = written.map_err(|error| Failure::new(format!("the import failed: {error}")))?;
             let (batch, revision) = written.map_err(|failure| {
-                let why =
-                    format!("{}. {} keys were imported before; repeat the import then", failure.why, thousands(done));
+                let why = format!(
+                    "{}. {} keys were imported before the failure; fix the cause and run the import again",
+                    failure.why,
+                    thousands(done)
+                );
                 Failure { why, ..failure }
             })?;
             for pair in batch.iter() {

@@ -17,22 +17,22 @@ use crate::common::input::read_text;
 use crate::common::output::{Format, print};
 use crate::common::text::shown;
 
-const FORM: &str = r#"The text has up to three parts, in this order; # begins a comment, except within a word:
+const FORM: &str = r#"A transaction has up to three sections, in this order. A # starts a comment, except inside a word.
 
-  if                              # all of these must hold; without this part, they do
-    value  alice = "10"           # also != < >; of a key that does not exist, no value holds
+  if                              # all comparisons must be true; without this section, `then` always runs
+    value  alice = "10"           # also != < >; always false if the key does not exist
     version alice > 0             # also create, mod (revisions) and lease; 0 if the key does not exist
     exists bob
     absent lock
   then
-    put alice 7                   # and: lease ID, ttl SECONDS or keep-lease; prev prints the record before
+    put alice 7                   # options: lease ID, ttl SECONDS or keep-lease; prev prints the previous record
     put bob 3 prev
-    delete tmp                    # or: delete prefix tmp/, delete range a b; and: prev
+    delete tmp                    # or: delete prefix tmp/, delete range a b; option: prev
   else
-    get alice                     # or: range prefix user/, range a b; and: limit N
+    get alice                     # or: range prefix user/, range a b; option: limit N
 
-Keys and values are words, or stand in quotes: in 'single' ones everything means itself, in "double" ones \n \t \r \\ \" and
-\xNN mean what they do elsewhere.
+Keys and values are bare words or quoted strings. Text in 'single quotes' is literal. Text in "double quotes" supports the escapes
+\n \t \r \\ \" and \xNN.
 
   d-engine txn transfer.txt
   printf 'if\n absent lock\nthen\n put lock me\nelse\n get lock\n' | d-engine txn"#;
@@ -40,7 +40,7 @@ Keys and values are words, or stand in quotes: in 'single' ones everything means
 #[derive(Debug, Args)]
 #[command(after_help = FORM)]
 pub(crate) struct TxnArguments {
-    /// The file with the text; without it, or with -, standard input
+    /// File that contains the transaction; standard input if omitted or -
     file: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArguments,
@@ -58,20 +58,20 @@ pub(crate) async fn txn(arguments: TxnArguments) -> Result<(), Failure> {
         Format::Plain => decided.results.iter().for_each(print_result),
         Format::Table => {
             let what = if decided.succeeded { "then" } else { "else" };
-            print(format_args!("carried out `{what}`, revision {}", decided.revision));
+            print(format_args!("ran `{what}`, revision {}", decided.revision));
             decided.results.iter().for_each(print_for_people);
         }
     }
     if decided.succeeded {
         return Ok(());
     }
-    let why = "a comparison did not hold, so `else` was carried out";
+    let why = "a comparison was false, so the `else` branch ran";
     Err(Failure::no_match(why).next("d-engine range"))
 }
 
 fn read(file: Option<&Path>) -> Result<(String, String), Failure> {
     if file.is_none() && std::io::stdin().is_terminal() {
-        return Err(Failure::usage("the transaction is missing").next("d-engine help txn"));
+        return Err(Failure::usage("no transaction was given").next("d-engine help txn"));
     }
     read_text(file, "the transaction").map_err(|failure| failure.next("d-engine help txn"))
 }
@@ -121,14 +121,14 @@ fn print_for_people(result: &KvOpResult) {
     match result {
         KvOpResult::Put { lease, prev } => {
             print(if *lease == 0 { "put".to_owned() } else { format!("put, lease {lease}") });
-            prev.iter().for_each(|record| print_record("before: ", record));
+            prev.iter().for_each(|record| print_record("previous: ", record));
         }
         KvOpResult::Deleted { deleted, prev } => {
             print(format_args!("deleted {deleted}"));
-            prev.iter().for_each(|record| print_record("before: ", record));
+            prev.iter().for_each(|record| print_record("previous: ", record));
         }
         KvOpResult::Range { records, more } => {
-            print(format_args!("found {}{}", records.len(), if *more { ", and there are more" } else { "" }));
+            print(format_args!("found {}{}", records.len(), if *more { ", more available" } else { "" }));
             records.iter().for_each(|record| print_record("", record));
         }
         KvOpResult::Count { count } => print(format_args!("counted {count}")),

@@ -74,16 +74,19 @@ pub(super) fn parse(text: &str) -> Result<Txn, Wrong> {
         };
         if let Some(begun) = begun.filter(|_| words.is_empty()) {
             if begun <= part {
-                return Err(
-                    words.wrong(first.columns, "the parts are `if`, `then`, `else`, in this order and once each")
-                );
+                return Err(words.wrong(
+                    first.columns,
+                    "the sections `if`, `then` and `else` must appear in this order, each at most once",
+                ));
             }
             part = begun;
             continue;
         }
         txn = match part {
             Part::Start => {
-                return Err(words.wrong(first.columns, "a transaction begins with `if` or `then`, alone on its line"));
+                return Err(
+                    words.wrong(first.columns, "a transaction must start with `if` or `then` on a line of its own")
+                );
             }
             Part::If => words.compare(first, txn)?,
             Part::Then => txn.then(words.operation(first)?),
@@ -121,7 +124,7 @@ impl Words {
                     let end = word.columns.end;
                     let next = text[end..].chars().next().filter(|next| !next.is_whitespace() && *next != '#');
                     if let Some(next) = next {
-                        let why = "a space is missing behind the closing quote".to_owned();
+                        let why = "expected a space after the closing quote".to_owned();
                         return Err(Wrong { line, columns: end..end + next.len_utf8(), why });
                     }
                     word
@@ -129,7 +132,7 @@ impl Words {
                 Some(first) => {
                     let end = start + rest.find(char::is_whitespace).unwrap_or(rest.len());
                     if "“”„‟‘’‚‛".contains(first) {
-                        let why = "this is a quotation mark of prose; write \" or '".to_owned();
+                        let why = "typographic quotes are not supported; use \" or '".to_owned();
                         return Err(Wrong { line, columns: start..start + first.len_utf8(), why });
                     }
                     // Within a word, # and quotes are normal characters, as in http://x/page#top and {"a":1}.
@@ -162,7 +165,7 @@ impl Words {
     fn key(&mut self) -> Result<Bytes, Wrong> {
         let word = self.expect("the key")?;
         if word.content.is_empty() {
-            return Err(self.wrong(word.columns, "a key has at least one byte"));
+            return Err(self.wrong(word.columns, "a key must not be empty"));
         }
         Ok(word.bytes())
     }
@@ -184,18 +187,20 @@ impl Words {
     fn end(&mut self) -> Result<(), Wrong> {
         match self.next() {
             None => Ok(()),
-            Some(word) => Err(self.wrong(word.columns, "nothing more is expected here; quote words with spaces")),
+            Some(word) => {
+                Err(self.wrong(word.columns, "unexpected extra word; quote keys and values that contain spaces"))
+            }
         }
     }
 
     fn relation(&mut self) -> Result<Relation, Wrong> {
-        let word = self.expect("a relation, one of = != < >,")?;
+        let word = self.expect("the operator (=, !=, < or >)")?;
         match word.bare() {
             "=" => Ok(Relation::Equal),
             "!=" => Ok(Relation::NotEqual),
             "<" => Ok(Relation::Less),
             ">" => Ok(Relation::Greater),
-            _ => Err(self.wrong(word.columns, "a comparison has one of = != < > here")),
+            _ => Err(self.wrong(word.columns, "expected one of the operators = != < >")),
         }
     }
 
@@ -209,7 +214,7 @@ impl Words {
                 txn.if_value(key, relation, self.expect("the value")?.bytes())
             }
             "version" | "create" | "mod" | "lease" => {
-                let (key, relation, number) = (self.key()?, self.relation()?, self.number("what it is compared with")?);
+                let (key, relation, number) = (self.key()?, self.relation()?, self.number("the operand")?);
                 match what.as_str() {
                     "version" => txn.if_version(key, relation, number),
                     "create" => txn.if_create_revision(key, relation, number),
@@ -218,7 +223,7 @@ impl Words {
                 }
             }
             _ => {
-                let why = "a comparison begins with value, version, create, mod, lease, exists or absent";
+                let why = "a comparison must start with value, version, create, mod, lease, exists or absent";
                 return Err(self.wrong(first.columns, why));
             }
         })
@@ -230,7 +235,7 @@ impl Words {
             "delete" | "del" => self.delete(),
             "get" => Ok(Range::key(self.key()?).into()),
             "range" => self.range(),
-            _ => Err(self.wrong(first.columns, "an operation begins with put, delete, get or range")),
+            _ => Err(self.wrong(first.columns, "an operation must start with put, delete, get or range")),
         }
     }
 
@@ -240,29 +245,32 @@ impl Words {
         while let Some(word) = self.next() {
             let is_lease = matches!(word.bare(), "lease" | "ttl" | "keep-lease");
             if is_lease && std::mem::replace(&mut has_lease, true) {
-                return Err(self.wrong(word.columns, "a put has one of lease, ttl and keep-lease"));
+                return Err(self.wrong(word.columns, "a put accepts only one of lease, ttl and keep-lease"));
             }
             put = match word.bare() {
-                "lease" => put.lease(self.number("the lease")?),
+                "lease" => put.lease(self.number("the lease id")?),
                 "ttl" => put.ttl(self.seconds()?),
                 "keep-lease" => put.keep_lease(),
                 "prev" => put.prev(),
-                _ => return Err(self.wrong(word.columns, "a put ends with lease ID, ttl SECONDS, keep-lease or prev")),
+                _ => {
+                    return Err(self
+                        .wrong(word.columns, "unknown put option; expected lease ID, ttl SECONDS, keep-lease or prev"));
+                }
             };
         }
         Ok(put.into())
     }
 
     fn seconds(&mut self) -> Result<Duration, Wrong> {
-        let word = self.expect("the time in seconds")?;
-        ttl(word.bare()).map_err(|why| self.wrong(word.columns, format!("the time {why}")))
+        let word = self.expect("the TTL in seconds")?;
+        ttl(word.bare()).map_err(|why| self.wrong(word.columns, format!("the TTL {why}")))
     }
 
     fn delete(&mut self) -> Result<KvOp, Wrong> {
         let mut delete = if self.take("prefix") {
             Delete::prefix(self.expect("the prefix")?.bytes())
         } else if self.take("range") {
-            Delete::between(self.expect("the first key")?.bytes(), self.expect("the end")?.bytes())
+            Delete::between(self.expect("the first key")?.bytes(), self.expect("the end key")?.bytes())
         } else {
             Delete::key(self.key()?)
         };
@@ -276,7 +284,7 @@ impl Words {
         let mut range = if self.take("prefix") {
             Range::prefix(self.expect("the prefix")?.bytes())
         } else {
-            Range::between(self.expect("the first key")?.bytes(), self.expect("the end")?.bytes())
+            Range::between(self.expect("the first key")?.bytes(), self.expect("the end key")?.bytes())
         };
         if self.take("limit") {
             let before = self.words.as_slice().first().map_or(self.len..self.len, |word| word.columns.clone());
@@ -307,19 +315,19 @@ fn quoted(line: usize, text: &str, start: usize) -> Result<Word, Wrong> {
                 Some((_, 'x')) => {
                     let mut digit = || rest.next().and_then(|(_, c)| c.to_digit(16));
                     let (Some(high), Some(low)) = (digit(), digit()) else {
-                        return Err(wrong(place..place + 2, "\\x needs two hexadecimal digits"));
+                        return Err(wrong(place..place + 2, "\\x must be followed by two hexadecimal digits"));
                     };
                     content.push(u8::try_from(high * 16 + low).unwrap_or_default());
                 }
                 other => {
                     let end = other.map_or(text.len(), |(place, c)| place + c.len_utf8());
-                    return Err(wrong(place..end, "known are \\n \\t \\r \\\\ \\\" and \\xNN"));
+                    return Err(wrong(place..end, "unknown escape; expected \\n \\t \\r \\\\ \\\" or \\xNN"));
                 }
             },
             c => content.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    let hint = if is_verbatim { "; a word that begins with ' stands in double quotes" } else { "" };
+    let hint = if is_verbatim { "; to start a word with ', put the word in double quotes" } else { "" };
     Err(wrong(start..text.len(), &format!("the closing quote is missing{hint}")))
 }
 
@@ -386,25 +394,25 @@ mod tests {
     #[test]
     fn what_is_wrong_is_shown_with_its_place() {
         let cases = [
-            ("if\n\tvalue ä == 1", "t:2:10: a comparison has one of = != < > here\n  \tvalue ä == 1\n  \t        ^^"),
+            ("if\n\tvalue ä == 1", "t:2:10: expected one of the operators = != < >\n  \tvalue ä == 1\n  \t        ^^"),
             ("then\nput a", "t:2:6: the value is missing\n  put a\n       ^"),
             ("then\nput a \"b", "t:2:7: the closing quote is missing"),
             ("then\nput a 'b", "t:2:7: the closing quote is missing"),
-            ("then\nput a “b c”", "t:2:7: this is a quotation mark of prose"),
+            ("then\nput a “b c”", "t:2:7: typographic quotes are not supported"),
             ("then\nput a \"\\xZ\"", "two hexadecimal digits"),
-            ("then\nput a b c", "t:2:9: a put ends with"),
+            ("then\nput a b c", "t:2:9: unknown put option"),
             ("then\nput a b lease 1 ttl 1", "one of lease, ttl and keep-lease"),
-            ("then\nput a b ttl soon", "the time must be"),
-            ("then\nget a b", "t:2:7: nothing more is expected"),
-            ("then\nput a \"b\"c", "a space is missing"),
-            ("put a b", "t:1:1: a transaction begins with"),
-            ("else\nget a\nthen\nput a b", "t:3:1: the parts are"),
+            ("then\nput a b ttl soon", "the TTL must be"),
+            ("then\nget a b", "t:2:7: unexpected extra word"),
+            ("then\nput a \"b\"c", "expected a space"),
+            ("put a b", "t:1:1: a transaction must start with"),
+            ("else\nget a\nthen\nput a b", "t:3:1: the sections"),
             ("if\nexists a", "t:2:9: the transaction does nothing"),
             ("", "t:1:1: the transaction does nothing"),
-            ("if\nlike a b", "t:2:1: a comparison begins with"),
-            ("then\nset a b", "t:2:1: an operation begins with"),
+            ("if\nlike a b", "t:2:1: a comparison must start with"),
+            ("then\nset a b", "t:2:1: an operation must start with"),
             ("if\nversion a > many\n", "must be a whole number"),
-            ("then\nget \"\"", "at least one byte"),
+            ("then\nget \"\"", "must not be empty"),
         ];
         for (text, said) in cases {
             let shown = parse(text).unwrap_err().shown("t", text);

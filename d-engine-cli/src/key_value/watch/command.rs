@@ -29,14 +29,14 @@ pub(super) async fn run_for_each(arguments: WatchArguments) -> Result<(), Failur
     let ends_at = client.timeout.map(|timeout| Instant::now() + timeout);
     let go_on = |revision| {
         let next = client.with_endpoints(from(&again, revision, &command));
-        print_error(format_args!("changes are left; to go on with them: {next}"));
+        print_error(format_args!("some changes were not processed; to resume, run: {next}"));
     };
     let (mut backlog, mut printed) = (Backlog::default(), None);
     let (mut left, mut is_over, mut is_stopped) = (limit.unwrap_or(u64::MAX), false, false);
     let (mut running, mut broken): (Option<Run>, Option<Failure>) = (None, None);
     loop {
         if running.is_none() {
-            match backlog.pop().map_err(|error| Failure::new(format!("reading changes that waited: {error}")))? {
+            match backlog.pop().map_err(|error| Failure::new(format!("cannot read queued changes: {error}")))? {
                 Some((revision, _)) if is_stopped => {
                     go_on(revision);
                     return Ok(());
@@ -137,8 +137,10 @@ impl Run {
         let status = run.child.ended().await;
         // What it has started may keep its input open without reading it.
         run.feeder.abort();
-        let status = status.map_err(|error| Failure::new(format!("waiting for the command: {error}")))?;
-        running.take().map_or_else(|| Err(Failure::new("the command is gone")), |run| Ok((run.change, status)))
+        let status = status.map_err(|error| Failure::new(format!("cannot wait for the command: {error}")))?;
+        running
+            .take()
+            .map_or_else(|| Err(Failure::new("the command is no longer running")), |run| Ok((run.change, status)))
     }
 }
 

@@ -25,42 +25,41 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Examples:
   d-engine watch --prefix user/
-  d-engine watch --prefix config/ -- ./reload.sh       # runs it for each change
+  d-engine watch --prefix config/ -- ./reload.sh       # runs the script for each change
 
-A command runs for one change at a time, in their order. A slow one misses none: changes wait here, and not at the nodes. Standard input
-is the new value; it is empty if the key was removed. In the command's environment:
-
+The command runs for one change at a time, in order. Changes are queued by this process, so a slow command misses none. The command
+receives the new value on standard input, which is empty if the key was deleted. Its environment contains:
   D_ENGINE_WATCH_TYPE       put or delete
   D_ENGINE_WATCH_KEY        the key
-  D_ENGINE_WATCH_VALUE      the new value, unless it is too long for a variable
-  D_ENGINE_WATCH_PREV       with --prev, the previous value
+  D_ENGINE_WATCH_VALUE      the new value, unless it is too long for an environment variable
+  D_ENGINE_WATCH_PREV       the previous value, with --prev
   D_ENGINE_WATCH_REVISION   the revision of the change
-
-No variable can hold a zero byte: such bytes stand as hexadecimal digits in the variable with _HEX behind its name.")]
+A key or value that contains a NUL byte is hex-encoded, and the name of its variable gets the suffix _HEX.")]
 pub(crate) struct WatchArguments {
-    /// The key; without it, every key
+    /// Key to watch; all keys by default
     key: Option<OsString>,
-    /// Every key that begins with KEY
+    /// Watches every key that starts with KEY
     #[arg(long, requires = "key")]
     prefix: bool,
-    /// Begins with the changes of this revision, if they are still kept; by default with the next change
+    /// Starts at this revision, if it has not been compacted; by default starts with the next change
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
-    /// Shows the previous value of each change
+    /// Includes the previous value in each change
     #[arg(long)]
     prev: bool,
-    /// Ends after this number of changes
+    /// Exits after this many changes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Ends when the command fails for a change; by default the failure is only reported
+    /// Exits when the command fails; by default a failure is reported and the watch continues
     #[arg(long, requires = "command")]
     until_failure: bool,
     #[command(flatten)]
     spelling: Spelling,
     #[command(flatten)]
     client: ClientArguments,
-    /// Runs this command for each change, with its arguments, instead of printing the change
+    /// Command to run for each change instead of printing it, with its arguments
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -80,7 +79,7 @@ pub(crate) async fn watch(arguments: WatchArguments) -> Result<(), Failure> {
 /// The time is over, with fewer changes than the limit.
 fn timed_out(timeout: Duration, limit: Option<u64>) -> Result<(), Failure> {
     let Some(limit) = limit else { return Ok(()) };
-    let why = format!("there were fewer than {limit} changes within {} s", timeout.as_secs_f64());
+    let why = format!("received fewer than {limit} changes within {} s", timeout.as_secs_f64());
     Err(Failure::new(why).next("d-engine watch, with a longer --timeout or without one"))
 }
 
@@ -102,7 +101,7 @@ async fn begin(arguments: &WatchArguments) -> Result<(Watcher, String), Failure>
     let watcher = client.connect()?.watch(watch).await.map_err(|error| failed(&error, &again))?;
     if client.output == Format::Table {
         let first = from.unwrap_or(watcher.revision() + 1);
-        print_error(format_args!("watching from revision {first} on; interrupt to end"));
+        print_error(format_args!("watching from revision {first}; press Ctrl-C to stop"));
     }
     Ok((watcher, again))
 }
@@ -139,7 +138,7 @@ async fn next(
             Err(error @ ClientError::Rejected { .. }) => return Err(failed(&error, again)),
             Err(error) if printed.as_ref() == Some(&error) => {}
             Err(error) => {
-                print_error(format_args!("{error}. The watch goes on as soon as a node answers"));
+                print_error(format_args!("{error}. The watch will resume when a node is reachable"));
                 *printed = Some(error);
             }
         }
@@ -181,7 +180,7 @@ fn show(revision: u64, change: &KvChange, format: Format) {
         }
         Format::Table => {
             let value = record.map(|record| format!(" = {}", shown(&record.value))).unwrap_or_default();
-            let before = prev.as_ref().map(|prev| format!("  (before: {})", shown(&prev.value))).unwrap_or_default();
+            let before = prev.as_ref().map(|prev| format!("  (previous: {})", shown(&prev.value))).unwrap_or_default();
             print(format_args!("{revision:>8}  {name:<6}  {}{value}{before}", shown(key)));
         }
     }
