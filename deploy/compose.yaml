@@ -1,4 +1,4 @@
-# Three nodes on one machine. At the root of the repository:
+# Three nodes on one machine. Run from the root of the repository:
 #   docker compose -f deploy/compose.yaml up --detach --build
 #   export D_ENGINE_ENDPOINTS=127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083
 #   d-engine status

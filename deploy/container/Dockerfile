@@ -1,4 +1,4 @@
-# An image with the static binary and nothing else. At the root of the repository:
+# An image that contains only the static binary. Build it from the root of the repository:
 #   docker build -f deploy/container/Dockerfile -t d-engine .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /d-engine
@@ -8,15 +8,15 @@ RUN mkdir -p /volumes/data
 
 FROM scratch
 COPY --from=build /d-engine/target/dist/d-engine /usr/bin/d-engine
-# A new volume takes over the owner of the directory that it is mounted on.
+# A new volume inherits the owner of the directory that it is mounted on.
 COPY --from=build --chown=65532:65532 /volumes/ /
 ENV D_ENGINE__NODE__DATA_DIR=/data
 ENV D_ENGINE__NODE__LISTEN=0.0.0.0:9081
 USER 65532:65532
 VOLUME /data
 EXPOSE 9081
-# Healthy: the node can serve.
+# The container is healthy when the node is ready to serve requests.
 HEALTHCHECK --interval=10s --timeout=6s --start-period=60s CMD ["/usr/bin/d-engine", "health"]
 ENTRYPOINT ["/usr/bin/d-engine"]
-# A single node to try; a member of a cluster is given its id, address and peers.
+# Runs a single node for testing. For a cluster member, pass its id, address and peers.
 CMD ["serve", "--advertise", "localhost:9081"]

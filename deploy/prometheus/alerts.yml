@@ -1,5 +1,5 @@
-# Alerts for d-engine, as docs/metrics.md explains them. They expect the job `d-engine` of prometheus.yml; where one Prometheus looks at
-# several clusters, give each its own job and its own copy of this file.
+# Alerting rules for d-engine; see docs/metrics.md. They expect the `d-engine` job from prometheus.yml. If one Prometheus server
+# monitors several clusters, give each cluster its own job and its own copy of this file.
 groups:
   - name: d-engine
     rules:
@@ -9,8 +9,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The cluster goes on as long as a majority runs. `d-engine status` says how many more nodes may fail."
+          summary: "{{ $labels.instance }} is down"
+          description: "The cluster stays available while a majority is running. `d-engine status` shows how many more failures it can tolerate."
 
       - alert: DEngineTooFewMembers
         expr: sum by (job) (up{job="d-engine"}) < count by (job) (up{job="d-engine"}) / 2 + 0.5
@@ -18,8 +18,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "only {{ $value }} nodes answer, which is no majority"
-          description: "Nothing can be written, nor read but from a node's own copy. Start the nodes that are down; if they are lost, see docs/backup.md."
+          summary: "only {{ $value }} nodes are up, which is not a majority"
+          description: "Writes and linearizable reads fail; only local reads work. Start the nodes that are down. If they are permanently lost, see docs/backup.md."
 
       - alert: DEngineNoLeader
         expr: d_engine_raft_has_leader == 0
@@ -27,8 +27,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "node {{ $labels.node }} knows no leader"
-          description: "It can serve no writes. If all nodes say so, a majority does not run, or cannot reach each other."
+          summary: "node {{ $labels.node }} has no leader"
+          description: "The node cannot serve writes. If all nodes report this, a majority of the voters are down or cannot reach each other."
 
       - alert: DEngineNodeNotReady
         expr: d_engine_raft_is_ready == 0
@@ -36,8 +36,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.node }} runs, and cannot serve"
-          description: "`/readyz` of the node says why."
+          summary: "node {{ $labels.node }} is running but not ready"
+          description: "The node's `/readyz` endpoint gives the reason."
 
       - alert: DEngineManyLeaderChanges
         expr: increase(d_engine_raft_leader_changes_total[15m]) >= 4
@@ -45,16 +45,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.node }} has seen {{ printf \"%.0f\" $value }} changes of leader in 15 minutes"
-          description: "Each one holds writes up. Usual causes are a slow disk, a busy processor and an unsteady network: see the alerts about syncs and round trips, and docs/tuning.md."
+          summary: "node {{ $labels.node }} has seen {{ printf \"%.0f\" $value }} leader changes in 15 minutes"
+          description: "Each leader change delays writes. Common causes are a slow disk, CPU starvation and an unstable network. Check the fsync and round-trip alerts, and see docs/tuning.md."
 
       - alert: DEngineNodeFailed
         expr: d_engine_raft_has_failed == 1
         labels:
           severity: critical
         annotations:
-          summary: "the storage of node {{ $labels.node }} has failed"
-          description: "The node takes no part until it is restarted. `d-engine status` has the cause; `d-engine log check DIR` verifies what is on its disk."
+          summary: "storage has failed on node {{ $labels.node }}"
+          description: "The node does not participate until it is restarted. `d-engine status` shows the cause, and `d-engine log check DIR` verifies its log."
 
       - alert: DEngineMemberSilent
         expr: d_engine_raft_peer_active == 0
@@ -62,8 +62,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "member {{ $labels.peer }} does not answer the leader, node {{ $labels.node }}"
-          description: "If it runs, the network between the two is cut, or its certificate has expired."
+          summary: "member {{ $labels.peer }} is not responding to the leader, node {{ $labels.node }}"
+          description: "If the member is running, check the network between the two nodes and whether its certificate has expired."
 
       - alert: DEngineMemberBehind
         expr: d_engine_raft_peer_lag_entries > 10000 and deriv(d_engine_raft_peer_lag_entries[10m]) >= 0
@@ -71,8 +71,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "member {{ $labels.peer }} lacks {{ printf \"%.0f\" $value }} entries and does not catch up"
-          description: "Its disk or its network is slower than the cluster writes."
+          summary: "member {{ $labels.peer }} is {{ printf \"%.0f\" $value }} entries behind and is not catching up"
+          description: "Its disk or network cannot keep up with the cluster's write throughput."
 
       - alert: DEngineProposalsFail
         expr: sum by (job, instance, node) (rate(d_engine_raft_proposals_failed_total{reason!="rejected"}[15m])) > 5 / 900
@@ -80,16 +80,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.node }} answers writes with errors"
-          description: "The label `reason` of d_engine_raft_proposals_failed_total says why."
+          summary: "writes are failing on node {{ $labels.node }}"
+          description: "The `reason` label of d_engine_raft_proposals_failed_total shows the cause."
 
       - alert: DEngineWritesWaitForSpace
         expr: d_engine_storage_writes_wait == 1
         labels:
           severity: critical
         annotations:
-          summary: "node {{ $labels.node }} has no space, file descriptors or memory for writes"
-          description: "It goes on by itself once there is some. `d-engine status` says what is missing."
+          summary: "node {{ $labels.node }} cannot write because it is out of disk space, file descriptors or memory"
+          description: "Writes resume automatically once the resource is available. `d-engine status` shows which one is exhausted."
 
       - alert: DEngineDiskFullSoon
         expr: |
@@ -100,8 +100,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the disk of node {{ $labels.node }} is nearly full, or will be within a day"
-          description: "d_engine_storage_bytes tells what of it is log, snapshots and data."
+          summary: "the disk of node {{ $labels.node }} is nearly full or will fill up within a day"
+          description: "d_engine_storage_bytes shows how much space the log, snapshots and data use."
 
       - alert: DEngineSlowSyncs
         expr: histogram_quantile(0.99, rate(d_engine_storage_sync_duration_seconds_bucket[5m])) > 0.1
@@ -109,8 +109,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one sync in a hundred takes node {{ $labels.node }} more than {{ printf \"%.2f\" $value }} s"
-          description: "Every write waits for the syncs of a majority. Above the election timeout a leader loses its place."
+          summary: "99th percentile fsync latency on node {{ $labels.node }} is {{ printf \"%.2f\" $value }} s"
+          description: "Every write waits for an fsync on a majority of the voters. If fsync takes longer than the election timeout, the leader can lose its leadership."
 
       - alert: DEngineSlowCommits
         expr: histogram_quantile(0.99, rate(d_engine_raft_commit_duration_seconds_bucket[5m])) > 0.25
@@ -118,8 +118,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one write in a hundred takes more than {{ printf \"%.2f\" $value }} s to commit"
-          description: "Slow syncs on a majority of the disks, or slow round trips to a majority of the members."
+          summary: "99th percentile commit latency is {{ printf \"%.2f\" $value }} s"
+          description: "Either fsync is slow on a majority of the voters, or round trips to them are slow."
 
       - alert: DEngineSlowNetwork
         expr: histogram_quantile(0.99, rate(d_engine_net_peer_round_trip_seconds_bucket[5m])) > 0.15
@@ -127,8 +127,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "member {{ $labels.peer }} answers node {{ $labels.node }} after {{ printf \"%.2f\" $value }} s"
-          description: "Members of one cluster belong into one region; see docs/tuning.md for others."
+          summary: "99th percentile round trip from node {{ $labels.node }} to member {{ $labels.peer }} is {{ printf \"%.2f\" $value }} s"
+          description: "The default timeouts assume that all members are in one region. For clusters that span regions, see docs/tuning.md."
 
       - alert: DEngineRequestsFail
         expr: |
@@ -138,8 +138,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.node }} cannot serve {{ $value | humanizePercentage }} of {{ $labels.method }}"
-          description: "The label `code` of d_engine_net_grpc_requests_total says how they fail."
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.method }} requests are failing on node {{ $labels.node }}"
+          description: "The `code` label of d_engine_net_grpc_requests_total shows the status codes."
 
       - alert: DEngineFewFileDescriptors
         expr: d_engine_process_open_fds / d_engine_process_max_fds > 0.7
@@ -147,8 +147,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
-          description: "Above three quarters further clients are refused. Raise the limit (ulimit -n, LimitNOFILE=)."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its file descriptors"
+          description: "New client connections are refused above 75 %. Raise the limit (ulimit -n, or LimitNOFILE= in systemd)."
 
       - alert: DEngineCertificateExpires
         expr: d_engine_net_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
@@ -156,7 +156,7 @@ groups:
           severity: warning
         annotations:
           summary: "the certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
-          description: "Put a new one in its place; a running node takes it over. See docs/security.md."
+          description: "Replace the certificate files; a running node reloads them automatically. See docs/security.md."
 
       - alert: DEngineVersionsDiffer
         expr: count by (job) (count by (job, version) (d_engine_process_build_info)) > 1
@@ -164,13 +164,13 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "the nodes run {{ $value }} versions"
-          description: "That is right during an upgrade only: new features wait until all nodes have them."
+          summary: "the nodes are running {{ $value }} different versions"
+          description: "This is expected only during an upgrade. New features are unavailable until every node supports them."
 
       - alert: DEngineForeignMessages
         expr: increase(d_engine_raft_messages_dropped_total{reason=~"impossible|malformed|rival_leader"}[15m]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "node {{ $labels.node }} gets messages that no sound member sends ({{ $labels.reason }})"
-          description: "A copied data directory, a second node with the same id, or somebody who is no member. See docs/security.md."
+          summary: "node {{ $labels.node }} is receiving messages that a correct member never sends ({{ $labels.reason }})"
+          description: "Possible causes are a copied data directory, two nodes with the same id, or a sender that is not a member. See docs/security.md."

@@ -1,4 +1,4 @@
-# Scrapes three nodes of d-engine. To be adapted: the addresses, and the lines about TLS and access control.
+# Scrapes three d-engine nodes. Adjust the addresses, and the TLS and access control settings.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -8,13 +8,13 @@ rule_files:
 
 scrape_configs:
   - job_name: d-engine
-    # The port that also serves clients, or that of `http.listen`.
+    # Use the client port, or the port of `http.listen` if that is set.
     static_configs:
       - targets: ["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"]
-    # With TLS on the node's port:
+    # If the port uses TLS:
     # scheme: https
     # tls_config:
     #   ca_file: /etc/prometheus/d-engine/ca.pem
-    # With access control, the token of any user:
+    # If access control is on, give the token of any user:
     # authorization:
     #   credentials_file: /etc/prometheus/d-engine/token

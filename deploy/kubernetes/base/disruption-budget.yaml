@@ -1,4 +1,4 @@
-# Machines are drained one at a time: two of three nodes stay.
+# Drain one machine at a time, so that two of the three nodes keep running.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -5,7 +5,7 @@ resources:
   - service.yaml
   - statefulset.yaml
   - disruption-budget.yaml
-# Where your cluster finds the image that deploy/container/Dockerfile builds.
+# Set this to where your cluster can pull the image built from deploy/container/Dockerfile.
 images:
   - name: d-engine
     newName: d-engine

@@ -1,4 +1,4 @@
-# Gives every pod a name that stays: d-engine-1.d-engine and so on.
+# Gives every pod a stable DNS name: d-engine-1.d-engine and so on.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: d-engine
 spec:
   clusterIP: None
-  # Founders are ready once they have found each other, by these names.
+  # The initial members must resolve each other's names before they can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: d-engine

@@ -1,4 +1,4 @@
-# Takes Kubernetes 1.28 or newer, for `ordinals` and the label `pod-index`.
+# Requires Kubernetes 1.28 or later, for `ordinals` and the `pod-index` label.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,10 +8,10 @@ metadata:
 spec:
   serviceName: d-engine
   replicas: 3
-  # Pods are numbered like nodes, from 1 on.
+  # Pod ordinals start at 1, like node ids.
   ordinals:
     start: 1
-  # Founders wait for each other. An update still replaces one pod after the other, the next one once the last is ready.
+  # The initial members wait for each other, so they start in parallel. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -25,7 +25,7 @@ spec:
     spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: 45
-      # As many machines as there are; a cluster of one machine takes all pods.
+      # Spread the pods across machines where possible; a single machine can still run all of them.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -61,7 +61,7 @@ spec:
           ports:
             - name: node
               containerPort: 9081
-          # A long log takes its time to be read: up to an hour.
+          # Allow up to an hour to replay a long log.
           startupProbe:
             httpGet:
               path: /healthz
