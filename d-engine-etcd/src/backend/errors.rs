@@ -95,11 +95,11 @@ pub(crate) fn own(code: Code, why: impl std::fmt::Display) -> Status {
 }
 
 pub(crate) fn response_too_large() -> Status {
-    own(Code::ResourceExhausted, "the response is larger than limits.max_unread_bytes allows; read in pages")
+    own(Code::ResourceExhausted, "the response exceeds limits.max_unread_bytes; read the range in pages")
 }
 
 pub(crate) fn unexpected() -> Status {
-    own(Code::Internal, "the state machine's answer is of an unexpected kind")
+    own(Code::Internal, "the state machine returned an unexpected response type")
 }
 
 /// Whether a node's failure is a full disk or quota: ENOSPC or EDQUOT.

@@ -35,7 +35,7 @@ type Login = OnceCell<Option<AsciiMetadataValue>>;
 impl<'a> Connection<'a> {
     pub(super) fn new(source: &'a Source) -> Result<Self, ImportError> {
         if source.endpoints.is_empty() {
-            return Err(ImportError::InvalidSource("no endpoint of etcd is given".to_owned()));
+            return Err(ImportError::InvalidSource("no etcd endpoint was specified".to_owned()));
         }
         let channels = source.endpoints.iter().map(|url| dial::channel(url, source));
         let channels = channels.collect::<Result<_, _>>().map_err(ImportError::InvalidSource)?;
@@ -67,7 +67,7 @@ impl<'a> Connection<'a> {
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => self.transient_cause(status)?,
-                    Err(_) => format!("no answer within {:?}", self.source.timeout),
+                    Err(_) => format!("no response within {:?}", self.source.timeout),
                 };
                 failures.insert(member, format!("{}: {why}", self.source.endpoints[member]));
             }
@@ -81,7 +81,7 @@ impl<'a> Connection<'a> {
             Err(status) if status.message().ends_with("authentication is not enabled") => return Ok(None),
             response => response?.into_inner().token,
         };
-        token.parse().map(Some).map_err(|_| Status::internal("the token that it has issued is not ASCII"))
+        token.parse().map(Some).map_err(|_| Status::internal("etcd issued a token that is not ASCII"))
     }
 
     /// The cause of a failure that another attempt may not meet; any other one is the error. Forgets an expired token.
@@ -96,7 +96,7 @@ impl<'a> Connection<'a> {
                 *self.login() = Arc::default();
                 Ok(status.message().to_owned())
             }
-            (None, Code::Unimplemented) => Ok("it does not offer the etcd v3 API".to_owned()),
+            (None, Code::Unimplemented) => Ok("the server does not support the etcd v3 API".to_owned()),
             (None, _) if status.message().ends_with("not supported for learner") => Ok(status.message().to_owned()),
             (None, _) => Err(ImportError::Refused(status)),
         }

@@ -24,7 +24,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A channel that connects at its first request. Fails if the URL or a file for TLS cannot be used.
 pub(super) fn channel(url: &str, source: &Source) -> Result<Channel, String> {
-    let malformed = || format!("{url:?} is not a client URL of etcd; write http://HOST:PORT or https://HOST:PORT");
+    let malformed = || format!("{url:?} is not a valid etcd client URL; use http://HOST:PORT or https://HOST:PORT");
     let has_tls_options = source.ca.is_some() || source.certificate.is_some() || source.insecure_skip_tls_verify;
     let (is_tls, address) = match url.trim_end_matches('/').split_once("://") {
         Some(("http", address)) => (false, address),
@@ -53,7 +53,7 @@ fn tls_config(source: &Source) -> Result<ClientConfig, String> {
     let builder = if source.insecure_skip_tls_verify {
         builder.dangerous().with_custom_certificate_verifier(Arc::new(any_certificate))
     } else {
-        let ca = source.ca.as_ref().ok_or("TLS needs the authority that signs etcd's certificates (--cacert)")?;
+        let ca = source.ca.as_ref().ok_or("TLS requires the CA that signed etcd's certificates (--cacert)")?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(read_certificates(ca)?);
         builder.with_root_certificates(roots)

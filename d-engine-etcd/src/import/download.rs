@@ -96,7 +96,7 @@ impl Pages {
             }
             _ if !page.more && self.keys_read >= self.keys_total => {}
             _ => {
-                let why = format!("it has counted {} keys, and sent {}", self.keys_total, self.keys_read);
+                let why = format!("etcd reported {} keys but sent {}", self.keys_total, self.keys_read);
                 return Err(ImportError::Inconsistent(why));
             }
         }

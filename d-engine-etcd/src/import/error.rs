@@ -17,34 +17,34 @@ pub enum ImportError {
     #[error("{0}")]
     InvalidSource(String),
     /// No endpoint of etcd answers; the text has the cause for each.
-    #[error("etcd does not answer: {0}")]
+    #[error("cannot reach etcd: {0}")]
     Unreachable(String),
     /// etcd has refused a request.
-    #[error("etcd refuses the request: {}", .0.message())]
+    #[error("etcd rejected the request: {}", .0.message())]
     Refused(tonic::Status),
     /// etcd has discarded the revision that was being read.
-    #[error("etcd has compacted revision {0} while it was being read; stop its writers, or import a snapshot")]
+    #[error("etcd compacted revision {0} during the download; stop writes to etcd and retry, or import a snapshot")]
     Compacted(i64),
     /// etcd's answers do not fit each other.
-    #[error("etcd's answers contradict each other: {0}")]
+    #[error("etcd returned inconsistent responses: {0}")]
     Inconsistent(String),
     /// The download cannot be stored.
-    #[error("writing etcd's keys to a temporary file in {dir} (TMPDIR): {0}", dir = std::env::temp_dir().display())]
+    #[error("cannot write etcd's keys to a temporary file in {dir} (TMPDIR): {0}", dir = std::env::temp_dir().display())]
     TemporaryFile(#[source] std::io::Error),
     /// The snapshot cannot be read.
     #[error(transparent)]
     Snapshot(#[from] ReadError),
     /// The target has keys within the prefix; this is the first.
-    #[error("the target has keys already, such as {}", shown(.0))]
+    #[error("the target already contains keys, such as {}", shown(.0))]
     NotEmpty(Bytes),
     /// The target has a lease with the id of one of etcd's.
-    #[error("the target has lease {0} already")]
+    #[error("lease {0} already exists in the target")]
     LeaseExists(u64),
     /// The target has an unrelated lease with the id of one of etcd's.
-    #[error("the target has lease {0} already, with another time to live than in etcd")]
+    #[error("lease {0} already exists in the target, with a different TTL than in etcd")]
     LeaseDiffers(u64),
     /// A key or its value is beyond a limit of the target.
-    #[error("the key {} cannot be stored: {why}", shown(.key))]
+    #[error("cannot store the key {}: {why}", shown(.key))]
     Limit {
         /// The key.
         key: Bytes,
@@ -52,7 +52,7 @@ pub enum ImportError {
         why: Box<Reason>,
     },
     /// A lease was revoked during the import, or its keep-alive came too late.
-    #[error("lease {0} has ended during the import, and its keys with it")]
+    #[error("lease {0} expired or was revoked during the import, so its keys were deleted")]
     LeaseEnded(u64),
     /// A request to the target has failed.
     #[error(transparent)]

@@ -33,11 +33,11 @@ pub(super) fn find(path: &str) -> Option<usize> {
 
 pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
     static POOL: LazyLock<DescriptorPool> =
-        LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("codegen wrote them"));
+        LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("the generated descriptors are valid"));
     let service = POOL.get_service_by_name(method.service);
     service
         .and_then(|service| service.methods().find(|found| found.name() == method.name))
-        .expect("a test finds every method")
+        .expect("every method has a descriptor")
 }
 
 pub(super) async fn answer(method: &Method, call: Call, body: Body, counted: Counted) -> Result<Response<Body>> {

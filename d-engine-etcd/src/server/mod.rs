@@ -138,10 +138,10 @@ pub enum ServeError {
         why: String,
     },
     /// A certificate or key cannot be used.
-    #[error("TLS of the etcd port: {0}")]
+    #[error("cannot set up TLS on the etcd port: {0}")]
     Tls(#[from] TlsError),
     /// The address cannot be bound.
-    #[error("the etcd port cannot listen on {address}: {source}")]
+    #[error("cannot listen on {address} for the etcd API: {source}")]
     Listen {
         /// `etcd.listen`.
         address: String,
@@ -149,6 +149,6 @@ pub enum ServeError {
         source: std::io::Error,
     },
     /// The node has no key-value machine.
-    #[error("the etcd API cannot be served: {0}")]
+    #[error("cannot serve the etcd API: {0}")]
     Node(#[from] ClientError),
 }

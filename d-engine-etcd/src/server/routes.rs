@@ -101,7 +101,7 @@ async fn page(call: &Call, uri: &Uri, calls: &[Arc<Calls>]) -> Result<Response<B
         path if path.starts_with("/v2/") => {
             return Err(errors::own(Code::NotFound, "the etcd v2 API is not supported; use /v3/"));
         }
-        path => return Err(errors::own(Code::NotFound, format!("there is no {path} on the etcd port"))),
+        path => return Err(errors::own(Code::NotFound, format!("{path} was not found on the etcd port"))),
     })
 }
 

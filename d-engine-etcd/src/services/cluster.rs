@@ -23,8 +23,8 @@ pub(crate) async fn add(call: &Call, request: pb::MemberAddRequest) -> Result<pb
         return Err(errors::PEER_URL_EXISTS.into());
     }
     let found = call.node.status_at(&address).await.map_err(|_| {
-        let how = "a node must run before it is added: d-engine serve --id N --listen ADDRESS --join MEMBER";
-        errors::own(Code::FailedPrecondition, format!("no node answers at {address}; {how}"))
+        let how = "start the node before you add it: d-engine serve --id N --listen ADDRESS --join MEMBER";
+        errors::own(Code::FailedPrecondition, format!("cannot reach a node at {address}; {how}"))
     })?;
     operate(call, Operation::AddLearner { node: found.node, address, promote: !request.is_learner }).await?;
     let members = members(call).await?;
@@ -108,7 +108,7 @@ fn address_of(urls: &[String]) -> Result<String> {
     match urls.iter().map(address).collect::<Option<Vec<_>>>().as_deref() {
         None | Some([]) => Err(errors::BAD_URLS.into()),
         Some([address]) => Ok(address.clone()),
-        Some(_) => Err(errors::own(Code::InvalidArgument, "a member has one peer URL, not several")),
+        Some(_) => Err(errors::own(Code::InvalidArgument, "a member can have only one peer URL")),
     }
 }
 

@@ -56,7 +56,8 @@ pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::
         _ => {
             return Err(errors::own(
                 Code::Unimplemented,
-                "alarms cannot be raised or cleared by hand; NOSPACE lasts as long as the disk is full",
+                "alarms cannot be raised or cleared manually; NOSPACE clears automatically once the disk has free \
+                 space",
             ));
         }
     };
@@ -152,7 +153,7 @@ async fn on_disk<T: Send + 'static>(call: &Call, work: impl FnOnce() -> io::Resu
 }
 
 fn failed(error: io::Error) -> Status {
-    errors::own(Code::Internal, format!("the temporary file of the snapshot: {error}"))
+    errors::own(Code::Internal, format!("cannot use the temporary file for the snapshot: {error}"))
 }
 
 /// All of this node's records at one revision; holds the query of the next page.

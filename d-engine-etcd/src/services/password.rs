@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 pub(super) async fn secret(backend: &Backend, user: &str, password: String) -> Result<AccessSecret> {
     let mut salt = [0; 32];
     getrandom::fill(&mut salt)
-        .map_err(|error| errors::own(Code::Internal, format!("no random numbers for a salt: {error}")))?;
+        .map_err(|error| errors::own(Code::Internal, format!("cannot generate a random salt: {error}")))?;
     let token = derive(backend, user, password, salt, ROUNDS).await?;
     Ok(AccessSecret::Password { salt, rounds: ROUNDS, sha256: *AccessSecret::of_token(&token).sha256() })
 }
@@ -60,7 +60,7 @@ async fn derive(backend: &Backend, user: &str, password: String, salt: [u8; 32],
     if password.len().max(user.len()) > PASSWORD_BYTES_MAX {
         return Err(errors::own(
             Code::InvalidArgument,
-            format!("a name or a password has more than {PASSWORD_BYTES_MAX} bytes"),
+            format!("the user name or password is longer than {PASSWORD_BYTES_MAX} bytes"),
         ));
     }
     let rounds = NonZeroU32::new(rounds).ok_or(errors::LOGIN_FAILED)?;

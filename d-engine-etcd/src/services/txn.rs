@@ -175,7 +175,8 @@ impl Responder<'_> {
             }
             _ if self.written == 0 || self.written == self.writes => self.present(),
             _ => {
-                let why = "the transaction was applied, but its ranges exceed 4 MiB between two of its writes";
+                let why = "the transaction was applied, but its response cannot be returned: the ranges read between two of \
+                     its writes exceed 4 MiB";
                 return Err(errors::own(Code::Internal, why));
             }
         };

@@ -7,19 +7,22 @@ use std::fmt::Display;
 #[non_exhaustive]
 pub enum ReadError {
     /// The operating system refused a read.
-    #[error("the file cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Io(#[from] std::io::Error),
     /// Another process has the database open for writing.
-    #[error("a running etcd has locked the file and may change it at any time; stop it, or save a snapshot")]
+    #[error(
+        "the file is locked by a running etcd, which may modify it at any time; stop etcd, or save a snapshot and \
+         import that"
+    )]
     Locked,
     /// The file is of another kind.
-    #[error("the file is not a snapshot of etcd: {why}")]
+    #[error("the file is not an etcd snapshot: {why}")]
     Foreign {
         /// What it is, or what it lacks.
         why: String,
     },
     /// The end of the file is missing.
-    #[error("the file is truncated: it has {len} bytes, and should have at least {expected}")]
+    #[error("the file is truncated: it is {len} bytes long, expected at least {expected}")]
     Truncated {
         /// Its length in bytes.
         len: u64,
@@ -27,7 +30,7 @@ pub enum ReadError {
         expected: u64,
     },
     /// The file contradicts itself.
-    #[error("the file is damaged: {why}")]
+    #[error("the file is corrupt: {why}")]
     Damaged {
         /// What is wrong, and where.
         why: String,

@@ -52,7 +52,7 @@ impl Header {
     }
 
     pub(super) fn decode(page: &[u8]) -> Result<Self, ReadError> {
-        let mut bytes = page.get(..Self::LEN).ok_or_else(|| ReadError::damaged("a page ends within its header"))?;
+        let mut bytes = page.get(..Self::LEN).ok_or_else(|| ReadError::damaged("a page header is truncated"))?;
         let (id, kind) = (bytes.get_u64_le(), bytes.get_u16_le());
         Ok(Self { id, kind, count: bytes.get_u16_le(), overflow: bytes.get_u32_le() })
     }
@@ -90,15 +90,15 @@ impl Meta {
         let [magic, version, page_len, _flags] = std::array::from_fn(|_| bytes.get_u32_le());
         let [root, _sequence, freelist, pages, transaction, checksum] = std::array::from_fn(|_| bytes.get_u64_le());
         if magic == MAGIC.swap_bytes() {
-            Err(ReadError::foreign("a big-endian machine wrote it; import from the running etcd instead"))
+            Err(ReadError::foreign("it was written on a big-endian machine; import from the running etcd instead"))
         } else if magic != MAGIC {
             Ok(None)
         } else if checksum != expected {
             Err(ReadError::damaged("neither meta page has a valid checksum"))
         } else if version != VERSION {
-            Err(ReadError::foreign(format_args!("it has version {version} of bbolt's format, not {VERSION}")))
+            Err(ReadError::foreign(format_args!("it uses bbolt format version {version}, expected {VERSION}")))
         } else if !PAGE_LENS.contains(&page_len) {
-            Err(ReadError::damaged(format_args!("its meta page gives pages a length of {page_len} bytes")))
+            Err(ReadError::damaged(format_args!("its meta page specifies an invalid page size of {page_len} bytes")))
         } else {
             Ok(Some(Self { page_len, root, freelist, pages, transaction }))
         }

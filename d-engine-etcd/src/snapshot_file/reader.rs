@@ -62,7 +62,7 @@ impl Reader {
         database.bucket(LEASE_BUCKET, &mut |element| {
             let Lease { id, ttl_seconds } = decode(element.value, element.offset)?;
             if id == 0 || element.key != id.to_be_bytes()[..] {
-                return Err(damaged_record(element.offset, "is not the lease that its key names"));
+                return Err(damaged_record(element.offset, "holds a lease whose id is zero or does not match its key"));
             }
             leases.insert(id, ttl_seconds);
             Ok(())
@@ -106,7 +106,9 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
         0 => return Ok(false),
         HASH_LEN => {}
         rest => {
-            return Err(ReadError::damaged(format_args!("{rest} bytes follow the database; a hash has {HASH_LEN}")));
+            return Err(ReadError::damaged(format_args!(
+                "{rest} bytes follow the database, but a checksum is {HASH_LEN} bytes long"
+            )));
         }
     }
     let mut hash = Sha256::new();
@@ -114,7 +116,7 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
         hash.update(read_at(file, offset, chunk_len)?);
     }
     if hash.finalize()[..] != read_at(file, len - HASH_LEN, HASH_LEN as usize)? {
-        return Err(ReadError::damaged("its content does not match the SHA-256 at its end"));
+        return Err(ReadError::damaged("its content does not match the SHA-256 checksum at its end"));
     }
     Ok(true)
 }
@@ -133,7 +135,7 @@ fn replay(database: &TreeReader<'_>) -> Result<(BTreeMap<Bytes, KeyEntry>, i64),
             let key = Bytes::copy_from_slice(&key);
             keys.insert(key, KeyEntry { create_revision, lease, value_len: value.len(), offset, len });
         } else {
-            return Err(damaged_record(offset, "is stored under another revision than its own"));
+            return Err(damaged_record(offset, "is stored under the wrong revision"));
         }
         last = revision.main;
         Ok(())

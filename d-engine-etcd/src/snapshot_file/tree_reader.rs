@@ -17,10 +17,10 @@ const PAGE_LEN_MAX: u64 = 512 << 20;
 
 /// First bytes of files that are mistaken for a snapshot, and what to say about them.
 const OTHER_FORMATS: [(&[u8], &str); 4] = [
-    (b"\x1f\x8b", "it is compressed with gzip; unpack it first"),
-    (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; unpack it first"),
-    (b"PK\x03\x04", "it is a zip archive; unpack it first"),
-    (b"SQLite format 3", "it is a database of SQLite"),
+    (b"\x1f\x8b", "it is compressed with gzip; decompress it first"),
+    (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; decompress it first"),
+    (b"PK\x03\x04", "it is a zip archive; extract it first"),
+    (b"SQLite format 3", "it is an SQLite database"),
 ];
 
 /// An open database.
@@ -64,7 +64,7 @@ impl<'a> TreeReader<'a> {
             return Err(ReadError::foreign(format_args!("it is a bbolt database without the bucket \"{name}\"")));
         };
         match value.get(..BUCKET_LEN).map(|mut bucket| bucket.get_u64_le()) {
-            None => Err(ReadError::damaged(format_args!("the bucket \"{name}\" names no root page"))),
+            None => Err(ReadError::damaged(format_args!("the bucket \"{name}\" has no root page"))),
             Some(0) => self.walk(Page::new(value.slice(BUCKET_LEN..), offset + BUCKET_LEN as u64)?, visit),
             Some(root) => self.walk_from(root, visit),
         }
@@ -101,7 +101,9 @@ impl<'a> TreeReader<'a> {
     fn page(&self, id: u64) -> Result<Page, ReadError> {
         let (pages, page_len) = (self.meta.pages, u64::from(self.meta.page_len));
         if !(META_PAGES..pages).contains(&id) {
-            return Err(ReadError::damaged(format_args!("a tree refers to page {id}, in a database of {pages} pages")));
+            return Err(ReadError::damaged(format_args!(
+                "a tree refers to page {id}, but the database has {pages} pages"
+            )));
         }
         let read = |len: u64| Page::new(read_at(self.file, id * page_len, len as usize)?.into(), id * page_len);
         let page = read(page_len)?;
@@ -110,7 +112,7 @@ impl<'a> TreeReader<'a> {
             return Err(page.damaged(&format!("has the id {} instead of {id}", page.header.id)));
         }
         if count > pages - id || count * page_len > PAGE_LEN_MAX {
-            return Err(page.damaged(&format!("claims a length of {count} pages")));
+            return Err(page.damaged(&format!("has an invalid length of {count} pages")));
         }
         if count == 1 { Ok(page) } else { read(count * page_len) }
     }
@@ -137,7 +139,7 @@ fn describe_foreign(head: &[u8]) -> &'static str {
     match OTHER_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
         Some((_, what)) => what,
         None if head.is_empty() => "it is empty",
-        None => "it does not begin as a bbolt database does. In etcd's data directory the keys are in member/snap/db",
+        None => "it has no bbolt header; in an etcd data directory, the keys are in member/snap/db",
     }
 }
 
@@ -187,7 +189,7 @@ impl Page {
 
     fn table(&self) -> Result<&[u8], ReadError> {
         let table = self.bytes.get(Header::LEN..Header::LEN + usize::from(self.header.count) * ELEMENT_LEN);
-        table.ok_or_else(|| self.damaged("counts more elements than fit into it"))
+        table.ok_or_else(|| self.damaged("has an element count that exceeds its size"))
     }
 
     fn damaged(&self, what: &str) -> ReadError {

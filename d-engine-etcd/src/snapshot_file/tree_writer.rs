@@ -125,5 +125,5 @@ impl<'a> TreeWriter<'a> {
 }
 
 fn narrow<T: TryFrom<usize>>(len: usize) -> io::Result<T> {
-    T::try_from(len).map_err(|_| io::Error::other(format!("a length of {len} does not fit a page of bbolt")))
+    T::try_from(len).map_err(|_| io::Error::other(format!("the length {len} is too large for a bbolt page")))
 }

@@ -75,7 +75,7 @@ impl Writer {
         let Self { spool, spool_len, mut records, leases } = self;
         records.sort_unstable();
         if let Some(last) = records.last().filter(|last| last.revision > revision) {
-            let why = format!("a snapshot at revision {revision} cannot hold a key of revision {}", last.revision);
+            let why = format!("a snapshot at revision {revision} cannot contain a key from revision {}", last.revision);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         let file = spool.into_inner()?;
