@@ -40,9 +40,9 @@ function verdict(cluster) {
   const headline = capital(cluster.headline);
   if (!isFormed(cluster)) return ["warn", headline, sentence(cluster.summary)];
   if (spare === null) return ["bad", headline, sentence(cluster.summary)];
-  const leads = `Node ${cluster.leader} leads in term ${cluster.term}.`;
+  const leads = `Node ${cluster.leader} is the leader in term ${cluster.term}.`;
   if (healthy < voters) return ["warn", headline, leads];
-  return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} With three voters the cluster survives the loss of one.`];
+  return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs three voters to tolerate one failure.`];
 }
 
 /** What a node does, how it fares, and how far it is. @param {ClusterNode} node */
@@ -50,16 +50,16 @@ function describe(node) {
   // The address stands beside it, and the number of an error of the system says nothing more than its words.
   const error = node.error?.replace(/^connecting to \S+: /, "").replace(/ \(os error \d+\)$/, "");
   const problem = error ?? ([node.note, node.failure].filter(Boolean).join("; ") || waiting(node));
-  const sync = node.sync_micros_p50 ? `sync ${duration(node.sync_micros_p50)} · ` : "";
+  const sync = node.sync_micros_p50 ? `fsync ${duration(node.sync_micros_p50)} · ` : "";
   const detail = problem ? sentence(problem) : `${sync}v${node.version}`;
   return { ...part(node), detail, progress: progress(node) };
 }
 
 /** @param {ClusterNode} node @returns {{ mood: Mood, role: string }} */
 function part(node) {
-  if (!node.reachable) return { mood: "bad", role: "No answer" };
+  if (!node.reachable) return { mood: "bad", role: "Unreachable" };
   if (node.role === "failed") return { mood: "bad", role: "Stopped" };
-  if (!node.counts) return { mood: "warn", role: node.role === "unformed" ? "Waiting" : "No member" };
+  if (!node.counts) return { mood: "warn", role: node.role === "unformed" ? "Waiting" : "Not a member" };
   if (node.role === "leader") return { mood: node.takes_part ? "good" : "bad", role: "Leader" };
   const role = node.kind === "learner" ? "learner" : node.role ?? "";
   return { mood: node.takes_part ? "calm" : "warn", role: capital(role) };
@@ -74,12 +74,12 @@ function progress(node) {
   if (!node.reachable) return node.silent_for_ms === null ? "" : `for ${duration(node.silent_for_ms * 1000)}`;
   if (node.role === "leader") return `entry ${exact.format(node.commit ?? 0)}`;
   if (node.behind === null) return "";
-  return node.in_step ? "in step" : `${exact.format(node.behind)} behind`;
+  return node.in_step ? "up to date" : `${exact.format(node.behind)} behind`;
 }
 
 /** @param {ClusterNode} node */
 function waiting(node) {
-  return node.waiting_for?.length ? `waits for node ${node.waiting_for.join(", ")}` : "";
+  return node.waiting_for?.length ? `waiting for node ${node.waiting_for.join(", ")}` : "";
 }
 
 /** @param {string} text */

@@ -46,7 +46,7 @@ function showVerdict(mood, headline, reason) {
 
 /** A bar for each voter: filled if it takes part, underlined as many as are needed. @param {Cluster} cluster */
 function showQuorum({ voters, voters_taking_part: healthy, quorum }) {
-  const text = voters ? `${healthy} of ${voters} ${voters === 1 ? "voter takes" : "voters take"} part, ${quorum} needed` : SPACE;
+  const text = voters ? `${healthy} of ${voters} ${voters === 1 ? "voter" : "voters"} available, quorum is ${quorum}` : SPACE;
   if (at("quorum-text").textContent === text) return;
   setText(at("quorum-text"), text);
   const bars = Array.from({ length: voters }, (_, voter) => {
@@ -106,7 +106,7 @@ function showEvents({ events }) {
     row.append(time, element("span", "", sentence(event.text)));
     return row;
   });
-  list.replaceChildren(...(rows.length ? rows : [element("li", "none", "Nothing has happened since the nodes were started.")]));
+  list.replaceChildren(...(rows.length ? rows : [element("li", "none", "No events since the nodes started.")]));
 }
 
 /** What the plots show, the newest last. @type {Sample[]} */
@@ -146,7 +146,7 @@ function show(cluster) {
   plots.reads.show(past, "reads_per_s");
   plots.commits.show(past, "commit_micros_p50", "commit_micros_p99");
   setText(at("cluster"), isFormed(cluster) ? `cluster ${cluster.cluster.slice(0, 8)}` : "");
-  setText(at("asked"), `As node ${cluster.asked} sees it.`);
+  setText(at("asked"), `Reported by node ${cluster.asked}.`);
   at("elsewhere").replaceChildren();
 }
 
@@ -155,15 +155,15 @@ function lose(why) {
   // A node that is restarted is often back before anybody needs to know.
   if (Date.now() - answeredAt < 2500) return;
   document.body.dataset["view"] = "lost";
-  setText(at("pulse"), "no answer");
-  const since = answeredAt ? ` since ${clock(answeredAt, new Date())}` : "";
-  showVerdict("warn", "This node does not answer", `${why}${since}. The page goes on when it does.`);
+  setText(at("pulse"), "offline");
+  const since = answeredAt ? ` (last response: ${clock(answeredAt, new Date())})` : "";
+  showVerdict("warn", "This node is not responding", `${why}${since}. The page will reconnect automatically.`);
   const links = otherPages().map((address) => {
     const link = element("a", "", address);
     link.setAttribute("href", `${location.protocol}//${address}/ui`);
     return link;
   });
-  if (links.length && !at("elsewhere").childElementCount) at("elsewhere").append("Ask another node: ", ...links);
+  if (links.length && !at("elsewhere").childElementCount) at("elsewhere").append("Try another node: ", ...links);
 }
 
 /** Members that answered last and have this page, too, if this one was opened at a member's address. */
@@ -178,8 +178,8 @@ function otherPages() {
 function askForToken() {
   document.body.dataset["view"] = "login";
   setText(at("pulse"), "");
-  setText(at("login-why"), token ? "The cluster does not accept this token." : "Access control is on. Every user’s token shows this page.");
-  document.title = "Token · d-engine";
+  setText(at("login-why"), token ? "The cluster does not accept this token." : "Access control is on. Enter a token to continue.");
+  document.title = "Sign in · d-engine";
   keepToken(null);
 }
 
@@ -198,10 +198,10 @@ async function ask() {
     const answer = await fetch(SOURCE, { headers, cache: "no-store", signal: AbortSignal.timeout(PATIENCE) });
     if (answer.status === 401) askForToken();
     else if (answer.ok) show(await answer.json());
-    else lose(capital((await answer.text()).trim() || `it answers with status ${answer.status}`));
+    else lose(capital((await answer.text()).trim() || `it returned HTTP status ${answer.status}`));
   } catch (error) {
     const hangs = error instanceof DOMException && error.name === "TimeoutError";
-    lose(hangs ? "It accepts connections, and is silent" : "It cannot be reached");
+    lose(hangs ? "The request timed out" : "The connection failed");
   }
 }
 

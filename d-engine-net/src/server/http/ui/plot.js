@@ -42,7 +42,7 @@ class Plot {
     const highest = Math.max(0, ...samples.flatMap((sample) => figures.map((figure) => sample[figure] ?? 0)));
     const top = stepAbove(Math.max(this.floor, highest));
     const last = second && latest?.[second];
-    setText(this.scale, last ? `99 % within ${this.format(last)}` : highest ? `at most ${this.format(highest)}` : SPACE);
+    setText(this.scale, last ? `p99 ${this.format(last)}` : highest ? `peak ${this.format(highest)}` : SPACE);
     /** @param {Figure} figure */
     const points = (figure) => samples.flatMap((sample) => {
       const value = sample[figure];
