@@ -15,15 +15,14 @@ use crate::sync::lock;
 
 static REQUESTS: Metric = Metric::count(
     "d_engine_net_grpc_requests_total",
-    "gRPC requests that the node has answered, by method and code; those on a pipeline count one by one",
+    "gRPC requests handled, by method and status code; each pipelined request counts separately",
 );
-static CONNECTIONS: Metric = Metric::count("d_engine_net_client_connections", "open connections of clients");
+static CONNECTIONS: Metric = Metric::count("d_engine_net_client_connections", "open client connections");
 static FROM_CLIENTS: Metric = Metric::bytes("d_engine_net_client_received_bytes_total", "bytes received from clients");
 static TO_CLIENTS: Metric = Metric::bytes("d_engine_net_client_sent_bytes_total", "bytes sent to clients");
 static FROM_PEER: Metric =
-    Metric::bytes("d_engine_net_peer_received_bytes_total", "bytes of consensus messages received from a member");
-static TO_PEER: Metric =
-    Metric::bytes("d_engine_net_peer_sent_bytes_total", "bytes of consensus messages sent to a member");
+    Metric::bytes("d_engine_net_peer_received_bytes_total", "bytes of Raft messages received from a peer");
+static TO_PEER: Metric = Metric::bytes("d_engine_net_peer_sent_bytes_total", "bytes of Raft messages sent to a peer");
 
 /// Where the methods of this package are served.
 const PACKAGE: &str = "/d_engine.v1.";

@@ -1,4 +1,4 @@
-//! Access control: tokens, and the calls that change who may do what.
+//! Access control: tokens, and the methods that manage users and permissions.
 
 use std::fmt;
 
@@ -11,30 +11,34 @@ use super::{ClientError, KeyValue, ReadMode, Result};
 /// Random bytes of a token's secret.
 const SECRET_LEN: usize = 32;
 
-/// The token of a user: its name, a dot, and 256 random bits. Whoever has it is that user. The cluster keeps only its hash.
+/// A user's bearer token: the user name, a dot and 256 random bits.
+///
+/// Anyone who has the token can act as that user. The cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessToken(String);
 
 impl AccessToken {
-    /// A new token for `user`, which holds once the cluster has its hash.
+    /// Generates a token for `user`. The token is valid once the cluster has stored its hash.
     ///
     /// # Errors
-    /// No user can have this name, or the operating system gives no random numbers.
+    /// Fails if the user name is invalid or the operating system cannot provide random numbers.
     pub fn generate(user: &str) -> Result<Self> {
         check_user_name(user)?;
         let mut secret = [0; SECRET_LEN];
         getrandom::fill(&mut secret).map_err(|error| {
-            ClientError::unavailable(format!("the operating system gives no random numbers: {error}"))
+            ClientError::unavailable(format!("cannot get random numbers from the operating system: {error}"))
         })?;
         let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(Self(format!("{user}.{digits}")))
     }
 
-    /// Reads a token as `d-engine access` prints it, or a file with it: a byte-order mark, line ends and empty lines around it are
-    /// no part of it.
+    /// Parses a token as printed by `d-engine access`.
+    ///
+    /// A leading byte-order mark and surrounding whitespace are ignored, so the content of a token file can be passed
+    /// as is.
     ///
     /// # Errors
-    /// It is no token. The error does not repeat it.
+    /// Fails if the text is not a token. The error does not include the text.
     pub fn parse(text: &str) -> Result<Self> {
         let token = text.trim_start_matches('\u{feff}').trim();
         let parts = token.rsplit_once('.').filter(|(user, secret)| {
@@ -47,12 +51,12 @@ impl AccessToken {
         Ok(Self(token.to_owned()))
     }
 
-    /// The user whose token it is.
+    /// Returns the name of the user that the token belongs to.
     pub fn user(&self) -> &str {
         self.0.rsplit_once('.').map_or("", |(user, _)| user)
     }
 
-    /// The token itself, to be stored where only its user can read it.
+    /// Returns the token, including its secret. Store it where only its user can read it.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -62,51 +66,58 @@ impl AccessToken {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for AccessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AccessToken({}.…)", self.user())
     }
 }
 
-/// Who may do what.
+/// The users of a cluster and their permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessList {
-    /// Whether access control is on: without it, everybody may do everything.
+    /// Whether access control is on. While it is off, every client has full access.
     pub is_on: bool,
-    /// All users by name.
+    /// All users, sorted by name.
     pub users: Vec<AccessUser>,
 }
 
-/// Access control: who may do what. With access control on, a [`Client`](crate::Client) needs the token of an admin for these
-/// calls; a node in this process needs none for any call.
+/// Access control.
+///
+/// While access control is on, a [`Client`](crate::Client) needs an admin's token to call these methods. A node in this
+/// process needs no token for any request.
 impl KeyValue {
-    /// Turns access control on, and makes the user of `admin` an admin, in one step. From then on each call of a client
-    /// needs a token. May be repeated with the same token.
+    /// Turns access control on and makes the user of `admin` an admin, atomically.
     ///
-    /// Every member must be of a version with access control: an older one stops.
+    /// From then on, every client request requires a token. It is safe to retry with the same token.
+    ///
+    /// Upgrade every member to a version with access control first. The request is rejected if a member is known to be
+    /// older; an older member that receives the command anyway stops.
     ///
     /// # Errors
-    /// `Rejected` with `AlreadyOn`.
+    /// `Rejected` with `AlreadyOn`, or with `Unsupported` if a member runs an older version.
     pub async fn access_on(&self, admin: &AccessToken) -> Result<()> {
         let user = admin.user().to_owned();
         self.change_access(AccessChange::On { user, secrets: admin.secrets() }).await.map(drop)
     }
 
-    /// Turns access control off: everybody who reaches a node may do everything. The users stay, for the next time.
+    /// Turns access control off, which gives full access to anyone who can reach a node. Existing users are kept.
     pub async fn access_off(&self) -> Result<()> {
         self.change_access(AccessChange::Off).await.map(drop)
     }
 
-    /// Adds rights to a user. One that does not exist is made, and the answer is its token: nobody can ask for it later.
+    /// Grants permissions to a user, creating the user if necessary.
+    ///
+    /// Returns the token of a newly created user, or `None` if the user already existed. The token cannot be retrieved
+    /// later.
     pub async fn access_grant(&self, user: &str, rights: AccessRights) -> Result<Option<AccessToken>> {
         let token = AccessToken::generate(user)?;
         let change = AccessChange::Grant { user: user.to_owned(), rights, secrets: token.secrets() };
         Ok(self.change_access(change).await?.then_some(token))
     }
 
-    /// Takes rights from a user, each for exactly the keys that it was granted for.
+    /// Revokes permissions from a user. Each permission must name exactly the keys that it was granted for.
     ///
     /// # Errors
     /// `Rejected` with `UserNotFound`, `GrantNotFound` or `LastAdmin`.
@@ -114,7 +125,7 @@ impl KeyValue {
         self.change_access(AccessChange::Revoke { user: user.to_owned(), rights }).await.map(drop)
     }
 
-    /// Removes a user. Its calls are refused, and its watches end.
+    /// Removes a user. Its later requests are rejected and its watches are cancelled.
     ///
     /// # Errors
     /// `Rejected` with `UserNotFound` or `LastAdmin`.
@@ -122,7 +133,7 @@ impl KeyValue {
         self.change_access(AccessChange::Remove { user: user.to_owned() }).await.map(drop)
     }
 
-    /// Gives a user a new token. The old one is refused from then on.
+    /// Issues a new token for a user and invalidates the old one.
     ///
     /// # Errors
     /// `Rejected` with `UserNotFound`.
@@ -132,7 +143,7 @@ impl KeyValue {
         Ok(token)
     }
 
-    /// Who may do what.
+    /// Lists all users and their permissions, with a linearizable read.
     pub async fn access_list(&self) -> Result<AccessList> {
         match self.ask(KvQuery::Access, ReadMode::Linearizable).await? {
             (_, KvAnswer::Access { is_on, users, .. }) => Ok(AccessList { is_on, users }),

@@ -1,53 +1,55 @@
-//! The operations of an operator, and why they are refused.
+//! Admin operations and their errors.
 //!
-//! A membership change may be repeated when its answer was lost: a change that was made already is answered as done,
-//! once it is known to be committed.
+//! A membership change can be retried after its response was lost. If the change has already been made, the retry
+//! succeeds once the change is known to be committed.
 
-/// An operation of an operator.
+/// An admin operation: a membership change, a leadership transfer or a snapshot.
 ///
-/// A membership change describes the membership that it asks for. So it may be repeated after
-/// [`ClientError::Unknown`](crate::ClientError), and is answered as done if it was made, like the removal of a node
-/// that is no member.
+/// Membership changes are idempotent, because each describes the desired membership. It is safe to retry one after
+/// [`ClientError::Unknown`](crate::ClientError): if the change has already been made, the retry succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation {
-    /// Adds the node at `address` as a learner. A node that is a member already, with this address and the data
-    /// directory that is found there, stays as it is: a voter keeps its vote.
+    /// Adds the node at `address` as a learner.
+    ///
+    /// Does nothing if the node is already a member with the same address and data directory; a voter remains a voter.
     AddLearner {
-        /// Its id, which the node at `address` must have.
+        /// The node id. The node at `address` must have this id.
         node: u64,
-        /// `host:port`.
+        /// The node's address, as `host:port`.
         address: String,
-        /// Whether the leader lets it vote once it has caught up.
+        /// Whether the leader promotes the node to voter once it has caught up.
         promote: bool,
     },
-    /// Makes a learner that has caught up a voter; a voter stays one.
+    /// Promotes a learner that has caught up to voter. Does nothing if the node is already a voter.
     Promote {
         /// The learner.
         node: u64,
     },
-    /// Removes a member; for a node that is none, nothing is done.
+    /// Removes a member. Does nothing if the node is not a member.
     Remove {
         /// The member.
         node: u64,
     },
-    /// Removes one member and adds another one as a learner, in one step. Done already if the old one is no member and
-    /// the new one is, with the data directory that is found at `address`.
+    /// Removes one member and adds another as a learner, in one step.
+    ///
+    /// Does nothing if the old node is no longer a member and the new node is already a member with the data directory
+    /// found at `address`.
     Replace {
         /// The member to remove.
         old: u64,
-        /// The member to add; the same id means another data directory.
+        /// The member to add. Use the same id as `old` to replace a member's data directory.
         node: u64,
-        /// `host:port`.
+        /// The new member's address, as `host:port`.
         address: String,
-        /// Whether the leader lets it vote once it has caught up.
+        /// Whether the leader promotes the new member to voter once it has caught up.
         promote: bool,
     },
     /// Changes a member's address.
     Move {
         /// The member.
         node: u64,
-        /// `host:port`.
+        /// The new address, as `host:port`.
         address: String,
     },
     /// Transfers leadership.
@@ -55,136 +57,137 @@ pub enum Operation {
         /// The voter that becomes the leader.
         to: u64,
     },
-    /// Makes a snapshot of the state of the node that receives this.
+    /// Takes a snapshot on the node that receives the request.
     MakeSnapshot,
 }
 
-/// An operation is done.
+/// The result of a successful [`Operation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Operated {
-    /// Index of the configuration entry that is now in force, or of the snapshot's last entry; 0 for a transfer.
+    /// Log index of the configuration entry now in effect, or of the snapshot's last entry. 0 for a leadership
+    /// transfer.
     pub index: u64,
 }
 
 impl Operated {
-    /// Done, up to `index`.
+    /// Creates a result with the given log index.
     pub fn new(index: u64) -> Self {
         Self { index }
     }
 }
 
-/// Why a membership change or a transfer of leadership was refused. Nothing has changed.
+/// The reason that a membership change or leadership transfer was rejected. The operation had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// No such member.
-    #[error("node {node} is no member of this cluster")]
+    /// The node is not a member.
+    #[error("node {node} is not a member of this cluster")]
     UnknownMember {
         /// The node.
         node: u64,
     },
-    /// The node is a member already, at another address, or besides the member that it should replace.
+    /// The node is already a member, either at a different address or in addition to the member it should replace.
     #[error(
-        "node {node} is a member already, at another address than this one, or besides the member that it should replace; \
-         look at the members first"
+        "node {node} is already a member, either at a different address or in addition to the member it should \
+         replace; check the member list"
     )]
     AlreadyMember {
         /// The node.
         node: u64,
     },
-    /// The node is a member already, with another data directory.
+    /// The node is already a member with a different data directory.
     #[error(
-        "node {node} is a member with another data directory than the one found; if that one is lost, replace node {node} \
-         by node {node}"
+        "node {node} is already a member with another data directory; if the original directory is lost, replace node \
+         {node} with node {node}"
     )]
     OtherDirectory {
         /// The node.
         node: u64,
     },
-    /// No voter would be left.
+    /// The change would remove the last voter.
     #[error("node {node} is the last voter; a cluster needs at least one")]
     LastVoter {
         /// The node.
         node: u64,
     },
-    /// Too few of the remaining voters answer to form a quorum.
+    /// Too few of the remaining voters are reachable to form a quorum.
     #[error(
-        "without node {node} {voters} voters are left; {answering} of them answer, and {needed} are needed. Bring one of \
-         the silent ones back, or remove that one first"
+        "removing node {node} would leave {answering} of {voters} voters reachable, but a quorum needs {needed}; \
+         restore or remove an unreachable voter first"
     )]
     QuorumLost {
         /// The node.
         node: u64,
         /// The number of remaining voters.
         voters: u64,
-        /// The number of these that answer.
+        /// The number of remaining voters that are reachable.
         answering: u64,
-        /// The number of these that a quorum needs.
+        /// The number of voters needed for a quorum.
         needed: u64,
     },
     /// The learner has not caught up with the leader's log.
-    #[error("node {node} has {matched} of {last} entries; promote it when it has caught up")]
+    #[error("node {node} has replicated only {matched} of {last} entries; promote it once it has caught up")]
     NotCaughtUp {
         /// The learner.
         node: u64,
-        /// The highest index that it is known to hold.
+        /// The highest log index that the learner is known to have.
         matched: u64,
         /// The leader's last index.
         last: u64,
     },
     /// Another membership change is in progress.
-    #[error("another membership change is in progress (entry {index}); wait until it is finished")]
+    #[error("another membership change is in progress (entry {index}); retry when it has finished")]
     InProgress {
-        /// Index of its configuration.
+        /// Log index of that change's configuration entry.
         index: u64,
     },
     /// The membership would stay the same.
     #[error("there is nothing to change")]
     NoChange,
-    /// The node's version does not support what the cluster uses.
-    #[error("node {node} understands feature level {offers}, the cluster uses {needs}; upgrade the node first")]
+    /// The node does not support the cluster's feature level.
+    #[error("node {node} supports feature level {offers}, but the cluster uses {needs}; upgrade the node first")]
     TooOld {
         /// The node.
         node: u64,
-        /// Newest level that it offers.
+        /// The highest feature level that the node supports.
         offers: u64,
-        /// Level of the cluster.
+        /// The cluster's feature level.
         needs: u64,
     },
-    /// No node answers at the new member's address.
-    #[error("node {node} cannot be reached at {address}: {why}. It must run before it is added")]
+    /// The new member cannot be reached at its address.
+    #[error("cannot reach node {node} at {address}: {why}; start the node before you add it")]
     Unreachable {
         /// The node.
         node: u64,
         /// Its address.
         address: String,
-        /// The cause in plain words.
+        /// A description of the cause.
         why: String,
     },
     /// The new member belongs to another cluster.
     #[error(
-        "node {node} at {address} belongs to cluster {theirs}, this is cluster {ours}; start it with an empty directory \
-         and --join"
+        "node {node} at {address} belongs to cluster {theirs}, not to this cluster ({ours}); start it with an empty \
+         data directory and --join"
     )]
     OtherCluster {
         /// The node.
         node: u64,
         /// Its address.
         address: String,
-        /// Its cluster.
+        /// The id of the node's cluster.
         theirs: String,
-        /// This one.
+        /// The id of this cluster.
         ours: String,
     },
-    /// Another node answers at the new member's address.
-    #[error("node {found} answers at {address}, not node {node}")]
+    /// A different node is running at the new member's address.
+    #[error("the node at {address} is node {found}, not node {node}")]
     OtherNode {
         /// The node.
         node: u64,
         /// Its address.
         address: String,
-        /// The node that answers.
+        /// The id of the node found at that address.
         found: u64,
     },
     /// Leadership was not transferred.
@@ -192,7 +195,7 @@ pub enum MembershipError {
     NotTransferred {
         /// The target.
         node: u64,
-        /// Why not.
+        /// A description of the cause.
         why: String,
     },
 }

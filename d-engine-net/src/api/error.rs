@@ -10,39 +10,41 @@ use super::MembershipError;
 /// The result of a request.
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
-/// Why a request failed.
+/// The error of a failed request.
 ///
-/// Only [`Unknown`](ClientError::Unknown) leaves open whether a write was or will be applied; every other variant says
-/// that it was not and will not be.
+/// After [`Unknown`](ClientError::Unknown), a write may or may not be applied. Every other variant guarantees that the
+/// write was not applied and never will be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// Another node leads, or none does.
+    /// The node is not the leader.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<LeaderHint>,
     },
-    /// A queue is full.
-    #[error("the node is busy and has not taken the request; try again a little later")]
+    /// The node did not accept the request because a queue is full. Retry later.
+    #[error("the node is busy and did not accept the request; retry later")]
     Busy,
-    /// The write may have been applied, may still be, or never will be.
-    #[error("it is not known whether the request was applied; read before writing again")]
+    /// The outcome of the write is unknown: it may have been applied, may be applied later, or may never be applied.
+    #[error(
+        "the outcome is unknown: the request may or may not have been applied; read the current state before you retry"
+    )]
     Unknown,
-    /// The request itself is wrong.
+    /// The request is invalid or not allowed, so retrying it unchanged will not help.
     #[error("{}", rejected(.why))]
     Rejected {
-        /// What is wrong with it.
+        /// The reason for the rejection.
         why: Reason,
     },
-    /// No node could serve the request.
-    #[error("the request could not be served: {why}; it had no effect, try again or ask another node")]
+    /// No node could serve the request. It had no effect and can be retried.
+    #[error("the request failed and had no effect: {why}; retry, or use another node")]
     Unavailable {
-        /// The cause in plain words.
+        /// A description of the cause.
         why: String,
     },
-    /// The node is stopping.
-    #[error("the node is shutting down; ask another node")]
+    /// The node is shutting down.
+    #[error("the node is shutting down; use another node")]
     ShuttingDown,
 }
 
@@ -50,151 +52,156 @@ fn rejected(why: &Reason) -> String {
     match why {
         // It ends with a command, and helps once that was run.
         Reason::Access(why) => why.to_string(),
-        why => format!("{why}; sending the same request again changes nothing"),
+        why => format!("{why}; retrying the same request will not help"),
     }
 }
 
 fn not_leader(leader: Option<&LeaderHint>) -> String {
     match leader {
         Some(LeaderHint { node, address }) if address.is_empty() => {
-            format!("the node does not lead; ask node {node}")
+            format!("this node is not the leader; send the request to node {node}")
         }
-        Some(LeaderHint { node, address }) => format!("the node does not lead; ask node {node} at {address}"),
-        None => "the node does not lead and knows no leader; try again after the election".to_owned(),
+        Some(LeaderHint { node, address }) => {
+            format!("this node is not the leader; send the request to node {node} at {address}")
+        }
+        None => "this node is not the leader and no leader is known; retry after the election".to_owned(),
     }
 }
 
-/// Where the leader is.
+/// The id and address of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LeaderHint {
-    /// Its node id.
+    /// The leader's node id.
     pub node: u64,
-    /// Its address as `host:port`; empty if not known.
+    /// The leader's address as `host:port`, or an empty string if it is unknown.
     pub address: String,
 }
 
-/// Why a request is rejected.
+/// The reason that a request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {
     /// The key is empty.
-    #[error("the key is empty; a key has at least one byte")]
+    #[error("the key is empty; a key must be at least one byte long")]
     EmptyKey,
     /// The key is too long.
-    #[error("the key has {len} bytes; a key has at most {limit}")]
+    #[error("the key is {len} bytes long; the maximum is {limit}")]
     KeyTooLarge {
         /// Its length in bytes.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length in bytes.
         limit: u64,
     },
     /// A value is too long.
-    #[error("the value has {len} bytes; this server accepts at most {limit}")]
+    #[error("the value is {len} bytes long; the maximum on this server is {limit}")]
     ValueTooLarge {
         /// Its length in bytes.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length in bytes.
         limit: u64,
     },
     /// The request as a whole is too large.
-    #[error("the request has {len} bytes; at most {limit} are accepted")]
+    #[error("the request is {len} bytes long; the maximum is {limit}")]
     TooLarge {
         /// Its length in bytes.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length in bytes.
         limit: u64,
     },
-    /// A list of a transaction is too long.
-    #[error("the transaction has a list of {len} items; a list has at most {limit}")]
+    /// A transaction has too many comparisons or operations in one list.
+    #[error("the transaction has {len} comparisons or operations in one list; the maximum is {limit}")]
     TxnTooLarge {
-        /// Its length.
+        /// The number of items in the list.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum number of items.
         limit: u64,
     },
     /// A transaction would write a key twice.
-    #[error("the transaction writes a key twice: {}; put the writes into two transactions", .key.escape_ascii())]
+    #[error("the transaction writes a key twice: {}; split the writes into two transactions", .key.escape_ascii())]
     DuplicateKey {
         /// The key.
         key: Bytes,
     },
-    /// A put would keep the value or the lease of a key that does not exist.
-    #[error("the key {} does not exist, so nothing of it can be kept", .key.escape_ascii())]
+    /// A put asks to keep the value or lease of a key that does not exist.
+    #[error("the key {} does not exist, so it has no value or lease to keep", .key.escape_ascii())]
     KeyNotFound {
         /// The key.
         key: Bytes,
     },
-    /// The lease was never granted, has ended, or was revoked.
-    #[error("lease {id} does not exist; it has ended, or never began")]
+    /// The lease has expired, was revoked or was never granted.
+    #[error("lease {id} does not exist; it has expired, was revoked or was never granted")]
     LeaseNotFound {
         /// The lease.
         id: u64,
     },
-    /// The requested id is in use.
-    #[error("lease {id} exists already; choose another id, or have one chosen")]
+    /// A lease with the requested id already exists.
+    #[error("lease {id} already exists; choose another id, or let the server assign one")]
     LeaseExists {
         /// The lease.
         id: u64,
     },
-    /// A lease cannot have this time to live.
-    #[error("a lease of {ttl_ms} ms is not possible; it lasts from 1 to {limit_ms} ms")]
+    /// The lease's time to live (TTL) is out of range.
+    #[error("a lease TTL of {ttl_ms} ms is invalid; it must be between 1 and {limit_ms} ms")]
     InvalidTtl {
-        /// The requested milliseconds.
+        /// The requested TTL in milliseconds.
         ttl_ms: u64,
-        /// The most milliseconds that are allowed.
+        /// The maximum TTL in milliseconds.
         limit_ms: u64,
     },
-    /// The command names too many leases.
-    #[error("the command names {len} leases; at most {limit} are allowed")]
+    /// The command contains too many leases.
+    #[error("the command contains {len} leases; the maximum is {limit}")]
     TooManyLeases {
-        /// How many it names.
+        /// The number of leases in the command.
         len: u64,
-        /// The most that are allowed.
+        /// The maximum number of leases.
         limit: u64,
     },
     /// The session was closed, evicted, or never opened.
-    #[error("session {session} does not exist any more; open a new one")]
+    #[error("session {session} no longer exists; open a new one")]
     SessionExpired {
         /// The session.
         session: u64,
     },
-    /// The command's sequence number is outside of its session's window.
-    #[error("number {sequence} of the session is outside of its window, which is {lowest} to {highest}")]
+    /// The command's sequence number is outside its session's window.
+    #[error("sequence number {sequence} is outside the session's window of {lowest} to {highest}")]
     OutOfWindow {
-        /// The command's number.
+        /// The command's sequence number.
         sequence: u64,
         /// The lowest number in the window.
         lowest: u64,
         /// The highest number in the window.
         highest: u64,
     },
-    /// The records of the response would be too large together.
-    #[error("the records in the response would have more than {limit} bytes; request fewer")]
+    /// The response would be too large.
+    #[error("the response would exceed {limit} bytes; request fewer records")]
     ResultTooLarge {
-        /// The most bytes that are allowed.
+        /// The maximum total size of the records, in bytes.
         limit: u64,
     },
-    /// The next changes of a watch, or the revision to read, are no longer kept.
-    #[error("what was before revision {first_revision} is not kept any more; read the keys, and watch from there")]
+    /// The revision to read or watch from has been compacted.
+    #[error(
+        "revisions before {first_revision} have been compacted; read the keys again and watch from the revision of \
+         that read"
+    )]
     Compacted {
-        /// The first revision whose changes may still be kept.
+        /// The earliest revision that may still be available.
         first_revision: u64,
     },
-    /// The revision to read is still to come.
-    #[error("revision {revision} is still to come; the store is at revision {current}")]
+    /// The requested revision is in the future.
+    #[error("revision {revision} is in the future; the current revision is {current}")]
     FutureRevision {
         /// The requested revision.
         revision: u64,
-        /// The store's.
+        /// The store's current revision.
         current: u64,
     },
-    /// Earlier revisions cannot be read.
-    #[error("no history is kept, so only the present can be read; to keep it: d-engine history on")]
+    /// History is off, so past revisions cannot be read.
+    #[error("history is off, so past revisions cannot be read; to turn it on, run: d-engine history on")]
     NoHistory,
     /// The request cannot be decoded, or its fields contradict each other.
-    #[error("malformed: {why}")]
+    #[error("malformed request: {why}")]
     Malformed {
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
     /// The node or its state machine does not support the request.
@@ -203,21 +210,21 @@ pub enum Reason {
         /// What is not supported.
         why: String,
     },
-    /// The membership change or the transfer of leadership is refused.
+    /// A membership change or leadership transfer was rejected.
     #[error(transparent)]
     Membership(#[from] MembershipError),
-    /// Access control refuses the request, or a change of its settings.
+    /// Access control denied the request, or rejected a change to its settings.
     #[error(transparent)]
     Access(#[from] AccessError),
 }
 
 impl ClientError {
-    /// A request that is malformed.
+    /// Creates a `Rejected` error with [`Reason::Malformed`].
     pub fn malformed(why: impl Into<String>) -> Self {
         Self::Rejected { why: Reason::Malformed { why: why.into() } }
     }
 
-    /// A request that no node can serve now.
+    /// Creates an `Unavailable` error.
     pub fn unavailable(why: impl Into<String>) -> Self {
         Self::Unavailable { why: why.into() }
     }
@@ -273,8 +280,7 @@ impl From<KvReject> for ClientError {
     }
 }
 
-/// What a caller sees of a refusal by the Raft core. A refused membership change has its own:
-/// [`MembershipError::from_change`].
+/// Converts a rejection by the Raft core. For membership changes, use [`MembershipError::from_change`].
 impl From<Rejection> for ClientError {
     fn from(rejection: Rejection) -> Self {
         match rejection {
@@ -288,8 +294,10 @@ impl From<Rejection> for ClientError {
 }
 
 impl MembershipError {
-    /// Why the leader refused a change of `node`. That the leader is new, and that nothing is left to change, are no
-    /// errors to a caller: a node handles both before.
+    /// Converts the leader's rejection of a membership change for `node`.
+    ///
+    /// A node handles two cases before it calls this function, because they are not errors for the caller: a newly
+    /// elected leader, and a change that has already been made.
     pub fn from_change(node: NodeId, error: ChangeError) -> Self {
         match error {
             ChangeError::InProgress { index } | ChangeError::BaseMoved { found: index, .. } => {
@@ -315,13 +323,13 @@ mod tests {
     fn every_error_says_what_to_do() {
         let hint = LeaderHint { node: 2, address: "b:2".to_owned() };
         let texts = [
-            (ClientError::NotLeader { leader: Some(hint) }, "ask node 2 at b:2"),
-            (ClientError::NotLeader { leader: None }, "try again"),
-            (ClientError::Busy, "try again"),
-            (ClientError::Unknown, "read before writing again"),
+            (ClientError::NotLeader { leader: Some(hint) }, "send the request to node 2 at b:2"),
+            (ClientError::NotLeader { leader: None }, "retry after the election"),
+            (ClientError::Busy, "retry later"),
+            (ClientError::Unknown, "read the current state before you retry"),
             (Reason::EmptyKey.into(), "at least one byte"),
             (ClientError::unavailable("no route"), "no route"),
-            (ClientError::ShuttingDown, "ask another node"),
+            (ClientError::ShuttingDown, "use another node"),
         ];
         for (error, text) in texts {
             assert!(error.to_string().contains(text), "{error}");

@@ -55,10 +55,12 @@ impl Hello {
         let remote = self;
         let (here, there) = (local.node, remote.node);
         if remote.node == 0 {
-            return Some("the peer's node id is 0; ids begin at 1".to_owned());
+            return Some("the peer has node id 0, but ids start at 1".to_owned());
         }
         if remote.node == local.node && remote.incarnation == local.incarnation {
-            return Some(format!("node {here} reached itself; each peer needs the address of another node"));
+            return Some(format!(
+                "node {here} connected to itself; check that each peer address points to a different node"
+            ));
         }
         if remote.node == local.node {
             return Some(format!(
@@ -68,16 +70,20 @@ impl Hello {
         }
         if remote.cluster != 0 && local.cluster != 0 && remote.cluster != local.cluster {
             return Some(format!(
-                "node {there} belongs to cluster {:032x}, node {here} to cluster {:032x}",
+                "node {there} belongs to cluster {:032x}, but node {here} belongs to cluster {:032x}",
                 remote.cluster, local.cluster
             ));
         }
         if remote.group != local.group {
-            return Some(format!("node {there} is in group {}, node {here} in group {}", remote.group, local.group));
+            return Some(format!(
+                "node {there} is in group {}, but node {here} is in group {}",
+                remote.group, local.group
+            ));
         }
         if remote.protocol_max < local.protocol_min || local.protocol_max < remote.protocol_min {
             return Some(format!(
-                "node {there} speaks protocol versions {} to {}, node {here} {} to {}; upgrade the older one",
+                "node {there} supports protocol versions {} to {}, but node {here} supports {} to {}; upgrade the \
+                 older node",
                 remote.protocol_min, remote.protocol_max, local.protocol_min, local.protocol_max
             ));
         }
@@ -105,8 +111,8 @@ mod tests {
     #[test]
     fn every_refusal_names_its_cause() {
         let refusals = [
-            (Hello { node: 0, ..hello(2) }, "id is 0"),
-            (hello(1), "reached itself"),
+            (Hello { node: 0, ..hello(2) }, "node id 0"),
+            (hello(1), "connected to itself"),
             (Hello { incarnation: 9, ..hello(1) }, "two nodes claim the id 1"),
             (Hello { cluster: 8, ..hello(2) }, "belongs to cluster"),
             (Hello { group: 1, ..hello(2) }, "group 1"),

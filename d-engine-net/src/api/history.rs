@@ -1,4 +1,4 @@
-//! Earlier revisions of the key-value store: reading them, and how long they are kept.
+//! Reading past revisions of the key-value store, and configuring their retention.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord};
 use super::key_value::{another_answer, another_outcome, milliseconds};
 use super::{CountResponse, GetResponse, KeyValue, Range, RangeResponse, ReadMode, Result};
 
-/// Which earlier revisions can be read.
+/// The history settings of the store, and the revisions that can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
-    /// How long they are kept; zero: until they are compacted; `None`: no history is kept.
+    /// How long past revisions are kept. Zero means until they are compacted; `None` means that history is off.
     pub keep: Option<Duration>,
-    /// The first one, if any are kept.
+    /// The earliest revision that can be read, if history is on.
     pub first_revision: Option<u64>,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// Response to a read with every choice there is.
+/// Response to [`KeyValue::records`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordsResponse {
-    /// The records in the requested order; none if keys were only counted.
+    /// The records in the requested order. Empty if only a count was requested.
     pub records: Vec<KvRecord>,
-    /// Whether the range has further records after the last one.
+    /// Whether more records follow this page.
     pub more: bool,
-    /// The number of keys in the range, if they were counted.
+    /// The number of keys in the range, if a count was requested.
     pub count: Option<u64>,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
-    /// The store's revision, also where an earlier one was read.
+    /// The store's current revision, even if a past revision was read.
     pub revision: u64,
 }
 
@@ -46,21 +46,23 @@ impl History {
     }
 }
 
-/// Earlier revisions. Each answers `Rejected` with `Compacted`, `FutureRevision` or `NoHistory` for a revision that cannot be read.
+/// History.
+///
+/// Reading a revision that is not available returns `Rejected` with `Compacted`, `FutureRevision` or `NoHistory`.
 impl KeyValue {
-    /// Reads a key as it was at a revision.
+    /// Reads a key at a past revision.
     pub async fn get_at(&self, key: impl Into<Bytes>, revision: u64) -> Result<GetResponse> {
         let page = self.range_at(Range::key(key), revision).await?;
         Ok(GetResponse::new(page.records.into_iter().next(), page.index, page.revision))
     }
 
-    /// Reads one page of a range of keys as it was at a revision.
+    /// Reads one page of a key range at a past revision.
     pub async fn range_at(&self, range: Range, revision: u64) -> Result<RangeResponse> {
         let RecordsResponse { records, more, index, revision, .. } = self.read_at(range, false, revision).await?;
         Ok(RangeResponse::new(records, more, index, revision))
     }
 
-    /// Counts all keys of a range as it was at a revision.
+    /// Counts the keys in a range at a past revision.
     pub async fn count_at(&self, range: Range, revision: u64) -> Result<CountResponse> {
         let found = self.read_at(range, true, revision).await?;
         Ok(CountResponse {
@@ -77,7 +79,8 @@ impl KeyValue {
         self.records(query, mode).await
     }
 
-    /// Reads a range with every choice there is, such as records together with the number of all keys.
+    /// Runs a range query with all options available, for example to get a page of records and the total count
+    /// together.
     pub async fn records(&self, range: KvRange, mode: ReadMode) -> Result<RecordsResponse> {
         let (at, answer) = self.ask(KvQuery::Range(range), mode).await?;
         let (records, more, count, revision) = match answer {
@@ -89,7 +92,7 @@ impl KeyValue {
         Ok(RecordsResponse { records, more, count, index: at.index, revision })
     }
 
-    /// Says which earlier revisions can be read, and for how long they are kept.
+    /// Returns the history settings and the earliest revision that can be read.
     pub async fn history(&self) -> Result<History> {
         match self.ask(KvQuery::History, ReadMode::Linearizable).await? {
             (at, KvAnswer::History { keep_ms, first_revision, revision, .. }) => {
@@ -99,15 +102,19 @@ impl KeyValue {
         }
     }
 
-    /// Keeps history from now on: earlier revisions can be read, and watches may begin with them, for as long as `keep` says; zero:
-    /// until [`compact`](KeyValue::compact). `None` gives up all history, and keeps none.
+    /// Turns history on or off.
     ///
-    /// Every member must know it: one of a version before 0.3 stops at this command.
+    /// With `Some(duration)`, revisions from now on are kept for that long, so that they can be read and watches can
+    /// start from them. A duration of zero keeps them until you call [`compact`](KeyValue::compact). `None` turns
+    /// history off and discards it.
+    ///
+    /// Upgrade every member to a version with history first. The request is rejected if a member is known to be older;
+    /// an older member that receives the command anyway stops.
     pub async fn keep_history(&self, keep: Option<Duration>) -> Result<History> {
         self.change_history(KvCommand::HistoryLimit { keep_ms: keep.map(milliseconds) }).await
     }
 
-    /// Gives up the history before a revision, which itself can still be read.
+    /// Discards the history before `revision`. That revision itself can still be read.
     pub async fn compact(&self, revision: u64) -> Result<History> {
         self.change_history(KvCommand::Compact { revision }).await
     }

@@ -1,95 +1,97 @@
-//! What a node finds out about its machine, and about its way to the other members.
+//! Diagnostics about a node's host and its connections to the other members.
 
-/// What a node finds out about its machine, and how it reaches the other members. What is `None` the operating system does not
-/// tell.
+/// A node's diagnostics about its host and its connections to the other members.
+///
+/// A field is `None` if the operating system does not provide the value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// By the clock of the machine, in microseconds since 1970.
+    /// The host's wall-clock time, in microseconds since the Unix epoch.
     pub time_micros: u64,
-    /// By the clock that elections and leases go by, in microseconds. Only differences have a meaning.
+    /// The reading of the clock used for elections and leases, in microseconds. Only differences are meaningful.
     pub ticks_micros: u64,
-    /// The machine, and what the node's process takes of it.
+    /// The host and the node's resource usage.
     pub host: Host,
-    /// The other members, as this node reaches them.
+    /// The result of probing each of the other members from this node.
     pub peers: Vec<Reach>,
-    /// What the findings are compared with.
+    /// The settings against which these values should be checked.
     pub settings: InspectedSettings,
-    /// Whether callers need a token.
+    /// Whether clients need a token.
     pub access_control: bool,
-    /// What is wrong with the node's certificate, or will be soon, in plain words.
+    /// Descriptions of current or upcoming problems with the node's certificate.
     pub certificate_notices: Vec<String>,
-    /// Why the last attempt to make a snapshot has failed.
+    /// The error of the last snapshot attempt, if it failed.
     pub snapshot_failure: Option<String>,
 }
 
-/// A machine, and what one process takes of it.
+/// A host and the resource usage of one process on it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Host {
-    /// Equal for all that runs on one machine, also in containers; another one after each start of the host.
+    /// The boot id. It is the same for all processes on a host, including those in containers, and changes on reboot.
     pub boot: Option<String>,
-    /// Where the system reads its time.
+    /// The system's current clock source.
     pub clock_source: Option<String>,
-    /// What else it could use for that.
+    /// The other available clock sources.
     pub other_clock_sources: Vec<String>,
-    /// File descriptors that the process has open.
+    /// The number of file descriptors that the process has open.
     pub files_open: Option<u64>,
-    /// File descriptors that it may have open.
+    /// The process's file descriptor limit.
     pub files_max: Option<u64>,
-    /// Bytes that the process may use: the machine's memory, or the limit of a control group.
+    /// The memory available to the process, in bytes: the host's memory or the cgroup limit.
     pub memory_max: Option<u64>,
-    /// Bytes of the process in memory.
+    /// The resident memory of the process, in bytes.
     pub memory_used: Option<u64>,
-    /// Bytes of the process in swap.
+    /// The swapped-out memory of the process, in bytes.
     pub memory_swapped: Option<u64>,
-    /// Where the node stores.
+    /// The directories in which the node stores data.
     pub directories: Vec<Directory>,
 }
 
-/// A directory of a node, and the file system that it is on.
+/// A storage directory of a node, and its file system.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Directory {
     /// Its path.
     pub path: String,
-    /// `log`, `kv` (the data) or `snapshots`.
+    /// What the directory contains: `log`, `kv` (the key-value data) or `snapshots`.
     pub holds: String,
-    /// Bytes of the files in it.
+    /// The total size of its files, in bytes.
     pub used: u64,
-    /// The device of its file system; equal on one machine means the same one.
+    /// The device id of the file system. Directories on one host with the same id share a file system.
     pub device: u64,
-    /// The kind of its file system, if files there may be lost or not synced: `tmpfs`, `overlay`, `nfs` and others.
+    /// The file system type, if it is one that may lose files or not honour fsync, such as `tmpfs`, `overlay` or `nfs`.
     pub risky_kind: Option<String>,
-    /// Bytes of the file system.
+    /// The size of the file system, in bytes.
     pub total: u64,
-    /// Bytes that are left for the node.
+    /// The space available to the node, in bytes.
     pub free: u64,
-    /// Seconds until nothing is left at the rate of the last hours; `None` while that cannot be said, or nothing fills it.
+    /// Estimated seconds until the file system is full, based on its growth over the last few hours. `None` if there is
+    /// no estimate yet or usage is not growing.
     pub full_in_s: Option<u64>,
 }
 
-/// A member, as another one reaches it.
+/// The result of probing one member from another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Reach {
-    /// Its id.
+    /// The id of the probed member.
     pub node: u64,
-    /// `host:port` that was dialled.
+    /// The address that was dialled, as `host:port`.
     pub address: String,
-    /// Time from a question to its answer, in microseconds.
+    /// The round-trip time, in microseconds.
     pub round_trip_micros: Option<u64>,
-    /// Why there was no answer, in plain words.
+    /// A description of the failure, if the member did not respond.
     pub failure: Option<String>,
 }
 
-/// Settings of a node that say whether its machine and its network are good enough.
+/// The node settings that determine whether its host and network are adequate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct InspectedSettings {
     /// `node.listen`.
     pub listen: String,
-    /// Whether connections without TLS are refused.
+    /// Whether connections without TLS are rejected.
     pub tls_required: bool,
     /// Whether clients need a certificate.
     pub client_certificates: bool,

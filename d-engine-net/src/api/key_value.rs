@@ -57,38 +57,44 @@ pub trait KvCalls: Send + Sync + 'static {
     fn timeout(&self) -> Duration;
 }
 
-/// The built-in key-value store, in process or over the wire. Cheap to clone.
+/// The API of the built-in key-value store, for a local node or a remote cluster. Cheap to clone.
 ///
-/// A [`Client`](crate::Client) and a node dereference to it, so its methods are theirs, and code that takes a
-/// `&KeyValue` works with both. With another state machine than the built-in one, every call answers `Rejected`.
+/// A [`Client`](crate::Client) and a node both dereference to `KeyValue`, so code that takes a `&KeyValue` works with
+/// either. If the cluster runs a custom state machine, every method returns `Rejected`.
+///
+/// # Durability
+/// A write returns successfully only after it has been committed, which means that a quorum of voters has stored it,
+/// and applied. Reads are linearizable unless you choose another [`ReadMode`].
 ///
 /// # Errors
+/// A write returns [`ClientError::Unknown`] if it may have been applied or may still be applied. Every other error
+/// guarantees that it was not applied and never will be. A read can be retried after any error except `Rejected`.
 ///
-/// Writes answer [`ClientError::Unknown`] if the command may have been or may still be applied; every other error says
-/// that it was not and will not be. After an error of a read, except `Rejected`, the read may be repeated. Dropping the
-/// future of a write does not cancel the write.
+/// # Cancel safety
+/// Dropping the future of a write does not cancel the write; it may still be applied. Reads have no side effects.
 #[derive(Clone)]
 pub struct KeyValue {
     calls: Arc<dyn KvCalls>,
 }
 
 impl KeyValue {
-    /// The typed calls over `calls`.
+    /// Creates a `KeyValue` that sends its requests through `calls`.
     pub fn new(calls: Arc<dyn KvCalls>) -> Self {
         Self { calls }
     }
 
-    /// Sets a key, and detaches it from its lease, if it has one.
+    /// Sets a key. If the key was attached to a lease, it is detached.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<PutResponse> {
         let command = KvCommand::Put { key: key.into(), value: value.into() };
         let (at, KvOutcome::Put { revision }) = self.propose(command).await? else { return Err(another_outcome()) };
         Ok(PutResponse::new(at.index, revision))
     }
 
-    /// Sets a key with options: a lease, or the previous record in the response.
+    /// Sets a key with options, such as attaching a lease or returning the previous record.
     ///
     /// # Errors
-    /// `Rejected` with `LeaseNotFound`, or `KeyNotFound` if value or lease are to be kept and the key does not exist.
+    /// `Rejected` with `LeaseNotFound`, or with `KeyNotFound` if the put keeps the value or lease of a key that does
+    /// not exist.
     pub async fn put_with(&self, put: Put) -> Result<PutWithResponse> {
         let done = self.propose(KvCommand::PutWith(put.into())).await?;
         let (at, KvOutcome::Done { revision, result: KvOpResult::Put { lease, prev } }) = done else {
@@ -97,7 +103,7 @@ impl KeyValue {
         Ok(PutWithResponse { prev, lease, index: at.index, revision })
     }
 
-    /// Removes a key.
+    /// Deletes a key.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteResponse> {
         let (at, KvOutcome::Deleted { revision, existed }) =
             self.propose(KvCommand::Delete { key: key.into() }).await?
@@ -107,7 +113,7 @@ impl KeyValue {
         Ok(DeleteResponse::new(existed, at.index, revision))
     }
 
-    /// Removes the keys of a range, or one key with its record in the response.
+    /// Deletes a key or a range of keys, optionally returning the deleted records.
     pub async fn delete_range(&self, delete: Delete) -> Result<DeleteRangeResponse> {
         let done = self.propose(KvCommand::DeleteRange(delete.into())).await?;
         let (at, KvOutcome::Done { revision, result: KvOpResult::Deleted { deleted, prev } }) = done else {
@@ -116,7 +122,10 @@ impl KeyValue {
         Ok(DeleteRangeResponse { deleted, prev, index: at.index, revision })
     }
 
-    /// Changes a key if it holds `expected` (`None`: does not exist) to `new` (`None`: removes it).
+    /// Atomically sets a key to `new` if its current value is `expected` (compare-and-swap).
+    ///
+    /// An `expected` of `None` requires that the key does not exist. A `new` of `None` deletes the key. A mismatch is
+    /// not an error; check `succeeded` in the response.
     pub async fn cas(
         &self,
         key: impl Into<Bytes>,
@@ -130,27 +139,29 @@ impl KeyValue {
         Ok(CompareAndSwapResponse::new(succeeded, current, at.index, revision))
     }
 
-    /// Evaluates comparisons, and applies one of two lists of operations atomically, at one revision.
+    /// Runs a transaction: evaluates its comparisons, then applies one of its two lists of operations atomically, at
+    /// one revision.
     ///
     /// # Errors
-    /// `Rejected` with `DuplicateKey`, `TxnTooLarge`, `LeaseNotFound`, `KeyNotFound`: nothing was changed.
+    /// `Rejected` with `DuplicateKey`, `TxnTooLarge`, `LeaseNotFound` or `KeyNotFound`. In each case nothing was
+    /// changed.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
         let done = self.propose(KvCommand::Txn(txn.into())).await?;
         let (at, KvOutcome::Txn { revision, succeeded, results }) = done else { return Err(another_outcome()) };
         Ok(TxnResponse { succeeded, results, index: at.index, revision })
     }
 
-    /// Reads a key, linearizably: the response includes every write that was answered before the call.
+    /// Reads a key linearizably: the response reflects every write that was acknowledged before the call.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<GetResponse> {
         self.get_in_mode(key, ReadMode::Linearizable).await
     }
 
-    /// Reads a key from the answering node's own copy, which may be stale.
+    /// Reads a key from the local state of the node that serves the request. The result may be stale.
     pub async fn get_local(&self, key: impl Into<Bytes>) -> Result<GetResponse> {
         self.get_in_mode(key, ReadMode::Local).await
     }
 
-    /// Reads a key with this consistency.
+    /// Reads a key with the given consistency.
     pub async fn get_in_mode(&self, key: impl Into<Bytes>, mode: ReadMode) -> Result<GetResponse> {
         let (at, KvAnswer::Get { record, revision }) = self.ask(KvQuery::Get { key: key.into() }, mode).await? else {
             return Err(another_answer());
@@ -158,7 +169,7 @@ impl KeyValue {
         Ok(GetResponse::new(record, at.index, revision))
     }
 
-    /// Reads one page of a range of keys.
+    /// Reads one page of a key range.
     pub async fn range(&self, range: Range) -> Result<RangeResponse> {
         let mode = range.mode;
         let (at, KvAnswer::Range { records, more, revision }) =
@@ -169,7 +180,7 @@ impl KeyValue {
         Ok(RangeResponse::new(records, more, at.index, revision))
     }
 
-    /// Counts all keys of a range; its limit is ignored.
+    /// Counts the keys in a range, ignoring the range's limit.
     pub async fn count(&self, range: Range) -> Result<CountResponse> {
         let mode = range.mode;
         let (at, KvAnswer::Count { count, revision }) = self.ask(KvQuery::Range(range.into_query(true)), mode).await?
@@ -179,13 +190,16 @@ impl KeyValue {
         Ok(CountResponse { count, index: at.index, revision })
     }
 
-    /// The digest of the state that the answering node has applied. Replicas that applied the same entries have the
-    /// same digest.
+    /// Returns a digest of the state of the node that serves the request.
+    ///
+    /// Replicas that have applied the same entries have the same digest.
     pub async fn digest(&self) -> Result<Digest> {
         Digest::from_answer(self.ask(KvQuery::Digest, ReadMode::Local).await?)
     }
 
-    /// Grants a lease that lasts `ttl` without a keep-alive: 1 ms to ten years, in whole milliseconds.
+    /// Grants a lease that expires after `ttl` unless it is renewed.
+    ///
+    /// The TTL is rounded up to whole milliseconds and must be between 1 ms and ten years.
     ///
     /// # Errors
     /// `Rejected` with `InvalidTtl`.
@@ -193,7 +207,7 @@ impl KeyValue {
         self.lease_grant_as(0, ttl).await
     }
 
-    /// [`lease_grant`](KeyValue::lease_grant) with an id that the caller chooses.
+    /// Like [`lease_grant`](KeyValue::lease_grant), but with an id chosen by the caller.
     ///
     /// # Errors
     /// `Rejected` with `LeaseExists` or `InvalidTtl`.
@@ -205,7 +219,7 @@ impl KeyValue {
         Ok(LeaseGrantResponse { id, ttl: Duration::from_millis(ttl_ms), index: at.index, revision })
     }
 
-    /// Ends a lease and removes its keys.
+    /// Revokes a lease and deletes the keys attached to it.
     ///
     /// # Errors
     /// `Rejected` with `LeaseNotFound`.
@@ -220,7 +234,7 @@ impl KeyValue {
     /// Renews a lease.
     ///
     /// # Errors
-    /// `Rejected` with `LeaseNotFound`: it has ended, and its keys are gone.
+    /// `Rejected` with `LeaseNotFound` if the lease has expired or was revoked. Its keys have then been deleted.
     pub async fn lease_keep_alive(&self, id: u64) -> Result<LeaseKeepAliveResponse> {
         let (at, revision, ttls) = self.keep_alive(&[id]).await?;
         match ttls.first() {
@@ -229,8 +243,9 @@ impl KeyValue {
         }
     }
 
-    /// Renews several leases in one entry of the log, and gives the time that each lasts from now on, in their order.
-    /// Zero: the lease has ended.
+    /// Renews several leases with a single log entry.
+    ///
+    /// Returns the new TTL of each lease, in the order of `ids`. A TTL of zero means that the lease no longer exists.
     pub async fn lease_keep_alive_all(&self, ids: &[u64]) -> Result<(LogId, Vec<Duration>)> {
         self.keep_alive(ids).await.map(|(at, _, ttls)| (at, ttls))
     }
@@ -244,7 +259,7 @@ impl KeyValue {
         }
     }
 
-    /// Reads a lease, with its keys if `keys` is set.
+    /// Reads a lease. If `keys` is true, the response includes the keys attached to it.
     pub async fn lease_time_to_live(&self, id: u64, keys: bool) -> Result<LeaseTimeToLiveResponse> {
         let (at, KvAnswer::Lease { lease, revision }) =
             self.ask(KvQuery::Lease { id, keys }, ReadMode::Linearizable).await?
@@ -254,8 +269,10 @@ impl KeyValue {
         Ok(LeaseTimeToLiveResponse { lease, index: at.index, revision })
     }
 
-    /// Reads one page of the ids of leases, in ascending order: those above `after` (0 at first), at most `limit` (0:
-    /// the server's page of 1,000).
+    /// Lists one page of lease ids, in ascending order.
+    ///
+    /// Returns up to `limit` ids greater than `after`. Pass 0 as `after` for the first page, and 0 as `limit` for the
+    /// server's page size of 1,000.
     pub async fn lease_list(&self, after: u64, limit: u32) -> Result<LeaseListResponse> {
         let (at, KvAnswer::Leases { ids, more, revision }) =
             self.ask(KvQuery::Leases { after, limit }, ReadMode::Linearizable).await?
@@ -265,19 +282,21 @@ impl KeyValue {
         Ok(LeaseListResponse { ids, more, index: at.index, revision })
     }
 
-    /// Begins a watch: every change of its keys, once and in order, also when nodes fail; see [`Watcher`].
+    /// Starts a watch that delivers every change to its keys once and in order, even if nodes fail. See [`Watcher`].
     ///
-    /// A watch without a first revision reports no change that was answered before the call. So it needs a quorum to
-    /// begin, as a linearizable read does.
+    /// A watch without a start revision does not deliver changes that were acknowledged before the call. Starting it
+    /// therefore requires a quorum, like a linearizable read.
     ///
     /// # Errors
-    /// `Rejected` with `Compacted` if the requested changes are no longer kept.
+    /// `Rejected` with `Compacted` if the start revision is no longer available.
     pub async fn watch(&self, watch: Watch) -> Result<Watcher> {
         Watcher::begin(Arc::clone(&self.calls), watch.into()).await
     }
 
-    /// Opens another session: writes through it are repeated until their outcome is known, and applied once. A
-    /// [`Client`](crate::Client) already has one for its writes, unless its options say otherwise.
+    /// Opens a new session, in which key-value writes are retried until their outcome is known and are never applied
+    /// twice.
+    ///
+    /// A [`Client`](crate::Client) already uses a session for its key-value writes, unless its options disable that.
     pub async fn session(&self) -> Result<Session> {
         Session::open(Arc::clone(&self.calls)).await
     }
@@ -310,7 +329,7 @@ impl fmt::Debug for KeyValue {
 pub fn check_is_for_callers(command: &KvCommand) -> Result<()> {
     match command {
         KvCommand::LeaseExpire { .. } | KvCommand::LeaseCheckpoint { .. } => {
-            let why = "only a leader decides that a lease has ended; use LeaseRevoke".to_owned();
+            let why = "only the leader can expire or checkpoint a lease; use LeaseRevoke".to_owned();
             Err(Reason::Unsupported { why }.into())
         }
         _ => Ok(()),
@@ -326,7 +345,7 @@ pub fn check_has_users(command: &KvCommand, has_users: bool) -> Result<()> {
     if has_users || !matches!(command, KvCommand::Access(_)) {
         return Ok(());
     }
-    let why = "this node's state machine has no access control (StateMachine::access_control)".to_owned();
+    let why = "this node's state machine does not support access control (StateMachine::access_control)".to_owned();
     Err(Reason::Unsupported { why }.into())
 }
 
@@ -340,7 +359,7 @@ pub fn outcome_of(reply: Reply) -> Result<(LogId, KvOutcome)> {
         Ok(KvOutcome::Rejected(reject)) => Err(reject.into()),
         Ok(outcome) => Ok((reply.at, outcome)),
         Err(error) => {
-            tracing::warn!(%error, "the outcome of a key-value command cannot be decoded");
+            tracing::warn!(%error, "cannot decode the result of a key-value command");
             Err(ClientError::Unknown)
         }
     }
@@ -352,8 +371,7 @@ pub fn outcome_of(reply: Reply) -> Result<(LogId, KvOutcome)> {
 /// `Rejected` if the answer is not one of the built-in state machine.
 pub fn answer_of(reply: Reply) -> Result<(LogId, KvAnswer)> {
     let answer = KvAnswer::decode_bytes(reply.response).map_err(|error| {
-        let why =
-            format!("the state machine is not the built-in key-value store; its answer cannot be decoded: {error}");
+        let why = format!("the state machine is not the built-in key-value store; cannot decode its response: {error}");
         Reason::Unsupported { why }
     })?;
     Ok((reply.at, answer))
@@ -369,15 +387,13 @@ pub(crate) fn unless_rejected((at, answer): (LogId, KvAnswer)) -> Result<(LogId,
 
 /// The error of a command that was applied with an outcome of an unexpected kind.
 pub(crate) fn another_outcome() -> ClientError {
-    tracing::warn!(
-        "the outcome of a key-value command is of an unexpected kind; the state machine may be a newer version"
-    );
+    tracing::warn!("a key-value command returned an unexpected result type; the state machine may be a newer version");
     ClientError::Unknown
 }
 
 /// The error of a query with an answer of an unexpected kind.
 pub(crate) fn another_answer() -> ClientError {
-    let why = "the answer of the state machine is of an unexpected kind; it may be a newer version".to_owned();
+    let why = "the state machine returned an unexpected response type; it may be a newer version".to_owned();
     Reason::Unsupported { why }.into()
 }
 

@@ -6,13 +6,14 @@ use super::NodeStatus;
 const BEHIND_MAX: u64 = 10_000;
 
 impl NodeStatus {
-    /// Whether the node can serve: it belongs to a cluster, knows the leader, has nearly caught up, and nothing has failed.
+    /// Checks whether the node can serve requests: it belongs to a cluster, knows the leader, is no more than 10,000
+    /// entries behind and has not failed.
     ///
-    /// `committed` is the highest index that is known to be committed anywhere, such as the leader's; the node itself may not
-    /// have these entries yet. 0: only what the node knows counts.
+    /// `committed` is the highest index known to be committed anywhere, such as the leader's commit index. The node may
+    /// not have those entries yet. Pass 0 to use only the node's own commit index.
     ///
     /// # Errors
-    /// Why it cannot, in one line.
+    /// Returns a one-line reason if the node is not ready.
     pub fn readiness(&self, committed: u64) -> Result<(), String> {
         let Self { node, term, .. } = self;
         if let Some(failure) = &self.failure {
@@ -20,20 +21,23 @@ impl NodeStatus {
         }
         if self.cluster == 0 {
             return Err(match &self.waiting_for[..] {
-                [] => format!("node {node} belongs to no cluster yet"),
-                missing => format!("node {node} belongs to no cluster yet; it waits for {}", nodes(missing)),
+                [] => format!("node {node} does not belong to a cluster yet"),
+                missing => format!("node {node} does not belong to a cluster yet; waiting for {}", nodes(missing)),
             });
         }
         if self.leader.is_none() {
             let voters = self.members.iter().filter(|member| member.kind != "learner");
             let voters: Vec<u64> = voters.map(|member| member.node).collect();
             return Err(format!(
-                "node {node} knows no leader in term {term}; most of {} must run and reach each other",
+                "node {node} has no known leader in term {term}; a majority of {} must be running and able to reach \
+                 each other",
                 nodes(&voters)
             ));
         }
         match self.commit.max(committed).saturating_sub(self.applied) {
-            behind if behind > BEHIND_MAX => Err(format!("node {node} is {behind} entries behind, and catches up")),
+            behind if behind > BEHIND_MAX => {
+                Err(format!("node {node} is {behind} entries behind and still catching up"))
+            }
             _ => Ok(()),
         }
     }
@@ -69,7 +73,7 @@ mod tests {
         };
         assert_eq!(ready.readiness(0), Ok(()));
         assert_eq!(ready.readiness(59_000), Ok(()));
-        assert_eq!(ready.readiness(59_001), Err("node 2 is 10001 entries behind, and catches up".to_owned()));
+        assert_eq!(ready.readiness(59_001), Err("node 2 is 10001 entries behind and still catching up".to_owned()));
         let unready = |change: fn(&mut NodeStatus)| {
             let mut status = ready.clone();
             change(&mut status);
@@ -77,11 +81,11 @@ mod tests {
         };
         assert_eq!(
             unready(|status| status.leader = None),
-            "node 2 knows no leader in term 5; most of nodes 1, 2 and 3 must run and reach each other"
+            "node 2 has no known leader in term 5; a majority of nodes 1, 2 and 3 must be running and able to reach each other"
         );
         assert_eq!(unready(|status| status.failure = Some("the disk\nis full".into())), "the disk is full");
-        assert_eq!(unready(|status| status.cluster = 0), "node 2 belongs to no cluster yet");
+        assert_eq!(unready(|status| status.cluster = 0), "node 2 does not belong to a cluster yet");
         let waits = unready(|status| (status.cluster, status.waiting_for) = (0, vec![1]));
-        assert_eq!(waits, "node 2 belongs to no cluster yet; it waits for node 1");
+        assert_eq!(waits, "node 2 does not belong to a cluster yet; waiting for node 1");
     }
 }

@@ -1,55 +1,55 @@
-//! What a node says about itself beyond its status.
+//! A node's status, extended with counters and recent events.
 
 use super::NodeStatus;
 
-/// Everything that a node says about itself.
+/// A node's status, extended with counters and recent events.
 ///
-/// [`NodeStatus`] cannot grow, because programs make it field by field; this can.
+/// New fields are added here and not to [`NodeStatus`], which programs construct field by field.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// Its part in the cluster.
+    /// The node's status.
     pub status: NodeStatus,
-    /// When its certificate for TLS expires, in seconds since 1970; `None` without TLS.
+    /// When the node's TLS certificate expires, in seconds since the Unix epoch. `None` without TLS.
     pub certificate_expires_at: Option<u64>,
-    /// Writes that the node has applied since it was started.
+    /// The number of writes that the node has applied since it started.
     pub writes_total: Option<u64>,
-    /// Reads that the node has answered since it was started.
+    /// The number of reads that the node has served since it started.
     pub reads_total: Option<u64>,
-    /// Median time from a write's arrival at this node, as the leader, until it has committed, in microseconds.
+    /// Median time from a write's arrival at this node to its commit while the node is the leader, in microseconds.
     pub commit_micros_p50: Option<u64>,
-    /// 99th percentile of the same.
+    /// 99th percentile of the commit latency, in microseconds.
     pub commit_micros_p99: Option<u64>,
-    /// What has happened lately, as this node has seen it, the newest first.
+    /// Recent events seen by this node, newest first.
     pub events: Vec<NodeEvent>,
 }
 
 impl NodeReport {
-    /// A report that has nothing but the status.
+    /// Creates a report that contains only the status.
     pub fn new(status: NodeStatus) -> Self {
         Self { status, ..Self::default() }
     }
 }
 
-/// A new leader, a change of the members, a snapshot sent, a problem or its end.
+/// A notable event, such as a new leader, a membership change, a snapshot transfer, or the start or end of a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct NodeEvent {
-    /// Milliseconds since 1970, by the node's clock.
+    /// When the event occurred, in milliseconds since the Unix epoch by the node's clock.
     pub at_ms: u64,
-    /// In plain words.
+    /// A description of the event.
     pub text: String,
-    /// The term or the log entry in which every node sees the same event; `None`: only this node reports it.
+    /// The term or log index that identifies the event on every node. `None` if only this node reports it.
     pub common_at: Option<u64>,
 }
 
 impl NodeEvent {
-    /// What only this node reports.
+    /// Creates an event that only this node reports.
     pub fn new(at_ms: u64, text: impl Into<String>) -> Self {
         Self { at_ms, text: text.into(), common_at: None }
     }
 
-    /// What every node reports with the same text, by the term or the log entry in which it sees it.
+    /// Creates an event that every node reports with the same text, identified by the term or log index `common_at`.
     pub fn common(at_ms: u64, text: impl Into<String>, common_at: u64) -> Self {
         Self { common_at: Some(common_at), ..Self::new(at_ms, text) }
     }

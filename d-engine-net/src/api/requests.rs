@@ -1,4 +1,4 @@
-//! The requests of typed calls that have more than a key and a value.
+//! Builders for requests that take more than a key and a value.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use d_engine_core::command::{
 use super::ReadMode;
 use super::key_value::milliseconds;
 
-/// Sets a key, with options.
+/// A request to set a key, with options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Put(KvPut);
 
@@ -20,7 +20,7 @@ impl Put {
         Self(KvPut::new(key, value))
     }
 
-    /// Keeps the value, to change the lease. The key must exist.
+    /// Keeps the key's current value, so that only its lease changes. The key must exist.
     pub fn keep_value(key: impl Into<Bytes>) -> Self {
         Self(KvPut::keep_value(key))
     }
@@ -37,13 +37,13 @@ impl Put {
         Self(self.0.lease(LeaseChoice::Keep))
     }
 
-    /// Grants a new lease for this key alone that lasts `ttl`, in whole milliseconds.
+    /// Attaches the key to a new lease of its own that expires after `ttl`, rounded up to whole milliseconds.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.lease(LeaseChoice::Ttl(milliseconds(ttl))))
     }
 
-    /// Requests the previous record.
+    /// Returns the previous record in the response.
     #[must_use]
     pub fn prev(self) -> Self {
         Self(self.0.prev())
@@ -62,32 +62,32 @@ impl From<Put> for KvOp {
     }
 }
 
-/// Removes keys.
+/// A request to delete a key or a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delete(KvDelete);
 
 impl Delete {
-    /// One key.
+    /// Deletes one key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::key(key))
     }
 
-    /// The keys from `start` to before `end`.
+    /// Deletes the keys from `start` (inclusive) to `end` (exclusive).
     pub fn between(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::new(start, Some(end.into())))
     }
 
-    /// The keys that begin with `prefix`; an empty one: every key.
+    /// Deletes the keys that start with `prefix`. An empty prefix deletes every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::prefix(prefix))
     }
 
-    /// The keys of a span.
+    /// Deletes the keys in a span.
     pub fn span(span: KeySpan) -> Self {
         Self(KvDelete::new(span, false))
     }
 
-    /// Requests the removed records.
+    /// Returns the deleted records in the response.
     #[must_use]
     pub fn prev(self) -> Self {
         Self(KvDelete::new(self.0.span, true))
@@ -106,86 +106,86 @@ impl From<Delete> for KvOp {
     }
 }
 
-/// Which records to list.
+/// A request to read a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Range {
-    /// The first key; empty: from the first one of all.
+    /// The start of the range, inclusive. If empty, the range starts at the first key.
     pub start: Bytes,
-    /// The end, exclusive; `None`: to the last key.
+    /// The end of the range, exclusive. If `None`, the range extends to the last key.
     pub end: Option<Bytes>,
-    /// The last key of the previous page: this one begins after it, in the requested order.
+    /// The last key of the previous page. This page starts after it, in the requested order.
     pub after: Option<Bytes>,
-    /// The number of records, at most; 0: the server's page of 1,000.
+    /// The maximum number of records to return. 0 selects the server's page size of 1,000.
     pub limit: u32,
-    /// From the last key down.
+    /// Whether to return the records in descending key order.
     pub reverse: bool,
-    /// Leaves the values empty.
+    /// Whether to return the records with empty values.
     pub keys_only: bool,
-    /// The consistency of the read; ignored in a transaction.
+    /// The consistency of the read. Ignored in a transaction.
     pub mode: ReadMode,
 }
 
 impl Range {
-    /// All records.
+    /// Selects every key.
     pub fn all() -> Self {
         Self::default()
     }
 
-    /// The record of one key.
+    /// Selects one key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::key(key))
     }
 
-    /// The records from `start` to before `end`.
+    /// Selects the keys from `start` (inclusive) to `end` (exclusive).
     pub fn between(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::new(start, Some(end.into())))
     }
 
-    /// The records whose keys begin with `prefix`.
+    /// Selects the keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::prefix(prefix))
     }
 
-    /// The records of a span.
+    /// Selects the keys in a span.
     pub fn span(span: KeySpan) -> Self {
         Self { start: span.start, end: span.end, ..Self::default() }
     }
 
-    /// The page after this key, which was the last one of the previous page.
+    /// Requests the next page. Pass the last key of the previous page.
     #[must_use]
     pub fn after(mut self, key: impl Into<Bytes>) -> Self {
         self.after = Some(key.into());
         self
     }
 
-    /// At most `limit` records.
+    /// Returns at most `limit` records.
     #[must_use]
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;
         self
     }
 
-    /// From the last key down.
+    /// Returns the records in descending key order.
     #[must_use]
     pub fn reverse(mut self) -> Self {
         self.reverse = true;
         self
     }
 
-    /// Without values.
+    /// Returns the records with empty values.
     #[must_use]
     pub fn keys_only(mut self) -> Self {
         self.keys_only = true;
         self
     }
 
-    /// From the answering node's own copy.
+    /// Reads from the local state of the node that serves the request. The result may be stale.
     #[must_use]
     pub fn local(self) -> Self {
         self.mode(ReadMode::Local)
     }
 
-    /// With this consistency.
+    /// Sets the consistency of the read.
     #[must_use]
     pub fn mode(mut self, mode: ReadMode) -> Self {
         self.mode = mode;
@@ -206,7 +206,9 @@ impl From<Range> for KvOp {
     }
 }
 
-/// Comparisons, and two lists of operations of which one is applied.
+/// A transaction: a list of comparisons and two lists of operations.
+///
+/// If every comparison is true, the `then` operations are applied; otherwise the `otherwise` operations are.
 ///
 /// ```
 /// use d_engine_net::{Put, Relation, Txn};
@@ -222,61 +224,61 @@ impl From<Range> for KvOp {
 pub struct Txn(KvTxn);
 
 impl Txn {
-    /// A transaction that compares nothing and does nothing.
+    /// Creates an empty transaction.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Compares the key's value; false if the key does not exist.
+    /// Compares the key's value. The comparison is false if the key does not exist.
     #[must_use]
     pub fn if_value(self, key: impl Into<Bytes>, relation: Relation, value: impl Into<Bytes>) -> Self {
         self.compare(KvCompare::new(key, KvTest::Value(relation, value.into())))
     }
 
-    /// The key must exist.
+    /// Requires that the key exists.
     #[must_use]
     pub fn if_exists(self, key: impl Into<Bytes>) -> Self {
         self.compare(KvCompare::new(key, KvTest::Exists(true)))
     }
 
-    /// The key must not exist.
+    /// Requires that the key does not exist.
     #[must_use]
     pub fn if_absent(self, key: impl Into<Bytes>) -> Self {
         self.compare(KvCompare::new(key, KvTest::Exists(false)))
     }
 
-    /// Compares the key's version, which counts its puts since it was created; 0 if it does not exist.
+    /// Compares the key's version, which is the number of puts since it was created, or 0 if it does not exist.
     #[must_use]
     pub fn if_version(self, key: impl Into<Bytes>, relation: Relation, version: u64) -> Self {
         self.compare(KvCompare::new(key, KvTest::Version(relation, version)))
     }
 
-    /// Compares the revision at which the key was created; 0 if it does not exist.
+    /// Compares the revision at which the key was created, which is 0 if it does not exist.
     #[must_use]
     pub fn if_create_revision(self, key: impl Into<Bytes>, relation: Relation, revision: u64) -> Self {
         self.compare(KvCompare::new(key, KvTest::CreateRevision(relation, revision)))
     }
 
-    /// Compares the revision at which the key was last changed; 0 if it does not exist.
+    /// Compares the revision at which the key was last modified, which is 0 if it does not exist.
     #[must_use]
     pub fn if_mod_revision(self, key: impl Into<Bytes>, relation: Relation, revision: u64) -> Self {
         self.compare(KvCompare::new(key, KvTest::ModRevision(relation, revision)))
     }
 
-    /// Compares the id of the key's lease; 0 if it has none.
+    /// Compares the id of the key's lease, which is 0 if it has none.
     #[must_use]
     pub fn if_lease(self, key: impl Into<Bytes>, relation: Relation, lease: u64) -> Self {
         self.compare(KvCompare::new(key, KvTest::Lease(relation, lease)))
     }
 
-    /// Any comparison.
+    /// Adds an arbitrary comparison.
     #[must_use]
     pub fn compare(mut self, compare: KvCompare) -> Self {
         self.0.compares.push(compare);
         self
     }
 
-    /// An operation for the case that every comparison is true: a [`Put`], a [`Delete`] or a [`Range`].
+    /// Adds an operation to run if every comparison is true: a [`Put`], a [`Delete`] or a [`Range`].
     #[must_use]
     pub fn then(mut self, operation: impl Into<KvOp>) -> Self {
         self.0.then.push(operation.into());
@@ -289,20 +291,20 @@ impl Txn {
         self.then(Put::new(key, value))
     }
 
-    /// Removes a key if every comparison is true.
+    /// Deletes a key if every comparison is true.
     #[must_use]
     pub fn then_delete(self, key: impl Into<Bytes>) -> Self {
         self.then(Delete::key(key))
     }
 
-    /// An operation for the other case.
+    /// Adds an operation to run if any comparison is false.
     #[must_use]
     pub fn otherwise(mut self, operation: impl Into<KvOp>) -> Self {
         self.0.otherwise.push(operation.into());
         self
     }
 
-    /// Reads a key in the other case.
+    /// Reads a key if any comparison is false.
     #[must_use]
     pub fn otherwise_get(self, key: impl Into<Bytes>) -> Self {
         self.otherwise(Range::key(key))
@@ -321,52 +323,52 @@ impl From<KvTxn> for Txn {
     }
 }
 
-/// Which changes to watch.
+/// A request to watch a key or a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch(KvWatch);
 
 impl Watch {
-    /// Every key.
+    /// Watches every key.
     pub fn all() -> Self {
         Self::span(KeySpan::ALL)
     }
 
-    /// One key.
+    /// Watches one key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::key(key))
     }
 
-    /// The keys that begin with `prefix`.
+    /// Watches the keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::prefix(prefix))
     }
 
-    /// The keys from `start` to before `end`.
+    /// Watches the keys from `start` (inclusive) to `end` (exclusive).
     pub fn between(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self::span(KeySpan::new(start, Some(end.into())))
     }
 
-    /// The keys of a span.
+    /// Watches the keys in a span.
     pub fn span(span: KeySpan) -> Self {
         Self(KvWatch::new(span))
     }
 
-    /// Begins with the changes of this revision, as far as they are kept. Without it, the watch begins with the next
-    /// change.
+    /// Starts the watch at `revision`, inclusive, which must still be available. By default, a watch starts with the
+    /// next change.
     #[must_use]
     pub fn since(mut self, revision: u64) -> Self {
         self.0.from_revision = revision;
         self
     }
 
-    /// Requests the record before each change.
+    /// Includes the previous record in each change.
     #[must_use]
     pub fn prev(mut self) -> Self {
         self.0.prev = true;
         self
     }
 
-    /// Requests a regular [`Progress`](crate::Watched::Progress) while no key changes.
+    /// Requests periodic [`Progress`](crate::Watched::Progress) events while no watched key changes.
     #[must_use]
     pub fn progress(mut self) -> Self {
         self.0.progress = true;

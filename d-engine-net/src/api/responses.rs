@@ -1,4 +1,4 @@
-//! The responses of the typed calls. Each names its entry of the log and the revision of the store.
+//! Responses of the key-value API. Each carries a log index and the store's revision.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use super::{Result, another_answer};
 /// Response to a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutResponse {
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
 impl PutResponse {
-    /// A response.
+    /// Creates a response.
     pub const fn new(index: u64, revision: u64) -> Self {
         Self { index, revision }
     }
@@ -29,11 +29,11 @@ impl PutResponse {
 pub struct PutWithResponse {
     /// The previous record, if it was requested and existed.
     pub prev: Option<KvRecord>,
-    /// The key's lease; 0: none.
+    /// The id of the key's lease, or 0 if it has none.
     pub lease: u64,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
@@ -44,14 +44,14 @@ pub struct GetResponse {
     pub value: Option<Bytes>,
     /// The whole record, if the key exists.
     pub record: Option<KvRecord>,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
 impl GetResponse {
-    /// A response; the value is the record's.
+    /// Creates a response, taking the value from the record.
     pub fn new(record: Option<KvRecord>, index: u64, revision: u64) -> Self {
         Self { value: record.as_ref().map(|record| record.value.clone()), record, index, revision }
     }
@@ -62,29 +62,29 @@ impl GetResponse {
 pub struct DeleteResponse {
     /// Whether the key existed.
     pub existed: bool,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
 impl DeleteResponse {
-    /// A response.
+    /// Creates a response.
     pub const fn new(existed: bool, index: u64, revision: u64) -> Self {
         Self { existed, index, revision }
     }
 }
 
-/// Response to the delete of a range.
+/// Response to a range delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteRangeResponse {
-    /// The number of removed keys.
+    /// The number of deleted keys.
     pub deleted: u64,
-    /// Their records in key order, if they were requested.
+    /// The deleted records in key order, if they were requested.
     pub prev: Vec<KvRecord>,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
@@ -93,16 +93,16 @@ pub struct DeleteRangeResponse {
 pub struct CompareAndSwapResponse {
     /// Whether the key had the expected value and was changed.
     pub succeeded: bool,
-    /// The key's value if it was another one than expected; `None` if the key does not exist, and on success.
+    /// The key's current value if the comparison failed. `None` on success, or if the key does not exist.
     pub current: Option<Bytes>,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
 impl CompareAndSwapResponse {
-    /// A response.
+    /// Creates a response.
     pub const fn new(succeeded: bool, current: Option<Bytes>, index: u64, revision: u64) -> Self {
         Self { succeeded, current, index, revision }
     }
@@ -113,29 +113,29 @@ impl CompareAndSwapResponse {
 pub struct TxnResponse {
     /// Whether every comparison was true, so that `then` was applied.
     pub succeeded: bool,
-    /// The results of the operations, in their order.
+    /// The results of the operations, in order.
     pub results: Vec<KvOpResult>,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards; all changes of the transaction have it.
+    /// The store's revision after the transaction. All of the transaction's changes have this revision.
     pub revision: u64,
 }
 
-/// Response to a range query: one page.
+/// Response to a range query, containing one page of records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeResponse {
     /// The records in the requested order.
     pub records: Vec<KvRecord>,
-    /// Whether the range has further records after the last one.
+    /// Whether more records follow this page.
     pub more: bool,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
 impl RangeResponse {
-    /// A response.
+    /// Creates a response.
     pub const fn new(records: Vec<KvRecord>, more: bool, index: u64, revision: u64) -> Self {
         Self { records, more, index, revision }
     }
@@ -146,13 +146,13 @@ impl RangeResponse {
 pub struct CountResponse {
     /// The number of keys in the range.
     pub count: u64,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// The digest of one node's whole state. Equal states have equal digests.
+/// A digest of one node's entire state. Equal states have equal digests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
     /// SHA-256 over the user-visible state.
@@ -161,7 +161,7 @@ pub struct Digest {
     pub keys: u64,
     /// The store's revision.
     pub revision: u64,
-    /// The last entry that the state includes.
+    /// The last log entry applied to the state.
     pub applied: LogId,
 }
 
@@ -174,60 +174,60 @@ impl Digest {
     }
 }
 
-/// Response to the grant of a lease.
+/// Response to a lease grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseGrantResponse {
-    /// Its id.
+    /// The lease id.
     pub id: u64,
-    /// The time that it lasts without a keep-alive.
+    /// The time after which the lease expires unless it is renewed.
     pub ttl: Duration,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// Response to the revocation of a lease.
+/// Response to a lease revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseRevokeResponse {
-    /// The number of keys that were removed with it.
+    /// The number of keys that were deleted with the lease.
     pub keys: u64,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
-    /// The store's revision afterwards.
+    /// The store's revision after the write.
     pub revision: u64,
 }
 
 /// Response to a keep-alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseKeepAliveResponse {
-    /// The time that it lasts from now on.
+    /// The lease's new time to live.
     pub ttl: Duration,
-    /// Index of its entry.
+    /// The index of the log entry for this write.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// Response to a query for a lease.
+/// Response to a lease query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseTimeToLiveResponse {
     /// The lease, if it exists.
     pub lease: Option<KvLease>,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// Response to the listing of leases: one page of ids.
+/// Response to a lease listing, containing one page of ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseListResponse {
     /// The ids, in ascending order.
     pub ids: Vec<u64>,
-    /// Whether there are further ids after the last one.
+    /// Whether more ids follow this page.
     pub more: bool,
-    /// Index of the last entry that the response includes.
+    /// The index of the last log entry reflected in the response.
     pub index: u64,
     /// The store's revision.
     pub revision: u64,

@@ -118,7 +118,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Rejected` if the state machine has no watches or cannot decode the request.
     fn watch(&self, _request: Bytes, _sink: Box<dyn WatchSink>) -> Result<()> {
-        Err(Reason::Unsupported { why: "this node has no watches".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support watches".to_owned() }.into())
     }
 
     /// The status of the node and its cluster; never waits.
@@ -139,7 +139,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Rejected` if the caller may not know it, or the node cannot tell.
     async fn inspect(&self, _only_clocks: bool) -> Result<Inspection> {
-        Err(Reason::Unsupported { why: "this node tells nothing about its machine".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support host inspection".to_owned() }.into())
     }
 
     /// The [`status`](NodeService::status) with everything else that the node says about itself; never waits.
@@ -170,7 +170,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// [`Unknown`](crate::ClientError::Unknown) if the change may have been made; every other error says that it was
     /// not.
     async fn operate(&self, _operation: Operation, _forwarded: bool) -> Result<Operated> {
-        Err(Reason::Unsupported { why: "this node supports no operations".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support admin operations".to_owned() }.into())
     }
 
     /// Whether the node can serve its callers at the moment; never waits. Load balancers and probes ask.
@@ -196,7 +196,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// In plain words why this node does not accept it.
     async fn take_snapshot(&self, _offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
-        Err("this node accepts no snapshots".to_owned())
+        Err("this node does not accept snapshots".to_owned())
     }
 
     /// Makes a snapshot of the node's own state for a client. Without `local` it includes every write that was answered
@@ -205,102 +205,104 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Unavailable` if it cannot be made, or a leader with a quorum is needed and not known.
     async fn fetch_snapshot(&self, _local: bool) -> Result<Box<dyn SnapshotSource>> {
-        Err(Reason::Unsupported { why: "this node offers no snapshots".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not serve snapshots".to_owned() }.into())
     }
 }
 
 /// The consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ReadMode {
-    /// The answer includes every write that was answered before the read began.
+    /// The response reflects every write that was acknowledged before the read started. Requires a quorum.
     #[default]
     Linearizable,
-    /// From the answering node's own copy: may be stale, costs no message.
+    /// The node serves the read from its local state without contacting other nodes. The result may be stale.
     Local,
-    /// Linearizable by the leader's lease, without a round of messages, provided that clocks run at nearly the same
-    /// rate and do not stop. Without a valid lease, and on a node that does not lead or has leases off, the read is as
+    /// The leader serves the read under its lease, without contacting other nodes.
+    ///
+    /// The read is linearizable provided that clocks run at nearly the same rate and never stop. If the node is not the
+    /// leader, has no valid lease or has lease reads turned off, it falls back to
     /// [`Linearizable`](ReadMode::Linearizable).
     Lease,
 }
 
-/// The state machine's answer to a command or a query.
+/// The state machine's response to a command or query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reply {
-    /// The command's entry, or the last entry that the answer to a query includes.
+    /// The command's log entry or, for a query, the last entry reflected in the response.
     pub at: LogId,
-    /// The answer's bytes.
+    /// The bytes returned by the state machine.
     pub response: Bytes,
 }
 
 /// The status of a node and its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
-    /// This node.
+    /// The node's id.
     pub node: u64,
-    /// Id of its cluster; 0: belongs to none yet.
+    /// The cluster id, or 0 if the node does not belong to a cluster yet.
     pub cluster: u128,
-    /// Id of its data directory.
+    /// The id of the node's data directory.
     pub incarnation: u128,
     /// `unformed`, `follower`, `pre-candidate`, `candidate`, `leader` or `failed`.
     pub role: String,
-    /// Its term.
+    /// The node's current term.
     pub term: u64,
-    /// The leader it knows of.
+    /// The leader, if the node knows it.
     pub leader: Option<u64>,
-    /// Highest index known committed.
+    /// The highest log index known to be committed.
     pub commit: u64,
-    /// Highest index applied.
+    /// The highest log index applied to the state machine.
     pub applied: u64,
-    /// Highest index durable here.
+    /// The highest log index stored durably on this node.
     pub persisted: u64,
-    /// Index of the last entry of its log.
+    /// The index of the last entry in the node's log.
     pub last: u64,
-    /// The newest configuration in its log.
+    /// The members, according to the latest configuration in the node's log.
     pub members: Vec<MemberStatus>,
-    /// Why the node has stopped, or why its writes wait, as for space on a full disk.
+    /// The reason that the node has stopped or that its writes are blocked, for example a full disk.
     pub failure: Option<String>,
-    /// While it belongs to no cluster: the founders that have not answered yet.
+    /// The initial members that have not responded yet, while the node is waiting to bootstrap a cluster.
     pub waiting_for: Vec<u64>,
-    /// Version of the software.
+    /// The d-engine version that the node runs.
     pub version: String,
     /// Process id.
     pub pid: u32,
-    /// Median time of a sync of the log, in microseconds.
+    /// Median fsync latency of the log, in microseconds.
     pub sync_micros_p50: Option<u64>,
-    /// 99th percentile of the same.
+    /// 99th percentile of the log's fsync latency, in microseconds.
     pub sync_micros_p99: Option<u64>,
-    /// Index up to which its log is purged.
+    /// The index up to which the log has been purged.
     pub purged: u64,
-    /// Index of the last entry in its newest snapshot.
+    /// The index of the last entry in the node's latest snapshot.
     pub snapshot: Option<u64>,
-    /// The progress of a snapshot that this node receives.
+    /// The progress of the snapshot that the node is receiving, if any.
     pub receiving: Option<TransferProgress>,
 }
 
-/// The progress of a snapshot's transfer.
+/// The progress of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TransferProgress {
-    /// Bytes that have been sent or have arrived.
+    /// The number of bytes sent or received so far.
     pub done: u64,
-    /// Bytes of the snapshot.
+    /// The size of the snapshot in bytes.
     pub total: u64,
 }
 
-/// One member of the cluster, as the answering node knows it.
+/// One member of the cluster, as seen by the node that reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberStatus {
     /// Node id.
     pub node: u64,
-    /// `host:port`.
+    /// The member's address, as `host:port`.
     pub address: String,
     /// `voter`, `learner`, `joining`, `leaving` or `demoting`.
     pub kind: String,
-    /// Known to a leader: highest index known to equal its log, durably.
+    /// The highest log index known to be durably replicated on the member. Reported only by the leader.
     pub matched: Option<u64>,
-    /// Known to a leader: milliseconds since the member's last answer.
+    /// Milliseconds since the member last responded. Reported only by the leader.
     pub silent_for_ms: Option<u64>,
-    /// Its data directory.
+    /// The id of the member's data directory.
     pub incarnation: u128,
-    /// Known to a leader: the progress of a snapshot that it sends to the member.
+    /// The progress of the snapshot being sent to the member. Reported only by the leader.
     pub snapshot: Option<TransferProgress>,
 }

@@ -1,7 +1,7 @@
-//! Sessions: writes that are repeated until their outcome is known, and applied once (§6.3 of the dissertation).
+//! Sessions, which make it safe to retry key-value writes (§6.3 of the Raft dissertation).
 //!
-//! Every write has a sequence number in its session. The state machine applies it once and answers every repetition
-//! with the first outcome. So a repetition finds out what became of an attempt without an answer.
+//! Every write has a sequence number in its session. The key-value state machine applies it once and returns the
+//! original result for every retry, so a retry reveals the outcome of an attempt whose response was lost.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -21,11 +21,15 @@ use crate::sync::lock;
 /// Pause between two attempts of one write.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// An open session. It has every call of [`KeyValue`]; its writes are repeated until their outcome is known or the time
-/// for one call has passed, and applied once. Clones share it.
+/// A session in which key-value writes are retried automatically and never applied twice.
 ///
-/// A session ends with [`close`](Session::close), or when there are too many and it is the least recently used: then
-/// its calls answer `Rejected` with `SessionExpired`. A session that is dropped ends in the second way.
+/// A session dereferences to [`KeyValue`], and clones share the same session. A write is retried until its outcome is
+/// known or the request times out, in which case it can still return `Unknown`. Only the built-in key-value store
+/// supports sessions.
+///
+/// A session lasts until you call [`close`](Session::close), or until the store has too many sessions and evicts the
+/// least recently used one. After that, its writes return `Rejected` with `SessionExpired`. Dropping a session does not
+/// close it.
 #[derive(Clone, Debug)]
 pub struct Session {
     key_value: KeyValue,
@@ -38,16 +42,16 @@ impl Session {
         let deadline = Instant::now() + sessions.timeout();
         match sessions.opened(deadline).await? {
             Some(open) => Ok(Self { id: open.id, key_value: KeyValue::new(Arc::new(sessions)) }),
-            None => Err(Reason::Unsupported { why: "the state machine has no sessions".to_owned() }.into()),
+            None => Err(Reason::Unsupported { why: "the state machine does not support sessions".to_owned() }.into()),
         }
     }
 
-    /// Its id: the index of the log entry that opened it.
+    /// Returns the session id, which is the index of the log entry that opened it.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Ends it.
+    /// Closes the session.
     pub async fn close(self) -> Result<()> {
         match self.key_value.propose(KvCommand::SessionClose { session: self.id }).await? {
             (_, KvOutcome::SessionClosed { .. }) => Ok(()),
@@ -56,7 +60,7 @@ impl Session {
     }
 }
 
-/// A session is the key-value store with repeated writes.
+/// Provides the key-value API, with writes that use this session.
 impl Deref for Session {
     type Target = KeyValue;
 
@@ -120,7 +124,7 @@ impl SessionCalls {
     }
 
     async fn open(&self, deadline: Instant) -> Result<Option<Arc<Open>>> {
-        let late = || ClientError::unavailable("no session could be opened in time");
+        let late = || ClientError::unavailable("timed out opening a session");
         let _opening = timeout_at(deadline, self.opening.lock()).await.map_err(|_| late())?;
         if let Some(open) = self.current() {
             return Ok(Some(open));
@@ -132,7 +136,7 @@ impl SessionCalls {
                 Ok(Some(open))
             }
             Ok((_, other)) => {
-                tracing::warn!(?other, "the outcome of opening a session cannot be decoded");
+                tracing::warn!(?other, "opening a session returned an unexpected result");
                 Err(late())
             }
             Err(ClientError::Rejected { why: Reason::Unsupported { .. } }) => {

@@ -46,27 +46,27 @@ pub trait SnapshotSink: Send {
     async fn finish(self: Box<Self>) -> Result<Option<LogId>, String>;
 }
 
-/// The description of a snapshot that a node sends before its bytes.
+/// The header of a snapshot, which a node sends before the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHead {
-    /// The node whose state it is.
+    /// The node that took the snapshot.
     pub node: u64,
-    /// Its last entry, membership, size and checksum.
+    /// The snapshot's last entry, membership, size and checksum.
     pub metadata: SnapshotMetadata,
     /// SHA-256 of the file.
     pub digest: SnapshotChecksum,
 }
 
-/// The sending end of a snapshot for a client. The node sets the pace.
+/// A source from which a snapshot is read in chunks, at a rate set by the sending node.
 #[async_trait]
 pub trait SnapshotSource: Send {
-    /// The description of the snapshot.
+    /// Returns the snapshot's header.
     fn head(&self) -> SnapshotHead;
 
-    /// The next chunk, of [`SNAPSHOT_CHUNK_LEN_MAX`](crate::SNAPSHOT_CHUNK_LEN_MAX) bytes at most; `None` after the
-    /// last one.
+    /// Returns the next chunk of at most [`SNAPSHOT_CHUNK_LEN_MAX`](crate::SNAPSHOT_CHUNK_LEN_MAX) bytes, or `None`
+    /// after the last chunk.
     ///
     /// # Errors
-    /// In plain words why it cannot be read.
+    /// Returns a description of the cause if the chunk cannot be read.
     async fn next(&mut self) -> Result<Option<Bytes>, String>;
 }

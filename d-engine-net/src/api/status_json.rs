@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::{MemberStatus, NodeStatus, TransferProgress};
 
 impl NodeStatus {
-    /// The status as JSON. Ids of clusters and directories are hexadecimal digits, because JSON numbers are shorter.
+    /// Returns the status as JSON. Cluster and directory ids are hexadecimal strings, because they are too large for
+    /// JSON numbers.
     pub fn to_json(&self) -> Value {
         json!({
             "node": self.node,

@@ -14,22 +14,23 @@ use std::time::Instant;
 use pin_project_lite::pin_project;
 use tracing::{Level, Span};
 
-/// Target of the spans and events that follow a request, all at level `debug`.
+/// The `tracing` target of request spans and events, all of which are at level `debug`.
 pub const REQUESTS: &str = "d_engine::request";
 
-/// The trace that a call belongs to, and the span in it from which the call comes: the header `traceparent` of W3C Trace Context.
+/// The trace and the calling span of a request, as in the W3C Trace Context `traceparent` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
-    /// Id of the trace; not zero.
+    /// The trace id. Never zero.
     pub trace_id: u128,
-    /// Id of the span that calls; not zero.
+    /// The id of the calling span. Never zero.
     pub span_id: u64,
-    /// Bit 0: the caller records the trace.
+    /// The trace flags. Bit 0 is set if the caller samples the trace.
     pub flags: u8,
 }
 
 impl TraceContext {
-    /// Reads the value of a `traceparent` header; `None` if it is not valid, which means that the caller has no trace.
+    /// Parses the value of a `traceparent` header. Returns `None` if it is invalid, which is treated as having no
+    /// trace.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
@@ -48,8 +49,8 @@ impl TraceContext {
         (context.trace_id != 0 && context.span_id != 0).then_some(context)
     }
 
-    /// The context of the code that asks: of the call that it handles, or of the application's own span if its
-    /// [`TraceIds`] know one.
+    /// Returns the context of the request being handled or, failing that, of the application's current span as reported
+    /// by [`TraceIds`].
     #[must_use]
     pub fn current() -> Option<Self> {
         CURRENT.get().or_else(|| IDS.get()?.current())
@@ -65,7 +66,7 @@ impl TraceContext {
     }
 }
 
-/// As in the header.
+/// Formats the context as a `traceparent` header value.
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace_id, self.span_id, self.flags)
@@ -78,24 +79,26 @@ fn random_u64() -> u64 {
     getrandom::u64().unwrap_or(1).max(1)
 }
 
-/// Connects the spans of calls with a system that gives traces ids of its own, such as OpenTelemetry.
+/// Connects request spans to a tracing system that assigns its own ids, such as OpenTelemetry.
 ///
-/// Without one, nodes make ids themselves, so that the logs of several nodes can be put together.
+/// Without an implementation, nodes generate ids themselves, so that the logs of several nodes can be correlated.
 pub trait TraceIds: Send + Sync + 'static {
-    /// The `span` of a call begins; it is not entered yet. `name` says what is called, `parent` is what the caller has sent.
-    /// Returns the context of the span, with which the node calls others.
+    /// Called when the `span` of a request is created, before it is entered.
+    ///
+    /// `name` is the name of the operation and `parent` is the context sent by the caller. Returns the span's context,
+    /// which the node passes on to other nodes.
     fn begin(&self, span: &Span, name: &str, parent: Option<TraceContext>) -> Option<TraceContext>;
 
-    /// The context of the span in which the calling code runs.
+    /// Returns the context of the current span.
     fn current(&self) -> Option<TraceContext>;
 
-    /// The call of this span has failed.
+    /// Called when the request of this span has failed.
     fn failed(&self, _span: &Span, _why: &str) {}
 }
 
 static IDS: OnceLock<Box<dyn TraceIds>> = OnceLock::new();
 
-/// Sets where the ids of traces come from, for all nodes and clients of this process. The first call counts.
+/// Sets the source of trace ids for all nodes and clients in this process. Only the first call has an effect.
 pub fn set_trace_ids(ids: impl TraceIds) {
     // A second one has no effect.
     let _ = IDS.set(Box::new(ids));
@@ -165,7 +168,7 @@ impl Drop for Trace {
     fn drop(&mut self) {
         if let Some(begun) = self.begun {
             let micros = begun.elapsed().as_micros() as u64;
-            self.span.in_scope(|| tracing::debug!(target: REQUESTS, micros, "the call has ended"));
+            self.span.in_scope(|| tracing::debug!(target: REQUESTS, micros, "request finished"));
         }
     }
 }

@@ -57,11 +57,11 @@ pub async fn watch_begun(mut messages: WatchStream) -> Result<WatchStream> {
             Err(Reason::Compacted { first_revision }.into())
         }
         Some(Ok(WatchMessage::Ended(end))) => {
-            Err(ClientError::unavailable(format!("the node ended the watch at once: {end}")))
+            Err(ClientError::unavailable(format!("the node cancelled the watch before it started: {end}")))
         }
         Some(Ok(first)) => Ok(Box::pin(stream::iter([Ok(first)]).chain(messages))),
         Some(Err(error)) => Err(error),
-        None => Err(ClientError::unavailable("the node ended the watch at once")),
+        None => Err(ClientError::unavailable("the node cancelled the watch before it started")),
     }
 }
 
@@ -193,9 +193,7 @@ impl Stream for Messages {
         }
         let Poll::Ready(Some(bytes)) = self.poll_bytes(context) else { return Poll::Pending };
         let message = WatchMessage::decode_bytes(bytes).map_err(|error| {
-            ClientError::unavailable(format!(
-                "a message of the state machine to its watchers cannot be decoded: {error}"
-            ))
+            ClientError::unavailable(format!("cannot decode a watch message from the state machine: {error}"))
         });
         match &message {
             Ok(WatchMessage::Changes { revision, more, .. }) => self.next_revision = revision + u64::from(!more),

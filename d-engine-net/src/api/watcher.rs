@@ -16,33 +16,34 @@ use super::{ClientError, KvCalls, ReadMode, Reason, Result, WatchStream, another
 /// Pause before a watch that ended is begun again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// An event of a watch.
+/// An event delivered by a [`Watcher`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Watched {
-    /// Changes of one revision, in the order in which they were made.
+    /// Changes made at one revision, in the order in which they were made.
     Changes {
         /// The revision.
         revision: u64,
-        /// The changes, at least one.
+        /// The changes. Never empty.
         changes: Vec<KvChange>,
-        /// Whether further changes of this revision follow in the next event.
+        /// Whether the next event contains more changes of the same revision.
         more: bool,
     },
-    /// Every change up to this revision has been reported. Sent only if [`Watch::progress`](crate::Watch::progress)
-    /// requests it.
+    /// Every change up to this revision has been delivered. Sent only if requested with
+    /// [`Watch::progress`](crate::Watch::progress).
     Progress {
         /// The revision.
         revision: u64,
     },
 }
 
-/// A watch: every change of its keys, each once and in the order of revisions.
+/// An active watch, which delivers every change to its keys once and in revision order.
 ///
-/// When its node stops, fails, cannot be reached or no longer keeps the next changes, the watch continues on another
-/// node, with the change after the last one that it reported. It also continues after a node ended it because its
-/// messages were not read in time, as long as the changes are still kept. Writes to other keys do not end it, however
-/// many there are. Dropping it ends the watch.
+/// If its node stops, fails, becomes unreachable or no longer has the next changes, the watch resumes on another node
+/// after the last change that it delivered. It also resumes if a node cancels it for reading too slowly, as long as the
+/// changes are still available. Writes to other keys never cause it to fail, however many there are.
+///
+/// Dropping the `Watcher` cancels the watch.
 pub struct Watcher {
     calls: Arc<dyn KvCalls>,
     watch: KvWatch,
@@ -76,17 +77,21 @@ impl Watcher {
         }
     }
 
-    /// The store's revision when the watch began, as its node knew it.
+    /// Returns the store's revision at the start of the watch, as seen by the node that served it.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The next event. Cancel safe.
+    /// Waits for the next event.
     ///
     /// # Errors
-    /// `Rejected` with `Compacted`: no node that can be reached keeps the next changes; read the keys and watch from
-    /// that revision. `Unavailable`: no node could be reached within the time for one call; the next call tries again.
-    /// `ShuttingDown`: the node in this process has stopped, and its watches with it.
+    /// * `Rejected` with `Compacted`: no reachable node still has the next changes. Read the keys again and start a new
+    ///   watch from the revision of that read.
+    /// * `Unavailable`: no node could be reached within the request timeout. Call `next` again to retry.
+    /// * `ShuttingDown`: the node in this process has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no event is lost if its future is dropped.
     pub async fn next(&mut self) -> Result<Watched> {
         loop {
             let Some(stream) = &mut self.stream else {
@@ -96,7 +101,7 @@ impl Watcher {
             let message = match stream.next().await {
                 Some(Ok(message)) => message,
                 Some(Err(error)) => {
-                    tracing::debug!(%error, "a watch broke");
+                    tracing::debug!(%error, "watch stream failed");
                     self.stream = None;
                     sleep(PAUSE).await;
                     continue;
@@ -141,7 +146,7 @@ impl Watcher {
         // Without progress messages the position would stay at the last change, which may be too old to continue from.
         watch.progress = true;
         let stream = self.calls.watch(watch).await?;
-        let late = || ClientError::unavailable("the node accepted the watch and did not begin it");
+        let late = || ClientError::unavailable("the node accepted the watch but did not start it");
         let mut stream = timeout(self.calls.timeout(), watch_begun(stream)).await.map_err(|_| late())??;
         let Some(Ok(WatchMessage::Created { revision })) = stream.next().await else { return Err(late()) };
         self.stream = Some(stream);

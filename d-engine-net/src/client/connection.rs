@@ -149,7 +149,7 @@ impl Connection {
     async fn ask_for_status(&self, request: v1::StatusRequest, deadline: Instant) -> Result<v1::NodeStatus> {
         match self.call(Op::Status(request), deadline).await? {
             Outcome::Status(status) => Ok(*status),
-            _ => Err(ClientError::unavailable("the response has no status")),
+            _ => Err(ClientError::unavailable("the response contains no status")),
         }
     }
 
@@ -161,7 +161,7 @@ impl Connection {
     pub async fn inspect(&self, only_clocks: bool, deadline: Instant) -> Result<Inspection> {
         match self.call(Op::Inspect(v1::InspectRequest { only_clocks }), deadline).await? {
             Outcome::Inspection(inspection) => Ok(inspection_from_wire(*inspection)),
-            _ => Err(ClientError::unavailable("the response has no inspection")),
+            _ => Err(ClientError::unavailable("the response contains no inspection result")),
         }
     }
 
@@ -174,7 +174,7 @@ impl Connection {
     pub async fn operate(&self, operation: Operation, forwarded: bool, deadline: Instant) -> Result<Operated> {
         match self.call(Op::Operation(operation_to_wire(operation, forwarded)), deadline).await? {
             Outcome::Operated(v1::Operated { index }) => Ok(Operated::new(index)),
-            _ => Err(no_answer(true, "the node's answer is not understood")),
+            _ => Err(no_answer(true, "the node sent an unrecognized response")),
         }
     }
 
@@ -183,7 +183,7 @@ impl Connection {
         let write = is_write(&op);
         self.call(op, deadline).map(move |outcome| match outcome? {
             Outcome::Reply(reply) => Ok(reply_from_wire(reply)),
-            _ => Err(no_answer(write, "the node's answer is not understood")),
+            _ => Err(no_answer(write, "the node sent an unrecognized response")),
         })
     }
 
@@ -193,7 +193,7 @@ impl Connection {
         let (answer, answered) = oneshot::channel();
         self.owner.pipeline.enqueue(QueuedRequest { op, deadline, answer, trace: TraceContext::current() });
         answered.map(move |answer| {
-            match answer.unwrap_or_else(|_| Err(no_answer(write, "the connection's task ended")))? {
+            match answer.unwrap_or_else(|_| Err(no_answer(write, "the connection task exited")))? {
                 Outcome::Error(detail) => Err(detail_to_error(*detail)),
                 outcome => Ok(outcome),
             }

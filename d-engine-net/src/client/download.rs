@@ -15,7 +15,7 @@ use crate::wire::v1::fetched_snapshot::Part;
 use crate::wire::v1::snapshots_client::SnapshotsClient;
 use crate::wire::{FRAME_LEN_MAX, v1};
 
-/// A snapshot that a node sends. Dropping it ends the transfer; the node keeps nothing of it.
+/// A snapshot download in progress. Dropping it cancels the transfer, and the node discards the snapshot.
 pub struct Download {
     address: String,
     head: SnapshotHead,
@@ -24,13 +24,14 @@ pub struct Download {
 }
 
 impl Download {
-    /// Requests a snapshot of its state from the node at `address`, on a separate connection. Returns when the snapshot
-    /// is made, which takes as long as writing the whole state. Without `local` the node first applies every write that
-    /// was answered before the call.
+    /// Requests a snapshot from the node at `address`, on a separate connection.
+    ///
+    /// Returns once the node has taken the snapshot, which takes as long as writing out its whole state. If `local` is
+    /// false, the node first applies every write that was acknowledged before the call.
     ///
     /// # Errors
-    /// `Unavailable` if the node cannot be reached, makes no snapshot, or, without `local`, knows no leader with a
-    /// quorum.
+    /// `Unavailable` if the node cannot be reached or cannot take a snapshot, or if `local` is false and there is no
+    /// leader with a quorum.
     pub async fn open(address: &str, local: bool) -> Result<Self> {
         Self::open_as(&Login::default(), address, local).await
     }
@@ -50,19 +51,20 @@ impl Download {
                 let head = head_from_wire(head).map_err(|why| ClientError::unavailable(format!("{address}: {why}")))?;
                 Ok(Self { address: address.to_owned(), head, parts, received: 0 })
             }
-            _ => Err(ClientError::unavailable(format!("{address}: the snapshot does not begin with its head"))),
+            _ => Err(ClientError::unavailable(format!("{address}: the snapshot stream does not start with a header"))),
         }
     }
 
-    /// The node's description of the snapshot.
+    /// Returns the snapshot's header.
     pub fn head(&self) -> &SnapshotHead {
         &self.head
     }
 
-    /// The next bytes; `None` after the last ones. Only the digest of the whole file proves that they are right.
+    /// Returns the next chunk, or `None` after the last one. Verify the complete file against the digest before using
+    /// it.
     ///
     /// # Errors
-    /// `Unavailable` if the transfer broke or a chunk is damaged.
+    /// `Unavailable` if the transfer was interrupted or a chunk is corrupt.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let broken = |why: String| ClientError::unavailable(format!("{}: {why}", self.address));
         let size = self.head.metadata.size;
@@ -73,15 +75,15 @@ impl Download {
                 if offset != self.received || data.is_empty() || end > size {
                     let at = self.received;
                     return Err(broken(format!(
-                        "bytes {offset} to {end} of a snapshot of {size} bytes, {at} of which are here"
+                        "received an unexpected snapshot chunk (bytes {offset} to {end}) after {at} of {size} bytes"
                     )));
                 }
                 self.received = end;
                 Ok(Some(data))
             }
             Part::End(_) if self.received == size => Ok(None),
-            Part::End(_) => Err(broken(format!("the snapshot ends after {} of {size} bytes", self.received))),
-            Part::Head(_) => Err(broken("a second head in one snapshot".to_owned())),
+            Part::End(_) => Err(broken(format!("the snapshot ended after {} of {size} bytes", self.received))),
+            Part::Head(_) => Err(broken("the snapshot stream contains a second header".to_owned())),
         }
     }
 }
@@ -107,8 +109,8 @@ async fn next_part(address: &str, parts: &mut Streaming<v1::FetchedSnapshot>) ->
     let broken = |why: &str| ClientError::unavailable(format!("{address}: {why}"));
     match parts.message().await {
         Ok(Some(v1::FetchedSnapshot { part: Some(part) })) => Ok(part),
-        Ok(Some(_)) => Err(broken("a part of the snapshot is not understood")),
-        Ok(None) => Err(broken("the snapshot broke off")),
+        Ok(Some(_)) => Err(broken("the snapshot stream contains an unrecognized message")),
+        Ok(None) => Err(broken("the snapshot transfer was interrupted")),
         Err(status) => Err(call_error("fetching a snapshot from", address, &status)),
     }
 }

@@ -44,9 +44,9 @@ use watch::WatchChannels;
 /// Settings of a [`Client`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientOptions {
-    /// Time for one call, with all its attempts; a year at most. 5 s by default.
+    /// The timeout of one request, including all retries. Defaults to 5 seconds and is capped at one year.
     pub timeout: Duration,
-    /// Whether key-value writes use a session, which the first one opens. Yes by default.
+    /// Whether key-value writes use a session, which is opened by the first write. Defaults to `true`.
     pub sessions: bool,
 }
 
@@ -57,15 +57,17 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// Sets the time for one call.
+    /// Sets the request timeout.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Writes without a session. This saves a program that writes once an entry in the log; a write whose connection
-    /// breaks is `Unknown` at once.
+    /// Disables the session for key-value writes.
+    ///
+    /// This saves one log entry, which is useful for a program that writes only once. Without a session, a write whose
+    /// connection fails is not retried and returns `Unknown` immediately.
     #[must_use]
     pub fn without_session(mut self) -> Self {
         self.sessions = false;
@@ -73,14 +75,24 @@ impl ClientOptions {
     }
 }
 
-/// A client of the built-in key-value store and of any state machine. Cheap to clone; clones share connections.
+/// A client for a remote cluster, whether it runs the built-in key-value store or a custom state machine.
 ///
-/// It connects at the first call, finds the leader and follows it. Requests that certainly had no effect are sent
-/// again, to another node or after a pause, until the time for the call has passed. Key-value writes use a session,
-/// which the first one opens: they are sent again also when their outcome is not known, and applied once. If it is
-/// still not known at the end, the answer is [`ClientError::Unknown`]. Concurrent calls share one stream, so many tasks
-/// with clones of one client are faster than many clients. The stream is on plain frames where they pass, else a gRPC call
-/// ([`grpc_only`](Client::grpc_only)).
+/// The client connects on its first request, finds the leader and follows leader changes. It is cheap to clone, and
+/// clones share connections. Concurrent requests are pipelined on one stream, so many tasks that share one client are
+/// faster than many clients. The stream uses plain frames over TCP or TLS, and falls back to gRPC if the node or a
+/// proxy does not support them; see [`grpc_only`](Client::grpc_only). Watches and snapshot downloads always use gRPC.
+///
+/// # Retries
+/// A request that is known to have had no effect is retried, on another node or after a pause, until it times out.
+///
+/// Key-value writes use a session, which the first write opens. They are therefore also retried when their outcome is
+/// unknown, and are never applied twice. If the outcome is still unknown at the timeout, the write returns
+/// [`ClientError::Unknown`].
+///
+/// This guarantee covers only the key-value store. Commands for a custom state machine have no session; see
+/// [`propose`](Client::propose).
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn doc() -> Result<(), d_engine_net::ClientError> {
@@ -116,19 +128,20 @@ struct ClientInner {
 }
 
 impl Client {
-    /// A client that begins with `endpoints` (`host:port` or `http://host:port`), and learns the leader's address from
-    /// them.
+    /// Creates a client for the given `endpoints`, each `host:port` or `http://host:port`.
+    ///
+    /// The client learns the leader's address from the endpoints. It does not connect until the first request.
     ///
     /// # Errors
-    /// `endpoints` is empty, or one is no address.
+    /// Fails if `endpoints` is empty or contains an invalid address.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Self> {
         Self::with_options(endpoints, ClientOptions::default())
     }
 
-    /// [`Client::new`] with settings.
+    /// Like [`Client::new`], with custom options.
     ///
     /// # Errors
-    /// As [`Client::new`].
+    /// See [`Client::new`].
     pub fn with_options(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: ClientOptions,
@@ -136,7 +149,7 @@ impl Client {
         Self::secured(endpoints, options, Security::Plain)
     }
 
-    /// [`Client::with_options`] with TLS, to every node. Addresses may begin with `https://`.
+    /// Like [`Client::with_options`], but uses TLS for every connection. Addresses may start with `https://`.
     ///
     /// ```no_run
     /// # fn doc() -> Result<(), d_engine_net::ClientError> {
@@ -149,7 +162,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As [`Client::new`], or the files cannot be used.
+    /// Fails like [`Client::new`], or if the TLS files cannot be loaded.
     pub fn with_tls(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: ClientOptions,
@@ -159,10 +172,10 @@ impl Client {
         Self::secured(endpoints, options, security)
     }
 
-    /// [`Client::with_options`] for the calls of one node to others.
+    /// Like [`Client::with_options`], but authenticates as a node, for requests from one node to others.
     ///
     /// # Errors
-    /// As [`Client::new`].
+    /// See [`Client::new`].
     pub fn between_nodes(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: ClientOptions,
@@ -184,21 +197,22 @@ impl Client {
             endpoint(&address).map_err(ClientError::malformed)?;
             if matches!(security, Security::Plain) && address.starts_with(HTTPS) {
                 return Err(ClientError::malformed(format!(
-                    "{address} asks for TLS, which needs the authority of the nodes' certificates: give its file \
-                     (--tls-ca, or Client::with_tls)"
+                    "{address} uses TLS, which requires the CA that signed the nodes' certificates; specify the CA \
+                     file (--tls-ca, or Client::with_tls)"
                 )));
             }
             addresses.push(address);
         }
         if addresses.is_empty() {
-            return Err(ClientError::malformed("no endpoint is given; name at least one node as host:port"));
+            return Err(ClientError::malformed("no endpoint was specified; provide at least one node as host:port"));
         }
         Ok(Self::assemble(&addresses, options, Login::new(security)))
     }
 
-    /// A client with the same endpoints and settings, whose calls are those of the token's user. It has connections and a session
-    /// of its own, and sends the token to each node that it talks to. Without access control in the cluster the token has no
-    /// effect.
+    /// Returns a client with the same endpoints and options that authenticates with `token`.
+    ///
+    /// The new client has its own connections and session, and sends the token to every node that it contacts. The
+    /// token has no effect while access control is off.
     ///
     /// ```no_run
     /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
@@ -215,18 +229,18 @@ impl Client {
         self.with_credentials(Credentials::Token(token))
     }
 
-    /// The same client for a node without TLS that asks other members of its cluster.
+    /// Returns a client that identifies itself as a node, for requests between members that do not use TLS.
     #[doc(hidden)]
     #[must_use]
     pub fn of_node(&self) -> Self {
         self.with_credentials(Credentials::Node)
     }
 
-    /// A client with the same endpoints, settings and token that speaks nothing but gRPC; it shares neither connections nor
-    /// session with this one.
+    /// Returns a client with the same endpoints, options and token that uses only gRPC.
     ///
-    /// Other clients try plain frames first, which cost less, and fall back to gRPC. Behind a proxy that speaks only gRPC, this
-    /// spares each connection the failed attempt.
+    /// By default, a client first tries plain frames, which have less overhead, and falls back to gRPC. Behind a proxy
+    /// that supports only gRPC, this method avoids one failed attempt per connection. The new client has its own
+    /// connections and session.
     #[must_use]
     pub fn grpc_only(&self) -> Self {
         self.with_login(Login { is_grpc_only: true, ..self.shared.login.clone() })
@@ -265,8 +279,9 @@ impl Client {
         Self { shared, key_value: KeyValue::new(calls), sessions }
     }
 
-    /// Closes the session of this client and its clones, if one is open; the next write opens another. The session of a
-    /// client that is dropped stays open until it is evicted.
+    /// Closes the session shared by this client and its clones, if one is open. The next write opens a new session.
+    ///
+    /// Dropping a client does not close its session, which stays open until the store evicts it.
     pub async fn close_session(&self) -> Result<()> {
         match &self.sessions {
             Some(sessions) => sessions.close().await,
@@ -274,23 +289,33 @@ impl Client {
         }
     }
 
-    /// Proposes a command to any state machine.
+    /// Proposes a command to the state machine, and returns its response once the command is committed and applied.
+    ///
+    /// # Errors
+    /// Returns [`ClientError::Unknown`] if the command may have been applied or may still be applied. The client does
+    /// not retry in that case, because the command has no session. If you submit it again, it may be applied twice, so
+    /// make commands idempotent or deduplicate them in the state machine. Every other error guarantees that the command
+    /// was not applied.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel the command; it may still be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Reply> {
         self.shared.propose(command, false, Instant::now() + self.shared.options.timeout).await
     }
 
-    /// Sends a query to any state machine.
+    /// Sends a query to the state machine with the given consistency, and returns its response.
     pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
         self.shared.read(query, mode).await
     }
 
-    /// The status of the first node that answers.
+    /// Returns the status of the first node that responds.
     pub async fn status(&self) -> Result<NodeStatus> {
         self.shared.call(|connection, deadline, _| async move { connection.status(half_way_to(deadline)).await }).await
     }
 
-    /// The status of the leader, once a quorum has confirmed that it leads. Its members include every change that was
-    /// answered before the call.
+    /// Returns the leader's status, after a quorum has confirmed its leadership.
+    ///
+    /// The member list reflects every membership change that was acknowledged before the call.
     pub async fn confirmed_status(&self) -> Result<NodeStatus> {
         let ask = |connection: Connection, deadline, _| async move {
             connection.confirmed_status(half_way_to(deadline)).await
@@ -298,21 +323,21 @@ impl Client {
         self.shared.call(ask).await
     }
 
-    /// The status of the node at `endpoint`.
+    /// Returns the status of the node at `endpoint`.
     pub async fn status_of(&self, endpoint: &str) -> Result<NodeStatus> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
         retry_once(|| connection.status(deadline)).await
     }
 
-    /// Everything that the node at `endpoint` says about itself, with its last events.
+    /// Returns the full report of the node at `endpoint`, including its recent events.
     pub async fn report_of(&self, endpoint: &str) -> Result<NodeReport> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
         retry_once(|| connection.report(deadline)).await
     }
 
-    /// Looks at the whole cluster again and again, beginning with this client's endpoints.
+    /// Returns an observer for polling the state of the whole cluster, starting from this client's endpoints.
     ///
     /// ```no_run
     /// # async fn doc() -> Result<(), d_engine_net::ClientError> {
@@ -337,25 +362,28 @@ impl Client {
         })
     }
 
-    /// When the certificate of the node at `endpoint` expires, in seconds since 1970; `None` without TLS.
+    /// Returns when the certificate of the node at `endpoint` expires, in seconds since the Unix epoch, or `None`
+    /// without TLS.
     pub async fn certificate_expires_at(&self, endpoint: &str) -> Result<Option<u64>> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
         retry_once(|| connection.certificate_expires_at(deadline)).await
     }
 
-    /// What the node at `endpoint` finds out about its machine, and how it reaches the other members. With access control, only an
-    /// admin may ask. With `only_clocks`, the answer has nothing but the times, and comes at once.
+    /// Returns diagnostics about the host of the node at `endpoint` and its connections to the other members.
+    ///
+    /// With access control on, this requires an admin's token. If `only_clocks` is true, the node responds immediately
+    /// with only its clock readings.
     ///
     /// # Errors
-    /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node runs a version that does not know this.
+    /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node's version does not support inspection.
     pub async fn inspect(&self, endpoint: &str, only_clocks: bool) -> Result<Inspection> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
         retry_once(|| connection.inspect(only_clocks, deadline)).await
     }
 
-    /// The digest of the state that the node at `endpoint` has applied.
+    /// Returns a digest of the state that the node at `endpoint` has applied.
     pub async fn digest_of(&self, endpoint: &str) -> Result<Digest> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
@@ -363,8 +391,13 @@ impl Client {
         Digest::from_answer(answer_of(reply)?)
     }
 
-    /// Changes the membership or transfers leadership. For a snapshot of one node see
-    /// [`make_snapshot_of`](Client::make_snapshot_of).
+    /// Changes the membership or transfers leadership.
+    ///
+    /// To take a snapshot on a specific node, use [`make_snapshot_of`](Client::make_snapshot_of).
+    ///
+    /// # Errors
+    /// `Rejected` with `Membership` if the leader rejects the operation. After `Unknown`, it is safe to retry a
+    /// membership change.
     pub async fn operate(&self, operation: Operation) -> Result<Operated> {
         self.shared
             .call(|connection, deadline, may_forward| {
@@ -374,21 +407,22 @@ impl Client {
             .await
     }
 
-    /// Makes a snapshot of the state of the node at `endpoint`, and answers when it is durable.
+    /// Takes a snapshot on the node at `endpoint`, and returns once the snapshot is durable.
     pub async fn make_snapshot_of(&self, endpoint: &str) -> Result<Operated> {
         let deadline = Instant::now() + self.shared.options.timeout;
         let connection = self.shared.connection(endpoint);
         retry_once(|| connection.operate(Operation::MakeSnapshot, true, deadline)).await
     }
 
-    /// Fetches a snapshot of a node's state from the first endpoint that makes one, in their order. Without `local` it
-    /// includes every write that was answered before the call. With `local` it is the state that the node has applied,
-    /// which needs no quorum.
+    /// Downloads a snapshot from the first endpoint that can provide one, trying the endpoints in order.
+    ///
+    /// If `local` is false, the snapshot includes every write that was acknowledged before the call. If it is true, the
+    /// snapshot contains whatever the node has applied, and no quorum is required.
     ///
     /// # Errors
-    /// `Unavailable` with the cause at the last endpoint.
+    /// Returns the error of the last endpoint, usually `Unavailable`, if all of them fail.
     pub async fn download_snapshot(&self, local: bool) -> Result<Download> {
-        let mut last = ClientError::unavailable("there is no endpoint");
+        let mut last = ClientError::unavailable("no endpoint was specified");
         for endpoint in &self.shared.endpoints {
             match Download::open_as(&self.shared.login, endpoint.address(), local).await {
                 Ok(download) => return Ok(download),
@@ -399,7 +433,7 @@ impl Client {
     }
 }
 
-/// A client has every call of the key-value store.
+/// Provides the key-value API.
 impl Deref for Client {
     type Target = KeyValue;
 
@@ -566,9 +600,9 @@ async fn retry_once<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -
 fn call_error(call: &str, address: &str, status: &Status) -> ClientError {
     match status_to_error(status) {
         Some(error) => error,
-        None if status.code() == Code::Unimplemented => {
-            ClientError::unavailable(format!("{call} {address}: the node runs an older version, which cannot do this"))
-        }
+        None if status.code() == Code::Unimplemented => ClientError::unavailable(format!(
+            "{call} {address}: the node runs an older version that does not support this request"
+        )),
         None => ClientError::unavailable(format!("{call} {address}: {}", stream_end(status))),
     }
 }

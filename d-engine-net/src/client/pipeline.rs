@@ -22,8 +22,8 @@ use crate::wire::{COMMAND_LEN_MAX, FRAME_LEN_TARGET, v1};
 
 /// Time for a node to accept a stream; requests are sent only afterwards.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-pub(super) const NO_ANSWER: &str = "the node accepts the connection but does not answer";
-pub(super) const STREAM_ENDED: &str = "the node ended the stream";
+pub(super) const NO_ANSWER: &str = "the node accepted the connection but did not respond";
+pub(super) const STREAM_ENDED: &str = "the node closed the stream";
 /// Requests in the queue, at most; further calls are answered `Busy`.
 const QUEUE_MAX: usize = 1 << 16;
 /// Bytes of the requests in the queue, at most.
@@ -205,7 +205,7 @@ impl Pipeline {
         for (call, result) in completed {
             match result {
                 Some(outcome) => drop(call.answer.send(Ok(outcome))),
-                None => call.give_up("the node's answer is not understood"),
+                None => call.give_up("the node sent an unrecognized response"),
             }
         }
     }
@@ -262,10 +262,10 @@ impl Pipeline {
         state.queue_len = state.queue.iter().map(|request| op_len(&request.op)).sum();
         state.next_deadline = next.map(|next| next.max(now + SWEEP_INTERVAL_MIN));
         // Done under the lock, because it only wakes the callers.
-        expired.into_iter().for_each(|call| call.give_up("no answer in time"));
+        expired.into_iter().for_each(|call| call.give_up("timed out waiting for a response"));
         for request in late {
             // While it connects again, the reason for which it could not before says more.
-            let slow = || format!("{} did not take the request in time", self.address);
+            let slow = || format!("timed out sending the request to {}", self.address);
             let why = state.failed.clone().unwrap_or_else(slow);
             request.refuse(ClientError::unavailable(why));
         }
@@ -309,7 +309,7 @@ async fn reconnect(pipeline: &Arc<Pipeline>) {
         match converse(pipeline, &mut was_silent).await {
             Ok(why) => {
                 tracing::debug!(address = %pipeline.address, "the stream ended: {why}");
-                pipeline.give_up_sent(&format!("the connection to {} broke: {why}", pipeline.address));
+                pipeline.give_up_sent(&format!("lost the connection to {}: {why}", pipeline.address));
             }
             Err(why) => {
                 // No request was sent. A stream that opens late must not send any.

@@ -42,11 +42,13 @@ pub(super) struct WatchChannels {
 }
 
 impl Client {
-    /// The messages of a watch on one node, until that node ends it; a [`Watcher`](crate::Watcher) continues on other
-    /// nodes.
+    /// Starts a watch on a single node and returns its raw messages.
+    ///
+    /// The stream ends when that node cancels the watch. Use a [`Watcher`](crate::Watcher) to resume on other nodes
+    /// automatically.
     ///
     /// # Errors
-    /// As [`KeyValue::watch`](crate::KeyValue::watch).
+    /// See [`KeyValue::watch`](crate::KeyValue::watch).
     pub async fn watch_stream(&self, watch: KvWatch) -> Result<WatchStream> {
         self.shared.watch(watch).await
     }
@@ -88,7 +90,7 @@ impl WatchChannels {
             let attempt = deadline.min(Instant::now() + OPEN_TIMEOUT);
             let begin = async { watch_begun(self.watch_at(address, request.clone()).await?).await };
             let answer = timeout_at(attempt, begin).await;
-            let silent = || Err(ClientError::unavailable(format!("{address} does not answer")));
+            let silent = || Err(ClientError::unavailable(format!("{address} did not respond")));
             let error = match answer.unwrap_or_else(|_| silent()) {
                 Ok(stream) => return Ok(stream),
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision } }) => {

@@ -16,8 +16,9 @@ use super::lease::KeptLease;
 use super::{CoordinationError, Result, insist, passes};
 use crate::api::{ClientError, KeyValue, Put, Range, Reason, Txn, Watch, Watched};
 
-/// What a process holds: a [`Lock`](super::Lock), or the leadership that it was [`Elected`](super::Elected) to. Dropped, it goes to
-/// the next one when its lease has run out, as it does when the process dies.
+/// A [`Lock`](super::Lock) or an [`Elected`](super::Elected) leadership held by this process.
+///
+/// If it is dropped or the process dies, it passes to the next waiter when its lease expires.
 #[derive(Debug)]
 pub struct Claim {
     store: KeyValue,
@@ -57,65 +58,67 @@ impl Claim {
         waited.transpose().map(|_| None)
     }
 
-    /// The key of the claim. It exists as long as the claim does.
+    /// Returns the claim's key, which exists for as long as the claim does.
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// The fencing token: larger than those of all earlier holders.
+    /// Returns the fencing token, which is greater than that of every previous holder.
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// The lease of the claim.
+    /// Returns the id of the claim's lease.
     pub fn lease(&self) -> u64 {
         self.lease.id()
     }
 
-    /// Whether this process certainly holds it at this moment, by its own clock. Only a hint: the moment is over when the caller
-    /// acts on it.
+    /// Returns whether the lease is still valid according to this process's clock.
+    ///
+    /// This is only a hint, because the lease may expire before the caller acts on the result.
     pub fn is_certain(&self) -> bool {
         self.lease.is_certain()
     }
 
-    /// Returns once it is known to be lost.
+    /// Waits until the claim is known to be lost.
     pub async fn lost(&self) {
         self.lease.ended().await;
     }
 
-    /// Returns once it is lost, or may be: the store has not answered for as long as the lease lasts. If it answers again in time,
-    /// [`is_certain`](Claim::is_certain) is true again.
+    /// Waits until the claim is lost or may be lost, because the store has not confirmed its lease for a whole TTL.
+    ///
+    /// If a renewal then succeeds, [`is_certain`](Claim::is_certain) becomes true again.
     pub async fn doubtful(&self) {
         self.lease.doubtful().await;
     }
 
-    /// The beginning of a transaction that is carried out only while this process holds it.
+    /// Returns a new transaction whose comparison succeeds only while this process holds the claim.
     pub fn fenced(&self) -> Txn {
         Txn::new().if_create_revision(self.key.clone(), Relation::Equal, self.token)
     }
 
-    /// Carries out a transaction that [`fenced`](Claim::fenced) began; the revision at which it was.
+    /// Runs a transaction created with [`fenced`](Claim::fenced), and returns its revision.
     ///
     /// # Errors
-    /// `Lost`, also if another comparison of the transaction does not hold; `Store` with `Unknown` if it is not known whether it
-    /// was carried out.
+    /// `Lost` if the claim is lost or any other comparison in the transaction is false. `Store` with `Unknown` if the
+    /// transaction may or may not have been applied.
     pub async fn carry_out(&self, txn: Txn) -> Result<u64> {
         let decided = self.store.txn(txn).await?;
         if decided.succeeded { Ok(decided.revision) } else { Err(lost(&self.queue)) }
     }
 
-    /// Sets a key, unless the claim is lost.
+    /// Sets a key if this process still holds the claim, and returns the revision of the write.
     ///
     /// # Errors
-    /// As [`carry_out`](Claim::carry_out).
+    /// See [`carry_out`](Claim::carry_out).
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<u64> {
         self.carry_out(self.fenced().then_put(key, value)).await
     }
 
-    /// Gives it to the next one.
+    /// Releases the claim to the next waiter.
     ///
     /// # Errors
-    /// The store did not answer; the next one has it once the lease has run out.
+    /// Fails if the store cannot be reached. The claim is then released when its lease expires.
     pub async fn leave(self) -> Result<()> {
         self.lease.revoke().await
     }
@@ -153,7 +156,7 @@ impl Place<'_> {
         match &decided.results[..] {
             _ if decided.succeeded => Ok(decided.revision),
             [KvOpResult::Range { records, .. }] if records.len() == 1 => Ok(records[0].create_revision),
-            other => Err(ClientError::unavailable(format!("the transaction answered {other:?}")).into()),
+            _ => Err(ClientError::unavailable("the transaction returned an unexpected result").into()),
         }
     }
 

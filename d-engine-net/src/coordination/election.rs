@@ -1,4 +1,4 @@
-//! Leader election among processes of the application; it is independent of the leader of the store's own cluster.
+//! Leader election among an application's processes, independent of the Raft leader.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -9,27 +9,34 @@ use bytes::Bytes;
 use super::{Claim, Result, View, directory};
 use crate::api::{KeyValue, Put};
 
-/// This process leads. It has the calls of [`Claim`]. Dropped, another one does once the lease has run out.
+/// The leadership of an election, held by this process.
+///
+/// It dereferences to [`Claim`]. If it is dropped without [`resign`](Elected::resign), the next candidate is elected
+/// when the lease expires.
 #[derive(Debug)]
 pub struct Elected {
     claim: Claim,
 }
 
 impl Elected {
-    /// Stands for election and waits to be elected. Observers get `value`, for example the address of this process.
-    /// If the process dies, another one is elected after `ttl`.
+    /// Joins the election as a candidate and waits until this process is elected.
+    ///
+    /// Observers receive `value`, for example this process's address. If the process dies, the next candidate is
+    /// elected after `ttl`.
     ///
     /// # Errors
-    /// `Lost` if the lease ended meanwhile, because no node could be reached.
+    /// `Lost` if the lease expired while waiting, because no node could be reached. `Name` if `election` is empty or
+    /// contains a slash.
     pub async fn campaign(store: &KeyValue, election: &str, value: impl Into<Bytes>, ttl: Duration) -> Result<Self> {
         let elected = Self::campaign_unless(store, election, value, ttl, pending::<()>()).await?;
-        Ok(elected.expect("it is never given up"))
+        Ok(elected.expect("a pending future never cancels the campaign"))
     }
 
-    /// [`campaign`](Elected::campaign) until `given_up` is ready: then it stands back at once, and the answer is `None`.
+    /// Like [`campaign`](Elected::campaign), but withdraws immediately and returns `None` if `given_up` completes
+    /// first.
     ///
     /// # Errors
-    /// As [`campaign`](Elected::campaign).
+    /// See [`campaign`](Elected::campaign).
     pub async fn campaign_unless(
         store: &KeyValue,
         election: &str,
@@ -41,18 +48,18 @@ impl Elected {
         Ok(claim.map(|claim| Self { claim }))
     }
 
-    /// Changes the value that observers get.
+    /// Changes the value that observers receive, and returns the revision of the change.
     ///
     /// # Errors
-    /// As [`carry_out`](Claim::carry_out).
+    /// See [`carry_out`](Claim::carry_out).
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<u64> {
         self.carry_out(self.fenced().then(Put::new(self.key().clone(), value).keep_lease())).await
     }
 
-    /// Leads no more: the next one is elected at once.
+    /// Gives up leadership, so that the next candidate is elected immediately.
     ///
     /// # Errors
-    /// The store did not answer; another one is elected once the lease has run out.
+    /// Fails if the store cannot be reached. The next candidate is then elected when the lease expires.
     pub async fn resign(self) -> Result<()> {
         self.claim.leave().await
     }
@@ -72,16 +79,16 @@ impl From<Elected> for Claim {
     }
 }
 
-/// The leader.
+/// The current leader of an election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its fencing token.
+    /// The leader's fencing token.
     pub token: u64,
-    /// The value with which it campaigned, or that it has proclaimed since.
+    /// The value that the leader campaigned with or most recently proclaimed.
     pub value: Bytes,
 }
 
-/// Observes an election.
+/// Follows the leader of an election without being a candidate.
 #[derive(Debug)]
 pub struct Observer {
     view: View,
@@ -89,25 +96,27 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Begins to observe an election.
+    /// Starts observing an election.
     ///
     /// # Errors
-    /// The store refuses.
+    /// Fails if the name is invalid or the store rejects the request.
     pub async fn begin(store: &KeyValue, election: &str) -> Result<Self> {
         let view = View::begin(store, directory("election", election)?).await?;
         let leader = leader(&view);
         Ok(Self { view, leader })
     }
 
-    /// The leader, as far as this observer knows.
+    /// Returns the last leader seen by this observer.
     pub fn leader(&self) -> Option<&Leader> {
         self.leader.as_ref()
     }
 
-    /// Waits until the leader or its value changes; `None`: there is no leader. Cancel safe.
+    /// Waits until the leader or its value changes, and returns the new leader, or `None` if there is none.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// The store refuses, or the node in process has ended.
+    /// Fails if the store rejects the request or the node in this process has stopped.
     pub async fn changed(&mut self) -> Result<Option<&Leader>> {
         loop {
             self.view.changed().await?;

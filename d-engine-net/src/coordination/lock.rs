@@ -1,9 +1,9 @@
-//! A lock that one process in the cluster holds at a time, with fencing tokens.
+//! A distributed lock with fencing tokens.
 //!
-//! A process that is paused can find out too late that its lease has ended and that another one holds the lock. No lock
-//! service can prevent that; what it can do is to make the late process's writes fail. Here they fail in the store, by a
-//! comparison in the same transaction: [`Claim::put`], [`Claim::carry_out`]. A resource elsewhere is given the
-//! [`token`](Claim::token) with each request, and refuses tokens below the highest one it has seen.
+//! A paused process may find out too late that its lease has expired and another process holds the lock. No lock
+//! service can prevent that, but the stale holder's writes can be made to fail. [`Claim::put`] and [`Claim::carry_out`]
+//! do so with a comparison in the same transaction. To protect an external resource, send it the
+//! [`token`](Claim::token) with each request, and have it reject tokens lower than the highest it has seen.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -14,28 +14,41 @@ use bytes::Bytes;
 use super::{Claim, Result, directory};
 use crate::api::KeyValue;
 
-/// A lock that this process holds. It has the calls of [`Claim`]. Dropped, it is free again once its lease has run out.
+/// A distributed lock held by this process.
+///
+/// It dereferences to [`Claim`]. If it is dropped without [`release`](Lock::release), the lock is released when its
+/// lease expires.
 #[derive(Debug)]
 pub struct Lock {
     claim: Claim,
 }
 
 impl Lock {
-    /// Waits for the lock `name` and takes it; waiters get it in the order in which they asked. If this process dies, the lock is
-    /// free again after `ttl`. Dropping the future gives up the place in the queue, after `ttl` as well.
+    /// Acquires the lock `name`, waiting until it is free.
+    ///
+    /// Waiters acquire the lock in the order in which they requested it. If this process dies, the lock is released
+    /// after `ttl`.
     ///
     /// # Errors
-    /// `Lost` if the lease ended while it waited, because no node could be reached.
+    /// `Lost` if the lease expired while waiting, because no node could be reached. `Name` if `name` is empty or
+    /// contains a slash.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, its place in the queue remains for up to `ttl` and delays later waiters. Use
+    /// [`acquire_unless`](Lock::acquire_unless) to leave the queue immediately.
     pub async fn acquire(store: &KeyValue, name: &str, ttl: Duration) -> Result<Self> {
         let lock = Self::acquire_unless(store, name, Bytes::new(), ttl, pending::<()>()).await?;
-        Ok(lock.expect("it is never given up"))
+        Ok(lock.expect("a pending future never cancels the wait"))
     }
 
-    /// [`acquire`](Lock::acquire) until `given_up` is ready, for example `sleep(limit)`: then it leaves the queue at once, and the
-    /// answer is `None`. `holder` is the value of the key below `lock/NAME/`, by which others see who holds the lock or waits for it.
+    /// Like [`acquire`](Lock::acquire), but leaves the queue immediately and returns `None` if `given_up` completes
+    /// first.
+    ///
+    /// For a timeout, pass `sleep(limit)` as `given_up`. `holder` is stored as the value of this process's key under
+    /// `lock/NAME/`, so that others can see who holds the lock and who is waiting.
     ///
     /// # Errors
-    /// As [`acquire`](Lock::acquire).
+    /// See [`acquire`](Lock::acquire).
     pub async fn acquire_unless(
         store: &KeyValue,
         name: &str,
@@ -47,10 +60,10 @@ impl Lock {
         Ok(claim.map(|claim| Self { claim }))
     }
 
-    /// Gives the lock to the next one.
+    /// Releases the lock to the next waiter.
     ///
     /// # Errors
-    /// The store did not answer; the lock is free once its lease has run out.
+    /// Fails if the store cannot be reached. The lock is then released when its lease expires.
     pub async fn release(self) -> Result<()> {
         self.claim.leave().await
     }
@@ -71,10 +84,10 @@ impl From<Lock> for Claim {
 }
 
 impl KeyValue {
-    /// Waits for the lock `name` and takes it: [`Lock::acquire`].
+    /// Acquires the lock `name`, waiting until it is free. Shorthand for [`Lock::acquire`].
     ///
     /// # Errors
-    /// `Lost` if the lease ended while it waited, because no node could be reached.
+    /// See [`Lock::acquire`].
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock> {
         Lock::acquire(self, name, ttl).await
     }

@@ -1,11 +1,11 @@
-//! Locks, leader election and a registry of services, over the key-value store.
+//! Distributed locks, leader election and service discovery, built on the key-value store.
 //!
-//! Each takes a [`KeyValue`]: that of a node in process or of a client. All of them hang on leases, so that others take over when a
-//! process dies, and all of them wait by watches instead of polling. None of them relies on clocks for correctness: that a lease
-//! still runs is a hint, and the [fencing token](Claim::token) is the proof.
+//! Each takes the [`KeyValue`] of a local node or a client. All of them use leases, so that another process takes over
+//! when one dies, and they wait with watches instead of polling. None relies on clocks for correctness: an unexpired
+//! lease is only a hint, and safety comes from the [fencing token](Claim::token).
 //!
-//! Writes that they make for themselves are idempotent, and are repeated until their outcome is known. A write of the
-//! application under a lock is sent once, and may fail with [`ClientError::Unknown`] like any other.
+//! Their internal writes are idempotent and are retried until the outcome is known. This module does not retry the
+//! writes that an application makes under a lock, so those can fail with [`ClientError::Unknown`] like any other write.
 
 mod claim;
 mod election;
@@ -31,26 +31,29 @@ pub use view::View;
 /// Before something that the store did not answer is asked again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What locks, elections and registrations return.
+/// The result type of locks, elections and registrations.
 pub type Result<T> = std::result::Result<T, CoordinationError>;
 
-/// Why a lock, an election or a registration could not go on.
+/// The error of a lock, election or registration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CoordinationError {
-    /// The lease has ended: it was revoked or not kept alive in time.
-    #[error("{what} is lost: its lease has ended, and another process may have it now; stop what depends on it")]
+    /// The lease was revoked or was not renewed in time.
+    #[error(
+        "lost {what}: its lease expired or was revoked, and another process may hold it now; stop any work that \
+         depends on it"
+    )]
     Lost {
-        /// What was held.
+        /// The lock or election that was lost.
         what: String,
     },
-    /// Names become parts of keys.
-    #[error("{name:?} is no name here; a name has at least one character and no slash")]
+    /// The name is empty or contains a slash. Names become part of keys, so neither is allowed.
+    #[error("invalid name {name:?}: a name must not be empty or contain a slash")]
     Name {
-        /// What was given.
+        /// The invalid name.
         name: String,
     },
-    /// The store answered something else than was asked for.
+    /// A request to the store failed.
     #[error(transparent)]
     Store(#[from] ClientError),
 }

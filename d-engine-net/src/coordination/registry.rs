@@ -1,4 +1,4 @@
-//! A registry of services: which instances run, and at which address.
+//! Service discovery: a registry of running instances and their addresses.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use super::lease::KeptLease;
 use super::{Result, View, directory, insist};
 use crate::api::{ClientError, KeyValue, Put, Reason};
 
-/// An instance of a service that is registered for as long as this exists. Dropped, it goes when its lease has run out, as it
-/// does when the process dies.
+/// The registration of a service instance, which is renewed for as long as this value exists.
+///
+/// If it is dropped or the process dies, the instance is removed when its lease expires.
 #[derive(Debug)]
 pub struct Registration {
     stop: Option<oneshot::Sender<()>>,
@@ -21,11 +22,13 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Registers `instance`, whose name no other instance of the service may have, at `address`. It stays registered also
-    /// when it was out of reach for longer than `ttl`: then it registers anew.
+    /// Registers `instance` of `service` at `address`. The instance name must be unique within the service.
+    ///
+    /// If the lease expires because the store was unreachable for longer than `ttl`, the instance is registered again
+    /// automatically.
     ///
     /// # Errors
-    /// The store refuses.
+    /// Fails if the service name is invalid or the store rejects the request.
     pub async fn begin(
         store: &KeyValue,
         service: &str,
@@ -44,10 +47,10 @@ impl Registration {
         Ok(Self { stop: Some(stop), keeper: tokio::spawn(place.stay(lease, stopped)) })
     }
 
-    /// Takes the instance out now.
+    /// Removes the instance from the registry immediately.
     ///
     /// # Errors
-    /// The store did not answer; the instance goes once its lease has run out.
+    /// Fails if the store cannot be reached. The instance is then removed when its lease expires.
     pub async fn deregister(mut self) -> Result<()> {
         if let Some(stop) = self.stop.take() {
             // The keeper is gone if the store refused it.
@@ -55,7 +58,7 @@ impl Registration {
         }
         match (&mut self.keeper).await {
             Ok(ended) => ended,
-            Err(why) => Err(ClientError::unavailable(format!("the task of the registration ended: {why}")).into()),
+            Err(why) => Err(ClientError::unavailable(format!("the registration task exited: {why}")).into()),
         }
     }
 }
@@ -98,31 +101,33 @@ impl Entry {
     }
 }
 
-/// The instances of one service.
+/// The registered instances of one service, kept up to date by a watch.
 #[derive(Debug)]
 pub struct Instances {
     view: View,
 }
 
 impl Instances {
-    /// Reads the instances of `service`, and watches them.
+    /// Reads the instances of `service` and starts watching them.
     ///
     /// # Errors
-    /// The store refuses.
+    /// Fails if the service name is invalid or the store rejects the request.
     pub async fn of(store: &KeyValue, service: &str) -> Result<Self> {
         Ok(Self { view: View::begin(store, directory("service", service)?).await? })
     }
 
-    /// Names and addresses, in the order of names.
+    /// Returns the name and address of each instance, sorted by name.
     pub fn list(&self) -> Vec<(String, Bytes)> {
         let name = |record| String::from_utf8_lossy(self.view.name_of(record)).into_owned();
         self.view.records().map(|record| (name(record), record.value.clone())).collect()
     }
 
-    /// Waits until an instance comes, goes, or moves. Cancel safe.
+    /// Waits until an instance is added, is removed or changes its address.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// The store refuses, or the node in process has ended.
+    /// Fails if the store rejects the request or the node in this process has stopped.
     pub async fn changed(&mut self) -> Result<()> {
         self.view.changed().await
     }

@@ -10,7 +10,7 @@ use super::claim::list;
 use super::{Result, insist, passes};
 use crate::api::{ClientError, KeyValue, Reason, Watch, Watched, Watcher};
 
-/// The records below a prefix, as of the last change received.
+/// A local copy of the records under a prefix, as of the last change received.
 #[derive(Debug)]
 pub struct View {
     store: KeyValue,
@@ -20,30 +20,32 @@ pub struct View {
 }
 
 impl View {
-    /// Reads everything and watches from there, so that no change falls in between.
+    /// Reads all records under `prefix` and watches from the revision of that read, so that no change is missed.
     ///
     /// # Errors
-    /// The store refuses.
+    /// Fails if the store rejects the request.
     pub async fn begin(store: &KeyValue, prefix: impl Into<String>) -> Result<Self> {
         let prefix = prefix.into();
         let (records, watcher) = read_and_watch(store, &prefix).await?;
         Ok(Self { store: store.clone(), prefix, records, watcher })
     }
 
-    /// The records in the order of their keys.
+    /// Returns the records in key order.
     pub fn records(&self) -> impl Iterator<Item = &KvRecord> {
         self.records.values()
     }
 
-    /// What follows the prefix in the record's key.
+    /// Returns the record's key without the prefix.
     pub fn name_of<'a>(&self, record: &'a KvRecord) -> &'a [u8] {
         record.key.get(self.prefix.len()..).unwrap_or_default()
     }
 
-    /// Waits for the next change and takes it in. Cancel safe.
+    /// Waits for the next change and applies it to the view.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// The store refuses, or the node in process has ended.
+    /// Fails if the store rejects the request or the node in this process has stopped.
     pub async fn changed(&mut self) -> Result<()> {
         loop {
             match self.watcher.next().await {

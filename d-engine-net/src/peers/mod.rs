@@ -192,7 +192,7 @@ impl Peers {
                 .or_else(|| lock(&self.shared.links).get(&to).cloned().inspect(|link| links.push(Arc::clone(link))))
             {
                 Some(link) => link.queue(message, &self.shared),
-                None => tracing::debug!(to, "a message was dropped: the peer's address is not known"),
+                None => tracing::debug!(to, "dropped a message because the peer's address is unknown"),
             }
         }
         for link in links {
@@ -207,7 +207,7 @@ impl Peers {
     pub async fn offer_snapshot(&self, to: u64, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
         let configured = || lock(&self.shared.addresses).to_dial().remove(&to)?.addresses.into_iter().next();
         let address = self.reached_at(to).or_else(configured);
-        let address = address.ok_or_else(|| format!("the address of node {to} is not known"))?;
+        let address = address.ok_or_else(|| format!("the address of node {to} is unknown"))?;
         let hello = self.shared.hello.borrow().clone();
         let security = self.shared.tls.clone().map_or(Security::Plain, Security::Node);
         snapshot::offer_secured(&security, &address, &hello, to, offer).await
@@ -304,7 +304,7 @@ impl PeersInner {
             *since = Instant::now();
         }
         if causes.len() < WARNED_MAX && causes.insert(why.to_owned()) {
-            tracing::warn!("connection refused: {why}");
+            tracing::warn!("rejected a connection: {why}");
         }
     }
 

@@ -66,7 +66,7 @@ pub(super) async fn offer_secured(
         let answer = next_answer(&mut answers).await?;
         Ok::<_, String>((answers, answer))
     };
-    let late = |_| Err("no answer to the offer of a snapshot".to_owned());
+    let late = |_| Err("timed out waiting for a response to the snapshot offer".to_owned());
     let (answers, answer) = timeout(ANSWER_TIMEOUT, greeting).await.unwrap_or_else(late)?;
     match answer {
         Answer::SendFrom(offset) => Ok(SnapshotAnswer::Accepted(Box::new(RemoteSink { frames, answers, offset }))),
@@ -78,8 +78,8 @@ pub(super) async fn offer_secured(
 async fn next_answer(answers: &mut Streaming<v1::SnapshotAnswer>) -> Result<Answer, String> {
     match answers.message().await {
         Ok(Some(v1::SnapshotAnswer { answer: Some(answer) })) => Ok(answer),
-        Ok(Some(_)) => Err("the receiver's answer is not understood".to_owned()),
-        Ok(None) => Err("the receiver ended the stream".to_owned()),
+        Ok(Some(_)) => Err("the receiver sent an unrecognized response".to_owned()),
+        Ok(None) => Err("the receiver closed the stream".to_owned()),
         Err(status) => Err(stream_end(&status)),
     }
 }
@@ -96,7 +96,7 @@ impl RemoteSink {
     async fn objection(answers: &mut Streaming<v1::SnapshotAnswer>) -> String {
         match next_answer(answers).await {
             Ok(Answer::Refused(why)) | Err(why) => why,
-            Ok(_) => "the receiver answered before the end".to_owned(),
+            Ok(_) => "the receiver responded before the transfer was complete".to_owned(),
         }
     }
 }
@@ -111,7 +111,7 @@ impl SnapshotSink for RemoteSink {
         tokio::select! {
             biased;
             why = Self::objection(&mut self.answers) => Err(why),
-            sent = self.frames.send(Frame::Chunk(chunk_to_wire(offset, chunk))) => sent.map_err(|_| "the stream is gone".to_owned()),
+            sent = self.frames.send(Frame::Chunk(chunk_to_wire(offset, chunk))) => sent.map_err(|_| "the stream was closed".to_owned()),
         }
     }
 

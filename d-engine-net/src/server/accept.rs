@@ -68,7 +68,7 @@ pub(super) async fn accept(listeners: Listeners, acceptor: Acceptor, limits: &Se
                 Err(error) => {
                     // No file descriptor is free, or the other side has closed the connection already.
                     if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!(%error, "a connection cannot be accepted; trying again");
+                        tracing::warn!(%error, "cannot accept a connection; retrying");
                     }
                     sleep(PAUSE).await;
                 }
@@ -181,17 +181,17 @@ pub(super) fn admit(
         (Room::Reserved, Ok(held)) if is_node => return Ok(Some(held)),
         (Room::Ample | Room::Reserved, Err(Full::Total)) if is_node => return Ok(None),
         (Room::Reserved | Room::Scarce, _) => (
-            "the node has no file descriptor left for another client; try again later or ask another node",
-            "clients hold as many connections as the limit of file descriptors allows besides storage and other nodes; \
-             further ones are refused. Close some, or raise the limit (ulimit -n)",
+            "the node has no file descriptors left for new clients; retry later or use another node",
+            "rejecting new clients because the remaining file descriptors are reserved for storage and peers; close \
+             some client connections or raise the limit (ulimit -n)",
         ),
         (_, Err(Full::Total)) => (
-            "the node has as many clients as its limits.max_connections allows; try again later or ask another node",
-            "clients hold limits.max_connections; further ones are refused",
+            "the node has reached limits.max_connections; retry later or use another node",
+            "rejecting new clients because limits.max_connections has been reached",
         ),
         (_, Err(Full::Each)) => (
-            "your address has as many connections as limits.max_connections_per_address of the node allows; close some",
-            "one address holds limits.max_connections_per_address; further ones from there are refused",
+            "your address has reached the node's limits.max_connections_per_address; close some connections",
+            "rejecting new connections from an address that has reached limits.max_connections_per_address",
         ),
     };
     if refusals.is_due() {

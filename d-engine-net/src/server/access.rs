@@ -305,8 +305,9 @@ impl Guarded {
 }
 
 fn random() -> Result<u64> {
-    let failed =
-        |error| ClientError::unavailable(format!("the node's operating system gives no random numbers: {error}"));
+    let failed = |error| {
+        ClientError::unavailable(format!("the node cannot get random numbers from its operating system: {error}"))
+    };
     getrandom::u64().map_err(failed)
 }
 

@@ -53,17 +53,16 @@ pub(super) struct Client {
 /// Waits for the first bytes, and for the handshake if they begin one. `None`: the connection has ended, or it is refused and has
 /// been told why.
 pub(super) async fn identify(socket: TcpStream, from: SocketAddr, port: Port, peers: &PeersInner) -> Option<Caller> {
-    const PLAIN: &str = "this node takes only connections with TLS; give the authority of its certificate (--tls-ca)";
-    const PLAIN_PEER: &str =
-        "this node takes only connections with TLS; start the other one with certificates (--tls-cert)";
-    const NO_GRPC: &str = "this port (http.listen) answers HTTP/1.1 alone; gRPC is served at node.listen";
+    const PLAIN: &str = "this node requires TLS; specify the CA that signed its certificate (--tls-ca)";
+    const PLAIN_PEER: &str = "this node requires TLS; start the connecting node with a certificate (--tls-cert)";
+    const NO_GRPC: &str = "this port (http.listen) serves only HTTP/1.1; use node.listen for gRPC";
     let first = first_byte(&socket).await?;
     let needs_tls = port == Port::Node && peers.tls.as_ref().is_some_and(NodeTls::is_required);
     match (port, first) {
         (Port::Node, tls::HANDSHAKE) => return handshake(socket, from, peers).await,
         (Port::Http, tls::HANDSHAKE) => return refuse_handshake(socket).await,
         (Port::Node, byte) if byte == PREAMBLE[0] && needs_tls => {
-            peers.warn_once(&format!("a node at {} connects without TLS, and tls.mode is \"required\"", from.ip()));
+            peers.warn_once(&format!("a node at {} connected without TLS, but tls.mode is \"required\"", from.ip()));
             inbound::refuse(socket, PLAIN_PEER).await;
             return None;
         }
@@ -88,10 +87,10 @@ pub(super) async fn first_byte(socket: &TcpStream) -> Option<u8> {
 
 async fn handshake(socket: TcpStream, from: SocketAddr, peers: &PeersInner) -> Option<Caller> {
     const NAMELESS: &str =
-        "this node demands a certificate of its clients; give one, with its key (--tls-cert and --tls-key)";
+        "this node requires a client certificate; specify a certificate and its key (--tls-cert and --tls-key)";
     let from = from.ip();
     let Some(tls) = &peers.tls else {
-        peers.warn_once(&format!("{from} connects with TLS, for which this node has no certificate (--tls-cert)"));
+        peers.warn_once(&format!("{from} connected with TLS, but this node has no certificate (--tls-cert)"));
         return refuse_handshake(socket).await;
     };
     // Without this option, small responses wait until the ones before are acknowledged.
@@ -99,7 +98,7 @@ async fn handshake(socket: TcpStream, from: SocketAddr, peers: &PeersInner) -> O
     let Secured { purpose, stream, lacks_certificate } = match tls.accept(socket).await {
         Ok(secured) => secured,
         Err(Unsecured { why, socket }) => {
-            peers.warn_once(&format!("TLS with {from} failed: {why}"));
+            peers.warn_once(&format!("TLS handshake with {from} failed: {why}"));
             let (reader, writer) = tokio::io::split(socket?);
             send_last(reader, writer, &[]).await;
             return None;

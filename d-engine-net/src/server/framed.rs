@@ -167,7 +167,7 @@ impl http_body::Body for Requests {
         let read = ready!(pin!(reader.read_buf(buffer)).poll(context));
         let Ok(read @ 1..) = read else {
             // A client leaves by dropping its socket, which TLS reports as an error. That is no failure of the node.
-            return Poll::Ready(Some(Err(Status::cancelled("the client has gone"))));
+            return Poll::Ready(Some(Err(Status::cancelled("the client disconnected"))));
         };
         let bytes = buffer.split().freeze();
         if read >= *len {

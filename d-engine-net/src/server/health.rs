@@ -79,7 +79,7 @@ impl health_server::Health for HealthService {
         match status_of(&*self.node, &service) {
             Some(status) => Ok(Response::new(answer(status))),
             None => Err(Status::not_found(format!(
-                "there is no service {service:?}; ask for {:?}, or for none to learn whether the process runs",
+                "unknown service {service:?}; use {:?} for readiness, or an empty name for liveness",
                 v1::kv_server::SERVICE_NAME
             ))),
         }

@@ -63,8 +63,8 @@ impl Limits {
     pub(super) fn enter(&self, from: SocketAddr) -> Result<Place<SocketAddr>, ClientError> {
         self.lasting.enter(from).map_err(|full| {
             ClientError::unavailable(match full {
-                Full::Total => "clients have as many watches as limits.max_watches of this node allows",
-                Full::Each => "watches may take half of limits.max_streams_per_connection of this node",
+                Full::Total => "this node has reached limits.max_watches",
+                Full::Each => "watches may use at most half of this node's limits.max_streams_per_connection",
             })
         })
     }
@@ -280,7 +280,7 @@ impl Incoming {
         let complete = self.request.complete;
         self.request.take(data, self.limits.request_bytes).map_err(|len| {
             let limit = self.limits.request_bytes;
-            let why = format!("the request has {len} bytes, and limits.max_request_bytes of this node is {limit}");
+            let why = format!("the request is {len} bytes long, but this node's limits.max_request_bytes is {limit}");
             error_to_status(ClientError::malformed(why))
         })?;
         if self.is_stream && complete < self.request.complete {
@@ -288,7 +288,7 @@ impl Incoming {
         }
         let begun = self.request.complete + usize::from(self.request.is_partial());
         if !self.is_stream && begun > 1 {
-            let why = "the call takes one request, and a second one followed";
+            let why = "this method accepts one request message, but a second one was sent";
             return Err(error_to_status(ClientError::malformed(why)));
         }
         if self.request.is_partial() {
@@ -313,8 +313,8 @@ impl Incoming {
         let number = *self.partial.get_or_insert_with(|| self.limits.partials.begin());
         self.limits.partials.poll_refused(number, context).map(|refused| {
             error_to_status(ClientError::unavailable(match refused {
-                Refused::Slow => "it did not arrive within limits.receive_timeout_ms of this node",
-                Refused::NoRoom => "requests that have arrived in part exceed limits.max_partial_bytes of this node",
+                Refused::Slow => "the request did not arrive in full within this node's limits.receive_timeout_ms",
+                Refused::NoRoom => "partially received requests exceed this node's limits.max_partial_bytes",
             }))
         })
     }

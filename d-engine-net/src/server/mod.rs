@@ -55,7 +55,7 @@ const END_GRACE: Duration = Duration::from_secs(2);
 
 /// The server failed.
 #[derive(Debug, thiserror::Error)]
-#[error("serving on {address}: {why}")]
+#[error("the server on {address} failed: {why}")]
 pub struct ServeError {
     address: String,
     why: String,
@@ -134,6 +134,6 @@ pub async fn serve(
             return Ok(());
         }
     }
-    tracing::warn!(%address, "some connections did not end; they are dropped");
+    tracing::warn!(%address, "dropping connections that did not close in time");
     Ok(())
 }

@@ -102,7 +102,7 @@ where
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(batch))) => self.begin_all(batch.requests),
                 Poll::Ready(Some(Err(status))) => {
-                    tracing::debug!(%status, "a client's stream broke");
+                    tracing::debug!(%status, "client stream failed");
                     return Err(status);
                 }
                 Poll::Ready(None) => self.requests = None,

@@ -44,7 +44,7 @@ impl Rates {
         left.at = now;
         if left.requests < 1.0 {
             return Err(format!(
-                "{from} has sent more than {} requests in a second, which is limits.max_requests_per_s of this node",
+                "{from} exceeded this node's rate limit of {} requests per second (limits.max_requests_per_s)",
                 self.per_s
             ));
         }

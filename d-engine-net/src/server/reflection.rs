@@ -18,7 +18,7 @@ use crate::wire::DESCRIPTORS;
 
 /// Adds both versions of the service: many tools know only the older one.
 pub(super) fn add_reflection(routes: Routes, limits: &Arc<Limits>, stop: &Stop) -> Routes {
-    const GENERATED: &str = "the descriptors are generated with the code";
+    const GENERATED: &str = "the generated descriptors are valid";
     let described = || Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let new = UntilStop { service: described().build_v1().expect(GENERATED), stop: stop.clone() };
     let old = UntilStop { service: described().build_v1alpha().expect(GENERATED), stop: stop.clone() };

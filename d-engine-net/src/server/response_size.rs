@@ -66,7 +66,7 @@ pub(super) fn check_applied(len: usize, limit: usize) -> Result<()> {
     if len <= limit {
         return Ok(());
     }
-    tracing::warn!(len, limit, "a write was applied, and its response is longer than the client accepts");
+    tracing::warn!(len, limit, "a write was applied, but its response exceeds the client's size limit");
     Err(ClientError::Unknown)
 }
 

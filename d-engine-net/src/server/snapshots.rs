@@ -53,7 +53,7 @@ impl Snapshots for SnapshotService {
 
     async fn send(&self, request: Request<Streaming<v1::SnapshotFrame>>) -> Result<Response<Answers>, Status> {
         if PeerIdentity::of(&request) == PeerIdentity::Client {
-            return Err(Status::permission_denied("only nodes may send a snapshot, and this connection is a client's"));
+            return Err(Status::permission_denied("only nodes may send snapshots, but this is a client connection"));
         }
         let service = self.gate.door(&request).service();
         let transfer = Transfer {
@@ -100,15 +100,17 @@ impl Transfer {
             () = stop.reached(Phase::Stopping) => return Err("the receiver is shutting down".to_owned()),
             frame = timeout(SILENCE_MAX, self.frames.message()) => frame,
         };
-        match frame.map_err(|_| "the sender has gone silent".to_owned())? {
+        match frame.map_err(|_| "timed out waiting for the sender".to_owned())? {
             Ok(Some(v1::SnapshotFrame { frame: Some(frame) })) => Ok(frame),
-            Ok(_) => Err("the sender broke off".to_owned()),
+            Ok(_) => Err("the sender aborted the transfer".to_owned()),
             Err(status) => Err(stream_end(&status)),
         }
     }
 
     async fn consider(&mut self) -> Result<Answer, String> {
-        let Frame::Offer(offer) = self.frame().await? else { return Err("the first frame is no offer".to_owned()) };
+        let Frame::Offer(offer) = self.frame().await? else {
+            return Err("the first frame is not a snapshot offer".to_owned());
+        };
         let offer = check_offer(offer, &self.hello)?;
         match self.service.take_snapshot(offer).await? {
             SnapshotAnswer::Held(id) => Ok(held(id)),
@@ -129,9 +131,9 @@ impl Transfer {
                 }
                 Frame::End(_) => {
                     let installed = sink.finish().await?;
-                    return installed.map(held).ok_or_else(|| "the receiver did not install it".to_owned());
+                    return installed.map(held).ok_or_else(|| "the receiver did not install the snapshot".to_owned());
                 }
-                Frame::Offer(_) => return Err("a second offer on one stream".to_owned()),
+                Frame::Offer(_) => return Err("received a second snapshot offer on the same stream".to_owned()),
             }
         }
     }
@@ -148,11 +150,14 @@ fn check_offer(offer: v1::SnapshotOffer, local: &Hello) -> Result<SnapshotOffer,
         return Err(why);
     }
     if to != local.node {
-        return Err(format!("node {} meant node {to} and reached node {}", hello.node, local.node));
+        return Err(format!("node {} dialled node {to} but reached node {}", hello.node, local.node));
     }
     let metadata = &offer.metadata;
     if metadata.cluster != hello.cluster || metadata.membership.cluster != hello.cluster {
-        return Err(format!("the snapshot belongs to cluster {:032x}, its sender to another", metadata.cluster));
+        return Err(format!(
+            "the snapshot belongs to cluster {:032x}, but its sender belongs to a different cluster",
+            metadata.cluster
+        ));
     }
     Ok(offer)
 }

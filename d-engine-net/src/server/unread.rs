@@ -126,7 +126,7 @@ impl Readers {
         if self.closings.is_due() {
             tracing::warn!(
                 from = %slowest.from,
-                "answers that clients do not read exceed limits.max_unread_bytes; a connection with many of them is closed"
+                "unread responses exceed limits.max_unread_bytes; closing a connection with a large backlog"
             );
         }
     }

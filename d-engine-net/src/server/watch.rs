@@ -90,7 +90,9 @@ impl Stream for Responses {
             Some(Ok(WatchMessage::Created { .. } | WatchMessage::Changes { .. } | WatchMessage::Progress { .. }))
         );
         Poll::Ready(message.map(|message| {
-            let newer = || ClientError::unavailable("the state machine sent a message that this server does not know");
+            let newer = || {
+                ClientError::unavailable("the state machine sent a watch message that this server does not recognize")
+            };
             message.and_then(|message| watch_message_to_wire(message).ok_or_else(newer)).map_err(error_to_status)
         }))
     }

@@ -31,7 +31,7 @@ pub(super) struct Authorities {
 impl Authorities {
     pub(super) fn read(file: &PemFile<'_>) -> Result<Self, String> {
         let path = file.path;
-        let failed = |why: String| format!("{} names no authority that can be used: {why}", path.display());
+        let failed = |why: String| format!("{} contains no usable CA: {why}", path.display());
         let mut roots = RootCertStore::empty();
         let mut details = Vec::new();
         for certificate in file.certificates()? {
@@ -51,14 +51,14 @@ impl Authorities {
 
     /// Checks one's own certificate as the other nodes will.
     pub(super) fn check_own(&self, path: &Path, chain: &[CertificateDer<'static>]) -> Result<(), String> {
-        let [first, others @ ..] = chain else { return Err(format!("{} holds no certificate", path.display())) };
+        let [first, others @ ..] = chain else { return Err(format!("{} contains no certificate", path.display())) };
         let whose = format!("the certificate in {}", path.display());
         let names = Details::of(first).map(|details| details.names).unwrap_or_default();
         let name = names.iter().find_map(|name| ServerName::try_from(name.trim_start_matches("*.").to_owned()).ok());
         let Some(name) = name else {
             return Err(format!(
-                "{whose} is for no host; make one that lists the node's host names and IP addresses as subject \
-                 alternative names"
+                "{whose} lists no hosts; issue one with the node's host names and IP addresses as subject alternative \
+                 names"
             ));
         };
         let now = UnixTime::now();

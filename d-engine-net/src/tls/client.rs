@@ -10,9 +10,9 @@ use super::files::{PemFile, read};
 use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, buffered, identity};
 use crate::sync::lock;
 
-/// How a client secures its connections: whom it trusts, and how it proves who it is.
+/// The TLS settings of a client: the CAs that it trusts and an optional client certificate.
 ///
-/// Files are PEM or DER. They are read again for a new connection when they have changed.
+/// Files can be in PEM or DER format. If they change, they are reloaded for the next new connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
     ca: PathBuf,
@@ -21,29 +21,30 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Trusts nodes whose certificates an authority in the file `ca` has signed.
+    /// Creates settings that trust node certificates signed by a CA in the file `ca`.
     pub fn new(ca: impl Into<PathBuf>) -> Self {
         Self { ca: ca.into(), certificate: None, server_name: None }
     }
 
-    /// Shows a certificate to the nodes, for those that demand one.
+    /// Sets the client certificate and its private key, for nodes that require one.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.certificate = Some((certificate.into(), key.into()));
         self
     }
 
-    /// The name that the nodes' certificates must list, if it is not the host that is dialled; for a way through a proxy.
+    /// Sets the name to verify node certificates against, in place of the dialled host. Use it when connecting through
+    /// a proxy.
     #[must_use]
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
     }
 
-    /// Reads the files, as a client does at first.
+    /// Checks that the files can be loaded.
     ///
     /// # Errors
-    /// The first file that cannot be used, why, and how to mend it.
+    /// Returns an error that names the first unusable file, the cause and how to fix it.
     pub fn check(&self) -> Result<(), TlsError> {
         Security::of_client(self.clone()).map(drop)
     }
@@ -102,7 +103,7 @@ impl Credentials {
             Ok(Some(renewed)) => *loaded = renewed,
             Ok(None) => {}
             Err(why) => {
-                tracing::warn!("the files for TLS have changed and cannot be used; those from before are: {why}")
+                tracing::warn!("cannot load the changed TLS files, so the previous ones remain in use: {why}")
             }
         }
         loaded.1.clone()

@@ -10,49 +10,50 @@ use super::certificate::{Details, date};
 /// Why a certificate is refused. `whose` begins the sentence, as in "the certificate of a:1"; `authorities` says which
 /// ones were expected.
 pub(super) fn refused(whose: &str, certificate: &CertificateDer<'_>, error: &Error, authorities: &str) -> String {
-    let Error::InvalidCertificate(error) = error else { return format!("{whose} is refused: {error}") };
+    let Error::InvalidCertificate(error) = error else { return format!("{whose} was rejected: {error}") };
     let Some(Details { subject, issuer, names, is_authority, .. }) = Details::of(certificate) else {
-        return format!("{whose} cannot be read: it is damaged, or no X.509 certificate");
+        return format!("{whose} cannot be parsed: it is corrupt or not an X.509 certificate");
     };
     let who = if subject.is_empty() { whose.to_owned() } else { format!("{whose} ({subject})") };
     match error {
         CertificateError::ExpiredContext { time, not_after } => {
-            format!("{who} expired on {}, and it is {} now; renew it", at(*not_after), at(*time))
+            format!("{who} expired on {} (the current time is {}); renew it", at(*not_after), at(*time))
         }
         CertificateError::NotValidYetContext { time, not_before } => format!(
-            "{who} is not valid before {}, and it is {} here; set the clocks of both machines, or wait",
+            "{who} is not valid before {} (the current time is {}); check the clocks of both machines, or wait",
             at(*not_before),
             at(*time)
         ),
         CertificateError::UnknownIssuer => format!(
-            "{who} was signed by \"{issuer}\", and expected is an authority in {authorities}; use a certificate that one \
-             of these has signed, or add the other authority to that file"
+            "{who} was signed by \"{issuer}\", which is not a CA in {authorities}; use a certificate signed by a \
+             trusted CA, or add the issuer to that file"
         ),
         CertificateError::BadSignature => format!(
-            "{who} names \"{issuer}\" as its authority, but another authority of the same name has signed it than the \
-             one in {authorities}; use certificates and authority of one set"
+            "{who} was signed by a CA named \"{issuer}\", but not by the CA of that name in {authorities}; use a \
+             certificate and a CA file that belong together"
         ),
         error if is_about_name(error) => {
             let CertificateError::NotValidForNameContext { expected, .. } = error else {
-                return format!("{who} is for other hosts: {}", list(&names));
+                return format!("{who} is only valid for other hosts: {}", list(&names));
             };
             let expected = expected.to_str();
             format!(
-                "{who} is for {}, and not for {expected}, which was dialled; make a certificate for {expected}, or dial a \
-                 name that it lists",
+                "{who} is for {}, not for {expected}; issue a certificate for {expected}, or connect to a name that \
+                 it lists",
                 list(&names)
             )
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => format!(
-            "{who} may not be used for this: {error}. A node's certificate needs the extended key usages of both server \
-             and client, or none"
+            "{who} is not valid for this purpose: {error}. A node certificate must have both the serverAuth and \
+             clientAuth extended key usages, or no such extension"
         ),
         _ if is_authority => {
             format!(
-                "{who} is an authority's, which a node or client may not show; use one that this authority has signed"
+                "{who} is a CA certificate, which a node or client cannot present as its own; use a certificate \
+                 signed by this CA"
             )
         }
-        error => format!("{who} is refused: {error}"),
+        error => format!("{who} was rejected: {error}"),
     }
 }
 
@@ -72,7 +73,7 @@ fn list(names: &[String]) -> String {
 /// Why a handshake that this side began has failed.
 pub(super) fn dialling(error: &io::Error) -> String {
     const PLAIN: &str =
-        "the server does not speak TLS; connect without it, or start that node with certificates (--tls-cert)";
+        "the server does not use TLS; connect without TLS, or start that node with a certificate (--tls-cert)";
     match tls_error(error) {
         Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::ProtocolVersion)) => PLAIN.to_owned(),
         Some(error) => of_connection(error),
@@ -85,12 +86,13 @@ pub(super) fn dialling(error: &io::Error) -> String {
 pub(super) fn accepting(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::NoCertificatesPresented) => {
-            "it shows no certificate, and one is demanded; clients give theirs with --tls-cert and --tls-key".to_owned()
+            "it presented no certificate, but one is required; clients specify theirs with --tls-cert and --tls-key"
+                .to_owned()
         }
-        Some(Error::AlertReceived(alert)) => format!("it refuses this node's certificate: {}", reason(*alert)),
-        Some(Error::NoApplicationProtocol) => "it speaks neither HTTP nor the protocol of nodes".to_owned(),
+        Some(Error::AlertReceived(alert)) => format!("it rejected this node's certificate: {}", reason(*alert)),
+        Some(Error::NoApplicationProtocol) => "it supports neither HTTP nor the d-engine peer protocol".to_owned(),
         Some(error) => error.to_string(),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => "it broke the handshake off".to_owned(),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => "it aborted the handshake".to_owned(),
         None => error.to_string(),
     }
 }
@@ -104,11 +106,12 @@ pub(super) fn ending(error: io::Error) -> io::Error {
 fn of_connection(error: &Error) -> String {
     match error {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the server demands a certificate; give one, with its key (--tls-cert and --tls-key)".to_owned()
+            "the server requires a client certificate; specify a certificate and its key (--tls-cert and --tls-key)"
+                .to_owned()
         }
-        Error::AlertReceived(alert) => format!("the server refuses the connection: {}", reason(*alert)),
+        Error::AlertReceived(alert) => format!("the server rejected the connection: {}", reason(*alert)),
         Error::PeerIncompatible(PeerIncompatible::ServerDoesNotSupportTls12Or13) => {
-            "the server speaks only versions of TLS that are not safe any more".to_owned()
+            "the server supports only obsolete TLS versions; TLS 1.2 or later is required".to_owned()
         }
         error => error.to_string(),
     }
@@ -117,15 +120,18 @@ fn of_connection(error: &Error) -> String {
 fn reason(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            "this side's certificate has expired there, or is not valid yet; renew it, or set the clocks".to_owned()
+            "the local certificate has expired or is not yet valid by the remote clock; renew it, or check both clocks"
+                .to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "no authority that it trusts has signed this side's certificate; its log names the expected one".to_owned()
+            "the local certificate is not signed by a CA that the remote side trusts; the remote log shows the \
+             expected CA"
+                .to_owned()
         }
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "this side's certificate does not suit; its log says why".to_owned()
+            "the local certificate was not accepted; see the remote log for the reason".to_owned()
         }
-        AlertDescription::UnsupportedCertificate => "this side's certificate is for another purpose".to_owned(),
+        AlertDescription::UnsupportedCertificate => "the local certificate is not valid for this purpose".to_owned(),
         other => format!("{other:?}"),
     }
 }

@@ -24,11 +24,11 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let len = std::fs::metadata(path)?.len();
         if len > FILE_LEN_MAX {
-            return Err(std::io::Error::other(format!("it has {len} bytes, too many for certificates")));
+            return Err(std::io::Error::other(format!("it is too large for a certificate or key file ({len} bytes)")));
         }
         std::fs::read(path)
     };
-    read().map_err(|error| format!("{} cannot be read: {error}", path.display()))
+    read().map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 impl PemFile<'_> {
@@ -54,17 +54,16 @@ impl PemFile<'_> {
         }
         Err(self.error(match () {
             () if text.contains("PRIVATE KEY-----") => {
-                "holds a private key and no certificate; perhaps the files of certificate and key are exchanged"
-                    .to_owned()
+                "contains a private key but no certificate; the certificate and key files may be swapped".to_owned()
             }
             () if text.contains("-----BEGIN CERTIFICATE REQUEST-----") => {
-                "holds a request for a certificate; use the certificate that the authority has made from it".to_owned()
+                "contains a certificate signing request; use the certificate that the CA issued for it".to_owned()
             }
             () if text.contains("-----BEGIN PKCS7-----") => {
                 let path = self.path.display();
-                format!("is PKCS#7; convert it: openssl pkcs7 -in {path} -print_certs -out {path}.pem")
+                format!("is in PKCS#7 format; convert it: openssl pkcs7 -in {path} -print_certs -out {path}.pem")
             }
-            () => "holds no certificate; it should have a line -----BEGIN CERTIFICATE-----".to_owned(),
+            () => "contains no certificate; expected a line -----BEGIN CERTIFICATE-----".to_owned(),
         }))
     }
 
@@ -73,13 +72,13 @@ impl PemFile<'_> {
         if is_der(self.content) {
             self.check_der()?;
             let key = PrivateKeyDer::try_from(self.content.to_vec());
-            return key.map(|key| vec![key]).map_err(|_| self.error("is DER, but no private key"));
+            return key.map(|key| vec![key]).map_err(|_| self.error("is in DER format but is not a private key"));
         }
         let text = self.text();
         if text.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || text.contains("Proc-Type: 4,ENCRYPTED") {
             let path = self.path.display();
             return Err(self.error(format_args!(
-                "is encrypted, and a node has nobody to ask for the password; decrypt it: openssl pkey -in {path} -out \
+                "is encrypted, and encrypted keys are not supported; decrypt it: openssl pkey -in {path} -out \
                  {path}.plain"
             )));
         }
@@ -89,15 +88,15 @@ impl PemFile<'_> {
             return Ok(found);
         }
         Err(self.error(match text.contains("-----BEGIN CERTIFICATE-----") {
-            true => "holds a certificate and no private key; perhaps the files of certificate and key are exchanged",
-            false => "holds no private key; it should have a line -----BEGIN PRIVATE KEY-----",
+            true => "contains a certificate but no private key; the certificate and key files may be swapped",
+            false => "contains no private key; expected a line -----BEGIN PRIVATE KEY-----",
         }))
     }
 
     /// The PEM sections of `text`, but for those of no interest here.
     fn sections(&self, text: &str) -> Result<Vec<(SectionKind, Vec<u8>)>, String> {
         let sections: Result<Vec<_>, _> = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()).collect();
-        sections.map_err(|error| self.error(format_args!("is damaged: {error}; copy it again")))
+        sections.map_err(|error| self.error(format_args!("is not valid PEM: {error}; copy the file again")))
     }
 
     /// The text with plain line ends and nothing around the lines.
@@ -114,10 +113,9 @@ impl PemFile<'_> {
         let is_pkcs12 = self.content.get(4..7) == Some(&[2, 1, 3][..]);
         let path = self.path.display();
         match is_pkcs12 {
-            true => {
-                Err(self
-                    .error(format_args!("is PKCS#12; convert it: openssl pkcs12 -in {path} -nodes -out {path}.pem")))
-            }
+            true => Err(self.error(format_args!(
+                "is in PKCS#12 format; convert it: openssl pkcs12 -in {path} -nodes -out {path}.pem"
+            ))),
             false => Ok(()),
         }
     }

@@ -47,13 +47,12 @@ pub(super) fn read(certificates: &PemFile<'_>, keys: &PemFile<'_>) -> Result<Arc
     }
     let keys = keys.path.display();
     if let Some(error) = unusable {
-        return Err(format!(
-            "{keys} holds a key that cannot be used: {error}; use ECDSA (P-256, P-384), Ed25519 or RSA"
-        ));
+        return Err(format!("{keys} contains an unsupported key: {error}; use ECDSA (P-256, P-384), Ed25519 or RSA"));
     }
     let subject = found.first().and_then(Details::of).map(|details| details.subject).unwrap_or_default();
     Err(format!(
-        "the key in {keys} does not fit the certificate in {} ({subject}); give the key for which this certificate was made",
+        "the key in {keys} does not fit the certificate in {} ({subject}); use the key that this certificate was \
+         issued for",
         certificates.path.display()
     ))
 }
@@ -69,7 +68,7 @@ pub(super) fn check_time(path: &Path, identity: &CertifiedKey) -> Result<(), Str
     for Details { subject, not_before, not_after, .. } in identity.cert.iter().filter_map(Details::of) {
         if now > not_after {
             return Err(format!(
-                "{path} ({subject}) expired on {}, and it is {} now; renew it",
+                "{path} ({subject}) expired on {} (the current time is {}); renew it",
                 date(not_after),
                 date(now)
             ));
@@ -77,7 +76,7 @@ pub(super) fn check_time(path: &Path, identity: &CertifiedKey) -> Result<(), Str
         if now < not_before {
             let (begins, now) = (date(not_before), date(now));
             return Err(format!(
-                "{path} ({subject}) is not valid before {begins}, and it is {now} here; set the clock, or wait"
+                "{path} ({subject}) is not valid before {begins} (the current time is {now}); check the clock, or wait"
             ));
         }
     }

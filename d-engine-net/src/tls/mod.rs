@@ -139,7 +139,7 @@ impl Dialler {
     ) -> Result<tls_client::TlsStream<S>, String> {
         let host = self.server_name.as_deref().unwrap_or_else(|| host_of(address)).to_owned();
         let name = ServerName::try_from(host)
-            .map_err(|_| format!("{address} has no host name that a certificate can list"))?;
+            .map_err(|_| format!("{address} has no valid host name to check the certificate against"))?;
         let (verifier, refusal) = Verifier::new(&self.authorities, format!("the certificate of {address}"));
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -157,7 +157,7 @@ impl Dialler {
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(lock(&refusal).take().unwrap_or_else(|| explain::dialling(&error))),
-            Err(_) => Err(format!("no answer to the TLS handshake within {HANDSHAKE_TIMEOUT:?}")),
+            Err(_) => Err(format!("the TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
         }
     }
 }

@@ -151,17 +151,19 @@ impl Setup {
         let last = |authorities: &Authorities| authorities.details.iter().map(|details| details.not_after).max();
         let own = (format!("the certificate in {}", files.cert.display()), Some(identity::expiry(&self.identity)));
         let authorities = self.nodes.iter().chain(&self.clients);
-        let all = [own]
-            .into_iter()
-            .chain(authorities.map(|found| (format!("every authority in {}", found.about), last(found))));
+        let all =
+            [own].into_iter().chain(authorities.map(|found| (format!("every CA in {}", found.about), last(found))));
         all.filter_map(|(what, expiry)| Some((what, expiry.filter(|expiry| soon(*expiry))?)))
             .map(|(what, expiry)| match expiry.checked_sub(now) {
                 Some(left) => format!(
-                    "{what} expires on {}, in {} days; replace the file before, and the node takes the new one by itself",
+                    "{what} expires on {}, in {} days; replace the file before then, and the node will reload it \
+                     automatically",
                     date(expiry),
                     left / DAY_S
                 ),
-                None => format!("{what} expired on {}; new connections fail until the file is replaced", date(expiry)),
+                None => {
+                    format!("{what} expired on {}; new connections will fail until the file is replaced", date(expiry))
+                }
             })
             .collect()
     }
@@ -176,8 +178,8 @@ fn check_apart(nodes: &Authorities, clients: &Authorities) -> Result<(), String>
     match clients.details.iter().find(overlaps) {
         None => Ok(()),
         Some(common) => Err(format!(
-            "the clients' authority {}, in {}, belongs to the nodes' authorities in {}: every client could pass for a \
-             node. Use separate authorities, or name none for clients (tls.client_ca)",
+            "the client certificate authority {} in {} is also trusted for nodes in {}, so any client could \
+             impersonate a node; use separate CAs, or unset tls.client_ca",
             common.subject, clients.about, nodes.about
         )),
     }
@@ -262,8 +264,8 @@ impl NodeTls {
         let found = names.join(", ");
         (!names.iter().any(covers)).then(|| {
             format!(
-                "the certificate in {} is for {found}, and this node is reached at {host}: the others will refuse it there. \
-                 Make one for {host}, or advertise a name that it lists",
+                "the certificate in {} is for {found}, but this node advertises {host}, so other nodes and clients \
+                 will refuse it; issue a certificate for {host}, or advertise a name that it lists",
                 self.shared.files.cert.display()
             )
         })
@@ -286,10 +288,8 @@ impl NodeTls {
 
     fn dialler(&self) -> Result<Dialler, String> {
         let setup = self.setup();
-        let authorities = setup
-            .nodes
-            .clone()
-            .ok_or("these certificates are for a port of clients, not for connections between nodes")?;
+        let authorities =
+            setup.nodes.clone().ok_or("these certificates are for a client port and cannot be used between nodes")?;
         Ok(Dialler { authorities, identity: Some(Arc::clone(&setup.identity)), server_name: None })
     }
 
@@ -323,7 +323,7 @@ impl NodeTls {
         // Connections are opened without this option elsewhere only to set it at once.
         socket.set_nodelay(true).map_err(|error| error.to_string())?;
         self.log_once(format!(
-            "connected to {address} without TLS, which tls.mode = \"optional\" allows; with TLS: {why}"
+            "connected to {address} without TLS, as tls.mode = \"optional\" allows; the TLS attempt failed: {why}"
         ));
         Ok(socket)
     }
@@ -343,7 +343,7 @@ impl NodeTls {
     /// certificate it must show.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Result<Secured, Unsecured> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let late = |_| format!("it did not finish the TLS handshake within {HANDSHAKE_TIMEOUT:?}");
+        let late = |_| format!("it did not complete the TLS handshake within {HANDSHAKE_TIMEOUT:?}");
         let begun = timeout_at(deadline, LazyConfigAcceptor::new(Acceptor::default(), socket)).await.map_err(late)?;
         let begun = begun.map_err(|error| explain::accepting(&error))?;
         let setup = self.setup();
@@ -397,7 +397,7 @@ impl NodeTls {
                 let until = date(identity::expiry(&setup.identity));
                 *lock(&shared.setup) = Arc::new(setup);
                 *lock(&shared.rejected) = None;
-                tracing::info!("the changed files for TLS are in use; the certificate expires on {until}");
+                tracing::info!("reloaded the TLS files; the certificate expires on {until}");
             }
             Err(why) => {
                 // While files are replaced one by one, they do not fit for a moment: only the second look is logged.
@@ -407,7 +407,7 @@ impl NodeTls {
                 if known.is_some_and(|known| !known.is_logged) {
                     let until = date(self.expires_at());
                     tracing::warn!(
-                        "the files for TLS have changed and cannot be used: {why}. Those from before stay in use; their \
+                        "cannot load the changed TLS files: {why}. The previous files remain in use; their \
                          certificate expires on {until}"
                     );
                 }

@@ -68,19 +68,19 @@ fn files_that_cannot_be_used_are_named_with_the_way_out() {
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nMA==\n-----END RSA PRIVATE KEY-----\n";
     let cases = [
         (certificate.as_bytes(), other.as_bytes(), "the key in k.key does not fit the certificate in c.pem (CN=n)"),
-        (key.as_bytes(), certificate.as_bytes(), "perhaps the files of certificate and key are exchanged"),
-        (certificate.as_bytes(), certificate.as_bytes(), "k.key holds a certificate and no private key"),
+        (key.as_bytes(), certificate.as_bytes(), "the certificate and key files may be swapped"),
+        (certificate.as_bytes(), certificate.as_bytes(), "k.key contains a certificate but no private key"),
         (certificate.as_bytes(), encrypted.as_bytes(), "openssl pkey -in k.key -out k.key.plain"),
         (certificate.as_bytes(), old.as_bytes(), "openssl pkey -in k.key -out k.key.plain"),
         (&[0x30, 0x82, 4, 0x1c, 2, 1, 3], key.as_bytes(), "openssl pkcs12 -in c.pem -nodes"),
-        (b"-----BEGIN CERTIFICATE-----\nMA==\n", key.as_bytes(), "c.pem is damaged"),
-        (b"", key.as_bytes(), "c.pem holds no certificate"),
+        (b"-----BEGIN CERTIFICATE-----\nMA==\n", key.as_bytes(), "c.pem is not valid PEM"),
+        (b"", key.as_bytes(), "c.pem contains no certificate"),
     ];
     for (certificates, keys, part) in cases {
         let why = chain_len(certificates, keys).unwrap_err();
         assert!(why.contains(part), "{part:?} is not in: {why}");
     }
-    assert!(read(std::path::Path::new("/no/such.pem")).unwrap_err().contains("/no/such.pem cannot be read"));
+    assert!(read(std::path::Path::new("/no/such.pem")).unwrap_err().contains("cannot read /no/such.pem"));
 }
 
 #[test]
@@ -89,12 +89,12 @@ fn a_node_checks_its_certificate_as_the_others_will() {
     let other = Authority::new("other");
     let hosts = ["127.0.0.1"];
     let cases = [
-        (files.nodes.sign("n", &hosts, Flaw::Expired), "expired on 2020-01-31T00:00:00Z, and it is 20"),
+        (files.nodes.sign("n", &hosts, Flaw::Expired), "expired on 2020-01-31T00:00:00Z (the current time is 20"),
         (files.nodes.sign("n", &hosts, Flaw::NotYetValid), "is not valid before 2090-01-31T00:00:00Z"),
-        (files.nodes.sign("n", &hosts, Flaw::ForServersOnly), "extended key usages of both server and client"),
-        (files.nodes.sign("n", &[], Flaw::None), "is for no host"),
-        (other.sign("n", &hosts, Flaw::None), "was signed by \"CN=other\", and expected is an authority in"),
-        (Authority::new("nodes").sign("n", &hosts, Flaw::None), "another authority of the same name"),
+        (files.nodes.sign("n", &hosts, Flaw::ForServersOnly), "both the serverAuth and clientAuth extended key usages"),
+        (files.nodes.sign("n", &[], Flaw::None), "lists no hosts"),
+        (other.sign("n", &hosts, Flaw::None), "was signed by \"CN=other\", which is not a CA in"),
+        (Authority::new("nodes").sign("n", &hosts, Flaw::None), "not by the CA of that name"),
     ];
     for (pair, part) in cases {
         files.write_pair("node", pair);
@@ -107,9 +107,9 @@ fn a_node_checks_its_certificate_as_the_others_will() {
 fn clients_authorities_that_could_sign_nodes_are_refused() {
     let files = Files::new();
     files.write("client-ca.pem", files.nodes.pem());
-    assert!(why(&files).contains("every client could pass for a node"), "{}", why(&files));
+    assert!(why(&files).contains("any client could impersonate a node"), "{}", why(&files));
     files.write("client-ca.pem", files.nodes.intermediate("below").pem());
-    assert!(why(&files).contains("every client could pass for a node"), "{}", why(&files));
+    assert!(why(&files).contains("any client could impersonate a node"), "{}", why(&files));
 }
 
 #[test]
@@ -130,5 +130,5 @@ fn changed_files_are_taken_into_use_and_broken_ones_are_not() {
     files.write_pair("node", authority.nodes.sign("n", &["elsewhere"], Flaw::None));
     tls.refresh();
     let why = tls.objection_at("localhost:1").unwrap();
-    assert!(why.contains("is for elsewhere, and this node is reached at localhost"), "{why}");
+    assert!(why.contains("is for elsewhere, but this node advertises localhost"), "{why}");
 }

@@ -29,9 +29,9 @@ pub(crate) fn host_and_port(address: &str) -> &str {
 /// Checks an address without dialling.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
     let endpoint = Endpoint::from_shared(format!("http://{}", host_and_port(address)))
-        .map_err(|_| format!("{address:?} is not an address; write host:port"))?;
+        .map_err(|_| format!("{address:?} is not a valid address; use host:port"))?;
     if endpoint.uri().port_u16().is_none() {
-        return Err(format!("{address:?} has no port; write host:port"));
+        return Err(format!("{address:?} has no port; use host:port"));
     }
     Ok(endpoint
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -123,6 +123,6 @@ mod tests {
         assert!(endpoint("[::1]:9081").is_ok());
         assert!(endpoint("node-1").unwrap_err().contains("no port"));
         assert!(endpoint("").is_err());
-        assert!(endpoint("a b:1").unwrap_err().contains("write host:port"));
+        assert!(endpoint("a b:1").unwrap_err().contains("use host:port"));
     }
 }

@@ -81,7 +81,10 @@ pub(crate) async fn read_preamble(from: &mut (impl AsyncRead + Unpin)) -> Result
         return Ok(());
     }
     Err(ReadError::Malformed(if preamble[..PREAMBLE.len() - 1] == PREAMBLE[..PREAMBLE.len() - 1] {
-        format!("framing of version {}, this build speaks {}; upgrade the older node", preamble[7], PREAMBLE[7])
+        format!(
+            "the peer uses framing version {}, but this node uses version {}; upgrade the older node",
+            preamble[7], PREAMBLE[7]
+        )
     } else {
         "the server at this address is not a d-engine node".to_owned()
     }))
@@ -97,7 +100,7 @@ async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usize) -> Resu
     from.read_exact(&mut header).await?;
     let len = u32::from_le_bytes(header) as usize;
     if len > len_max {
-        return Err(ReadError::Malformed(format!("{len} bytes, more than {len_max}")));
+        return Err(ReadError::Malformed(format!("its length of {len} bytes exceeds the maximum of {len_max}")));
     }
     // One allocation for all entries of a frame, which are slices of it.
     let mut bytes = vec![0; len];

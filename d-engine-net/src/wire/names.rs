@@ -45,8 +45,8 @@ impl Lookup {
     /// Waits for the lookup.
     pub(crate) async fn found(&mut self) -> Found {
         match self.found.wait_for(Option::is_some).await {
-            Ok(found) => found.clone().unwrap_or_else(|| Err("the lookup has no result".to_owned())),
-            Err(_) => Err("the lookup broke off".to_owned()),
+            Ok(found) => found.clone().unwrap_or_else(|| Err("the DNS lookup returned no result".to_owned())),
+            Err(_) => Err("the DNS lookup was aborted".to_owned()),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Names {
         });
         if let Err(error) = started {
             // The sender was dropped with the closure: waiting calls get an error.
-            tracing::warn!(host, %error, "no thread could be started to look the name up");
+            tracing::warn!(host, %error, "cannot start a thread for the DNS lookup");
             name.lookup = None;
         }
         Lookup { before, found }
@@ -105,7 +105,7 @@ impl Names {
         name.lookup = None;
         let addresses = answer?;
         if addresses.is_empty() {
-            return Err("the name has no address".to_owned());
+            return Err("the host name did not resolve to any address".to_owned());
         }
         name.addresses.clone_from(&addresses);
         Ok(name.in_order(addresses))

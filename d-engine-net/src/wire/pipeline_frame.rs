@@ -70,7 +70,10 @@ pub(crate) async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usi
     let [kind, len @ ..] = header;
     let len = u32::from_be_bytes(len) as usize;
     if len > len_max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {len} bytes, more than {len_max}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a frame of {len} bytes exceeds the maximum of {len_max}"),
+        ));
     }
     let mut bytes = vec![0; len];
     from.read_exact(&mut bytes).await?;

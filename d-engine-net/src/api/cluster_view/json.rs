@@ -6,7 +6,7 @@ use super::{ClusterView, NodeView};
 use crate::api::NodeReport;
 
 impl ClusterView {
-    /// What `d-engine status -o json` prints, and `/cluster.json` answers.
+    /// Returns the JSON that `d-engine status -o json` prints and `/cluster.json` serves.
     pub fn to_json(&self) -> Value {
         let leader = self.leader();
         let events = self.events.iter().map(|event| json!({ "at_ms": event.at_ms, "text": event.text }));
@@ -35,7 +35,8 @@ impl ClusterView {
 }
 
 impl NodeReport {
-    /// The [status as JSON](crate::NodeStatus::to_json) with everything else but the events.
+    /// Returns the [status as JSON](crate::NodeStatus::to_json), extended with the report's other fields except the
+    /// events.
     pub fn to_json(&self) -> Value {
         let mut fields = self.status.to_json();
         fields["certificate_expires_at"] = self.certificate_expires_at.into();

@@ -9,17 +9,17 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Answers are some milliseconds apart, and a busy leader goes on in between: so many entries are nothing to speak of.
 const BEHIND_MIN: u64 = 16;
 
-/// How much a cluster does, and how fast.
+/// The throughput and commit latency of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[non_exhaustive]
 pub struct ClusterLoad {
-    /// Writes that are applied in a second; `None` until the cluster was looked at twice.
+    /// Writes applied per second. `None` until the cluster has been sampled twice.
     pub writes_per_s: Option<f64>,
-    /// Reads that all members together answer in a second; `None` until the cluster was looked at twice.
+    /// Reads served per second by all members together. `None` until the cluster has been sampled twice.
     pub reads_per_s: Option<f64>,
-    /// Median time from a write's arrival at the leader until it has committed, in microseconds.
+    /// Median time from a write's arrival at the leader to its commit, in microseconds.
     pub commit_micros_p50: Option<u64>,
-    /// 99th percentile of the same.
+    /// 99th percentile of the commit latency, in microseconds.
     pub commit_micros_p99: Option<u64>,
 }
 

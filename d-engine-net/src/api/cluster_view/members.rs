@@ -64,24 +64,24 @@ fn view_of_member(member: &MemberStatus, cluster: u128, answers: &[NodeAnswer], 
         }
         let NodeAnswer { address, report } = &answers[place];
         let moved = !member.address.is_empty() && at_its_address != Some(place);
-        let note = if moved { format!("members and clients look for it at {}", member.address) } else { String::new() };
+        let note = if moved { format!("members and clients expect it at {}", member.address) } else { String::new() };
         return view(address, report.clone(), true, note);
     }
     let Some(place) = at_its_address else {
-        return view(&member.address, Err("was not asked".to_owned()), false, String::new());
+        return view(&member.address, Err("not queried".to_owned()), false, String::new());
     };
     shown[place] = true;
     match status_of(&answers[place]) {
         None => view(&member.address, answers[place].report.clone(), false, String::new()),
         Some(status) if status.cluster == cluster => {
-            let note = format!("answers as node {}, member is node {}", status.node, member.node);
+            let note = format!("identifies as node {}, expected node {}", status.node, member.node);
             // The node that answers has another line.
             view(&member.address, Err(note), false, String::new())
         }
         Some(status) => {
             let who = match status.node == member.node {
                 true => String::new(),
-                false => format!("answers as node {}, member is node {}; ", status.node, member.node),
+                false => format!("identifies as node {}, expected node {}; ", status.node, member.node),
             };
             let note = format!("{who}{}", foreign_note(status));
             view(&member.address, answers[place].report.clone(), false, note)
@@ -101,9 +101,9 @@ fn stranger(answer: &NodeAnswer, cluster: u128, members: &[MemberStatus]) -> Nod
     let note = match status_of(answer) {
         Some(status) if status.cluster != cluster => foreign_note(status),
         Some(status) if members.iter().any(|member| member.node == status.node) => {
-            format!("a second directory of node {}", status.node)
+            format!("uses the id of node {} with a different data directory", status.node)
         }
-        Some(_) if cluster != 0 => "no member of this cluster, or not any more".to_owned(),
+        Some(_) if cluster != 0 => "not a member of this cluster; it may have been removed".to_owned(),
         _ => String::new(),
     };
     let node = status_of(answer).map(|status| status.node);
@@ -128,7 +128,7 @@ fn unjudged(node: Option<u64>, address: &str, report: Result<NodeReport, String>
 
 fn foreign_note(status: &NodeStatus) -> String {
     match status.cluster {
-        0 => "belongs to no cluster".to_owned(),
-        other => format!("belongs to another cluster, {other:032x}"),
+        0 => "does not belong to a cluster".to_owned(),
+        other => format!("belongs to another cluster ({other:032x})"),
     }
 }

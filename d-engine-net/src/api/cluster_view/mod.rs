@@ -36,7 +36,7 @@ impl NodeAnswer {
     }
 }
 
-/// One cluster, as its nodes describe it together.
+/// The state of a cluster, combined from the reports of its nodes.
 ///
 /// ```
 /// use d_engine_net::{ClusterView, MemberStatus, NodeAnswer, NodeReport, NodeStatus};
@@ -50,21 +50,24 @@ impl NodeAnswer {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ClusterView {
-    /// When it was made, in milliseconds since 1970.
+    /// When the view was created, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The member that has asked the others; `None`: a client has asked all.
+    /// The member that collected the reports, or `None` if a client collected them.
     pub asked: Option<u64>,
-    /// Id of the cluster; 0: no node that answers belongs to one.
+    /// The cluster id, or 0 if no reachable node belongs to a cluster.
     pub cluster: u128,
-    /// The members, then all other nodes that were asked.
+    /// The members, followed by any other nodes that were queried.
     pub nodes: Vec<NodeView>,
-    /// Members with a vote. During a change of the membership two majorities are needed; this one is the closer to its end.
+    /// The number of voters.
+    ///
+    /// During a membership change, both the old and the new set of voters need a quorum. This field then counts the set
+    /// that can tolerate fewer failures.
     pub voters: usize,
-    /// Those of them that take part.
+    /// The number of those voters that are participating; see [`NodeView::takes_part`].
     pub voters_taking_part: usize,
-    /// How much it does.
+    /// Throughput and commit latency.
     pub load: ClusterLoad,
-    /// What has happened lately, as the nodes that answer have seen it; the newest first.
+    /// Recent events reported by the reachable nodes, newest first.
     pub events: Vec<NodeEvent>,
 }
 
@@ -72,34 +75,35 @@ pub struct ClusterView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeView {
-    /// Id of the member, or of the node that answered; `None` if neither is known.
+    /// The id of the member, or else of the node that responded. `None` if neither is known.
     pub node: Option<u64>,
-    /// Where it was asked.
+    /// The address at which the node was queried.
     pub address: String,
-    /// `voter`, `learner`, `joining`, `leaving` or `demoting`; `None`: it is no member.
+    /// `voter`, `learner`, `joining`, `leaving` or `demoting`. `None` if the node is not a member.
     pub kind: Option<String>,
-    /// `Err`: why there is no answer, in plain words.
+    /// The node's report, or a description of why there is none.
     pub report: Result<NodeReport, String>,
-    /// A member with this id has answered from this cluster.
+    /// Whether the node is a member and responded with the expected node id and cluster id.
     pub counts: bool,
-    /// It leads or follows the leader, and can write. While there is no leader, every member that answers and has not failed
-    /// takes part.
+    /// Whether the node is participating: it is the leader or follows the leader, and it can write.
+    ///
+    /// While there is no leader, this is true for every member that responds and has not failed.
     pub takes_part: bool,
-    /// How many entries that the leader has committed this node has not applied yet; `None` if that is not known.
+    /// The number of entries that the leader has committed but this node has not yet applied, if known.
     pub behind: Option<u64>,
-    /// It is not behind by more than the leader commits in half a second.
+    /// Whether the node lags by no more than 16 entries, or by no more than the leader commits in half a second.
     pub is_in_step: bool,
-    /// Milliseconds since the leader has heard it; `None` if no leader knows.
+    /// Milliseconds since the leader last heard from the node, if known.
     pub silent_for_ms: Option<u64>,
-    /// What is unusual about it; empty if nothing is.
+    /// A description of anything unusual about the node, or an empty string.
     pub note: String,
 }
 
 impl ClusterView {
-    /// Combines the answers of several addresses.
+    /// Builds a view from the responses received from several addresses.
     ///
-    /// A member counts only if a node with its id has answered from the same cluster, at whatever address: a node may have moved,
-    /// and another one may now have its old address.
+    /// A member counts only if a node with its id responded from the same cluster. The address does not matter, because
+    /// a node may have moved and another node may now use its old address.
     pub fn of(answers: &[NodeAnswer]) -> Self {
         Self::at(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), answers)
     }
@@ -128,17 +132,17 @@ impl ClusterView {
         view.with_rates(&[])
     }
 
-    /// Voters that must take part so that anything can be written.
+    /// Returns the number of voters that must participate for writes to succeed.
     pub fn quorum(&self) -> usize {
         quorum(self.voters)
     }
 
-    /// How many more nodes may fail, whichever they are, before nothing can be written; `None`: nothing can be written now.
+    /// Returns how many more node failures the cluster can tolerate, or `None` if writes are already unavailable.
     pub fn may_fail(&self) -> Option<usize> {
         self.leader().and_then(|_| self.voters_taking_part.checked_sub(self.quorum()))
     }
 
-    /// The leader of the highest term among the members that answered.
+    /// Returns the leader with the highest term among the members that responded.
     pub fn leader(&self) -> Option<&NodeStatus> {
         leader(&self.nodes)
     }
@@ -147,68 +151,70 @@ impl ClusterView {
         self.nodes.iter().all(|node| node.report.is_err())
     }
 
-    /// Nodes that belong to another cluster.
+    /// Returns the nodes that belong to a different cluster.
     pub fn foreign(&self) -> impl Iterator<Item = (&NodeView, &NodeStatus)> {
         let answers = self.nodes.iter().filter_map(|node| Some((node, node.status()?)));
         answers.filter(|(_, status)| status.cluster != 0 && status.cluster != self.cluster)
     }
 
-    /// What matters most, in a few words: how many more nodes may fail.
+    /// Returns the cluster's health in a few words, usually the number of failures that it can tolerate.
     pub fn headline(&self) -> String {
         match self.may_fail() {
-            _ if self.is_silent() => "no node answers".to_owned(),
+            _ if self.is_silent() => "no node is reachable".to_owned(),
             _ if self.cluster == 0 => "no cluster yet".to_owned(),
-            None => "nothing can be written".to_owned(),
-            Some(0) if self.voters_taking_part == self.voters => "may lose no node".to_owned(),
-            Some(0) => "may lose no more nodes".to_owned(),
-            Some(1) => "may lose 1 more node".to_owned(),
-            Some(spare) => format!("may lose {spare} more nodes"),
+            None => "writes are unavailable".to_owned(),
+            Some(0) if self.voters_taking_part == self.voters => "cannot tolerate a node failure".to_owned(),
+            Some(0) => "cannot tolerate another failure".to_owned(),
+            Some(1) => "can tolerate 1 node failure".to_owned(),
+            Some(spare) => format!("can tolerate {spare} node failures"),
         }
     }
 
-    /// One sentence: who leads, and how many more nodes may fail.
+    /// Returns one sentence that names the leader and says how many more nodes may fail.
     ///
     /// # Errors
-    /// Nothing can be written, with the cause.
+    /// Returns a description of the cause if writes are unavailable.
     pub fn summary(&self) -> Result<String, String> {
         let Self { voters, voters_taking_part: healthy, .. } = *self;
         if self.is_silent() {
-            return Err(format!("none of {} nodes answers", self.nodes.len()));
+            return Err(format!("no node is reachable ({} tried)", self.nodes.len()));
         }
         if self.cluster == 0 {
-            return Err("no node that answers belongs to a cluster yet".to_owned());
+            return Err("none of the reachable nodes belongs to a cluster yet".to_owned());
         }
         let quorum = self.quorum();
         let Some(leader) = self.leader() else {
-            return Err(format!("no node leads; {healthy} of {voters} answer, {quorum} are needed"));
+            return Err(format!("there is no leader; {healthy} of {voters} voters available, quorum is {quorum}"));
         };
         let node = leader.node;
         match self.may_fail() {
             None => Err(format!(
-                "node {node} leads, but nothing can be written: {healthy} of {voters} answer and take part, {quorum} are needed"
+                "node {node} is the leader, but writes are unavailable: {healthy} of {voters} voters available, \
+                 quorum is {quorum}"
             )),
             Some(0) => Ok(format!(
-                "node {node} leads; no further node may fail: {healthy} of {voters} answer, {quorum} are needed"
+                "node {node} is the leader; one failure would stop writes: {healthy} of {voters} voters available, \
+                 quorum is {quorum}"
             )),
-            Some(spare) => Ok(format!("node {node} leads; {spare} more of the {healthy} nodes may fail")),
+            Some(spare) => Ok(format!("node {node} is the leader; {spare} more of the {healthy} nodes may fail")),
         }
     }
 }
 
 impl NodeView {
-    /// Its status, if it has answered.
+    /// Returns the node's status, if it responded.
     pub fn status(&self) -> Option<&NodeStatus> {
         self.report.as_ref().ok().map(|report| &report.status)
     }
 
-    /// Everything unusual about it in one line: the note, what has failed, whom it waits for; empty if nothing is.
+    /// Returns the node's note, its failure and the nodes that it is waiting for in one line, or an empty string.
     pub fn remarks(&self) -> String {
         let status = match &self.report {
             Ok(report) => &report.status,
             Err(why) => return why.clone(),
         };
         let waiting: Vec<_> = status.waiting_for.iter().map(u64::to_string).collect();
-        let waits = (!waiting.is_empty()).then(|| format!("waits for {}", waiting.join(", ")));
+        let waits = (!waiting.is_empty()).then(|| format!("waiting for {}", waiting.join(", ")));
         let remarks = [Some(self.note.clone()), status.failure.clone().or(waits)];
         remarks.into_iter().flatten().filter(|remark| !remark.is_empty()).collect::<Vec<_>>().join("; ")
     }
@@ -224,7 +230,7 @@ impl NodeView {
         self.takes_part = self.counts && status.failure.is_none() && missing.is_none();
         let mut notes = Vec::new();
         notes.extend(
-            missing.filter(|_| self.counts && status.failure.is_none()).map(|why| format!("takes no part: {why}")),
+            missing.filter(|_| self.counts && status.failure.is_none()).map(|why| format!("not participating: {why}")),
         );
         notes.extend(Some(std::mem::take(&mut self.note)).filter(|note| !note.is_empty()));
         if let Some(expires_at) = report.certificate_expires_at.filter(|expires_at| *expires_at < now + EXPIRES_SOON_S)
@@ -246,15 +252,15 @@ const SILENCE_MS_MAX: u64 = 5000;
 fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
     if status.leader != Some(leader.node) || status.term != leader.term {
         return Some(match status.leader {
-            None => "it knows no leader".to_owned(),
+            None => "it has no known leader".to_owned(),
             Some(other) => format!("it follows node {other} in term {}", status.term),
         });
     }
     // It hears the leader; the leader must hear it, too.
     match leader.members.iter().find(|member| member.node == status.node)?.silent_for_ms {
-        None => Some(format!("node {}, which leads, has not heard it yet", leader.node)),
+        None => Some(format!("the leader (node {}) has not heard from it yet", leader.node)),
         Some(silent) if silent > SILENCE_MS_MAX => {
-            Some(format!("node {}, which leads, has not heard it for {} s", leader.node, silent / 1000))
+            Some(format!("the leader (node {}) has not heard from it for {} s", leader.node, silent / 1000))
         }
         Some(_) => None,
     }

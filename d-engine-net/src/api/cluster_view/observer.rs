@@ -135,7 +135,7 @@ impl Asked {
 
     fn answer(&self) -> Answer {
         let since = self.at.map_or(Duration::ZERO, |at| at.elapsed());
-        let waiting = || Err(format!("no answer for {:.1} s", since.as_secs_f64()));
+        let waiting = || Err(format!("no response for {:.1} s", since.as_secs_f64()));
         match &self.last {
             Some((_, answer)) if !self.is_under_way => answer.clone(),
             _ => self.recent().cloned().unwrap_or_else(waiting),
@@ -216,7 +216,7 @@ mod tests {
         lock(&nodes).remove("h3:1");
         assert_eq!(answering(&acquainted.look(PATIENCE).await), [1, 2, 3]);
         let view = fresh.look(PATIENCE).await;
-        assert!(view.nodes[2].report.as_ref().unwrap_err().starts_with("no answer for 0."), "{view:?}");
+        assert!(view.nodes[2].report.as_ref().unwrap_err().starts_with("no response for 0."), "{view:?}");
         // Its first question is still under way.
         let view = tokio::time::timeout(LONG, fresh.look(LONG * 2)).await.expect("nobody is waited for");
         assert_eq!(answering(&view), [1, 2]);

@@ -60,11 +60,11 @@ fn only_members_that_follow_the_leader_and_are_heard_by_it_take_part() {
         (view.voters_taking_part, view.nodes[2].note.clone())
     };
     let lost = changed(|statuses| statuses[2].leader = None);
-    assert_eq!(lost, (2, "takes no part: it knows no leader".to_owned()));
+    assert_eq!(lost, (2, "not participating: it has no known leader".to_owned()));
     let old = changed(|statuses| (statuses[2].term, statuses[2].leader) = (4, Some(2)));
     assert_eq!(old, (2, "takes no part: it follows node 2 in term 4".to_owned()));
     let unheard = changed(|statuses| statuses[0].members[2].silent_for_ms = Some(12_000));
-    assert_eq!(unheard, (2, "takes no part: node 1, which leads, has not heard it for 12 s".to_owned()));
+    assert_eq!(unheard, (2, "not participating: the leader (node 1) has not heard from it for 12 s".to_owned()));
     let full = changed(|statuses| statuses[0].failure = Some("the disk is full".to_owned()));
     assert_eq!(full, (2, String::new()), "a leader that cannot write does not count");
 }
@@ -85,7 +85,7 @@ fn a_removed_node_does_not_say_who_the_members_are() {
     }
     let view = ClusterView::of(&answers);
     assert_eq!((view.voters, view.voters_taking_part, view.nodes.len()), (1, 1, 3));
-    assert!(view.nodes[1].note.starts_with("no member of this cluster"), "{view:?}");
+    assert!(view.nodes[1].note.starts_with("not a member of this cluster"), "{view:?}");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn nodes_of_other_clusters_do_not_count_even_if_they_lead() {
     assert!(view.nodes[2].note.starts_with("belongs to another cluster, 0000"));
     assert_eq!(view.foreign().count(), 1);
     let view = ClusterView::of(&[answer("h3:1", 3, 0), answer("h1:1", 1, 7), silent("h2:1")]);
-    assert_eq!((view.voters_taking_part, view.nodes[2].note.as_str()), (1, "belongs to no cluster"));
+    assert_eq!((view.voters_taking_part, view.nodes[2].note.as_str()), (1, "does not belong to a cluster"));
     assert_eq!(view.foreign().count(), 0);
 }
 
@@ -121,7 +121,7 @@ fn a_member_is_found_under_another_address_and_listed_once() {
     assert_eq!((view.nodes.len(), view.voters_taking_part), (3, 3), "{view:?}");
     assert_eq!(
         (view.nodes[2].address.as_str(), view.nodes[2].note.as_str()),
-        ("new:3", "members and clients look for it at h3:1")
+        ("new:3", "members and clients expect it at h3:1")
     );
 }
 
@@ -129,7 +129,7 @@ fn a_member_is_found_under_another_address_and_listed_once() {
 fn another_node_at_a_members_address_is_named() {
     let view = ClusterView::of(&[answer("h1:1", 1, 7), silent("h2:1"), answer("h3:1", 2, 7)]);
     assert_eq!(view.voters_taking_part, 2);
-    assert_eq!(view.nodes[2].report.as_ref().unwrap_err(), "answers as node 2, member is node 3");
+    assert_eq!(view.nodes[2].report.as_ref().unwrap_err(), "identifies as node 2, expected node 3");
     assert_eq!(view.nodes[1].address, "h3:1");
 }
 
@@ -139,7 +139,7 @@ fn a_second_directory_of_a_node_does_not_count_as_another_voter() {
     copy.report.as_mut().unwrap().status.incarnation = 99;
     let view = ClusterView::of(&[answer("h1:1", 1, 7), copy, silent("h2:1"), silent("h3:1")]);
     assert_eq!(view.voters_taking_part, 1);
-    assert!(view.nodes[3].note.contains("second directory"));
+    assert!(view.nodes[3].note.contains("different data directory"));
 }
 
 #[test]
@@ -164,14 +164,14 @@ fn the_summary_counts_how_many_more_may_fail() {
     all[2].report.as_mut().unwrap().status.applied = 10;
     all[0].report.as_mut().unwrap().status.commit = 12;
     let view = ClusterView::of(&all);
-    assert_eq!(view.summary().unwrap(), "node 1 leads; 1 more of the 3 nodes may fail");
+    assert_eq!(view.summary().unwrap(), "node 1 is the leader; 1 more of the 3 nodes may fail");
     assert_eq!((view.may_fail(), view.nodes[2].behind, view.nodes[2].silent_for_ms), (Some(1), Some(2), Some(90)));
     let view = ClusterView::of(&all[..2]);
-    assert!(view.summary().unwrap().contains("no further node may fail"));
+    assert!(view.summary().unwrap().contains("one failure would stop writes"));
     assert_eq!((view.may_fail(), view.nodes[2].behind, view.nodes[2].silent_for_ms), (Some(0), None, Some(90)));
     let view = ClusterView::of(&all[1..2]);
-    assert!(view.summary().unwrap_err().starts_with("no node leads; 1 of 3 answer, 2 are needed"));
-    assert!(ClusterView::of(&all[..1]).summary().unwrap_err().contains("nothing can be written: 1 of 3"));
+    assert!(view.summary().unwrap_err().starts_with("there is no leader; 1 of 3 voters available, quorum is 2"));
+    assert!(ClusterView::of(&all[..1]).summary().unwrap_err().contains("writes are unavailable: 1 of 3"));
 }
 
 #[test]

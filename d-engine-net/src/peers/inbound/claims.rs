@@ -40,7 +40,7 @@ impl Claims {
         let entry = (hello.incarnation, Arc::clone(&superseded));
         let mut of_node = lock(&peers.claims.of_node);
         if of_node.len() >= NODES_MAX && !of_node.contains_key(&hello.node) {
-            return Err(Refused::because(format!("{NODES_MAX} nodes are connected; a cluster has no more")));
+            return Err(Refused::because(format!("{NODES_MAX} nodes are already connected, which is the maximum")));
         }
         match of_node.entry(hello.node) {
             Entry::Occupied(mut held) if held.get().0 == hello.incarnation => {

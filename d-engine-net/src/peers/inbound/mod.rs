@@ -117,10 +117,10 @@ impl Inbound {
         };
         let wire = match first {
             Ok(Ok(Some(Frame::Hello(hello)))) => hello,
-            Ok(Ok(_)) => return Err(refused("the first frame of a peer's connection is not a Hello")),
+            Ok(Ok(_)) => return Err(refused("the first frame from the peer is not a Hello")),
             Ok(Err(error @ ReadError::Malformed(_))) => return Err(Some(Refused::because(error.to_string()))),
             Ok(Err(ReadError::Broken(_))) => return Err(None),
-            Err(_) => return Err(refused("a peer opened a connection and did not send a Hello")),
+            Err(_) => return Err(refused("a peer connected but did not send a Hello")),
         };
         self.accept(&wire).map_err(Some)
     }
@@ -133,7 +133,7 @@ impl Inbound {
         }
         if wire.to != 0 && wire.to != local.node {
             let (node, to, here) = (hello.node, wire.to, local.node);
-            return Err(Refused::because(format!("node {node} dialled node {to} and reached node {here}")));
+            return Err(Refused::because(format!("node {node} dialled node {to} but reached node {here}")));
         }
         let claim = Claims::claim(&self.peers, &hello)?;
         self.peers.greeted_by(&hello);

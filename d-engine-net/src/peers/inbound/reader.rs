@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
                     Err(Refused::because(format!("malformed frame: {why}")))
                 }
                 Err(ReadError::Broken(error)) => {
-                    tracing::debug!(from = self.from, %error, "a peer's connection ended");
+                    tracing::debug!(from = self.from, %error, "peer connection closed");
                     self.pass_on();
                     return None;
                 }
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         for message in batch.messages {
             match message_from_wire(message, self.incarnation)? {
                 Some(message) => self.messages.push(message),
-                None => tracing::debug!(from = self.from, "a message of an unknown kind was dropped"),
+                None => tracing::debug!(from = self.from, "dropped a message of an unknown type"),
             }
         }
         Ok(())
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
     /// The peer has repeated its Hello, because something in it has changed.
     fn greet_again(&mut self, hello: Hello) -> Result<(), Refused> {
         if (hello.node, hello.incarnation) != (self.from, self.incarnation) {
-            return Err(Refused::because(format!("node {} became another on one connection", self.from)));
+            return Err(Refused::because(format!("node {} changed its identity on an open connection", self.from)));
         }
         *lock(self.remote) = hello.clone();
         self.peers.greeted_by(&hello);

@@ -86,7 +86,7 @@ impl Connection {
             let progress = lock(&link.0.writer).as_mut().map_or(Progress::Broken, |writer| writer.write(&link.0.queue));
             match progress {
                 Progress::Broken => {
-                    let late = |_| "the connection broke".to_owned();
+                    let late = |_| "the connection was lost".to_owned();
                     return timeout(REFUSAL_TIMEOUT, ended).await.unwrap_or_else(late);
                 }
                 Progress::Paused => tokio::task::yield_now().await,
@@ -168,7 +168,7 @@ async fn greet(
         read_preamble(&mut answers).await?;
         read_greeting(&mut answers).await
     };
-    let late = |_| NotGreeted::Broken("no answer to our Hello".to_owned());
+    let late = |_| NotGreeted::Broken("timed out waiting for the peer's Hello".to_owned());
     let answer = timeout(ANSWER_TIMEOUT, greeting).await.map_err(late)?;
     let answer = answer.map_err(|error| NotGreeted::Broken(cause(&error)))?;
     let incarnation = check_answer(answer, to, &local).map_err(NotGreeted::Refused)?;
@@ -265,7 +265,7 @@ async fn end_of(mut answers: Reader) -> String {
 }
 
 fn cause(error: &ReadError) -> String {
-    if error.is_end() { "the peer ended the connection".to_owned() } else { error.to_string() }
+    if error.is_end() { "the peer closed the connection".to_owned() } else { error.to_string() }
 }
 
 /// Checks the answer to a Hello, and gives the peer's data directory.
@@ -274,11 +274,11 @@ fn check_answer(answer: Option<Frame>, to: u64, local: &Hello) -> Result<u128, S
         Some(Frame::Hello(wire)) => {
             let remote = hello_from_wire(&wire)?;
             if remote.node != to {
-                return Err(format!("node {} answers at the address of node {to}", remote.node));
+                return Err(format!("found node {} at the address of node {to}", remote.node));
             }
             remote.objection(local).map_or(Ok(remote.incarnation), Err)
         }
         Some(Frame::Refusal(v1::Refusal { why })) => Err(why),
-        Some(Frame::Messages(_)) | None => Err("the peer did not answer our Hello".to_owned()),
+        Some(Frame::Messages(_)) | None => Err("the peer did not reply with a Hello".to_owned()),
     }
 }

@@ -108,7 +108,7 @@ impl Link {
         let first = !std::mem::replace(&mut queue.overflowed, true);
         drop(queue);
         if first {
-            let why = "the queue of messages to it is full; some were dropped".to_owned();
+            let why = "its send queue is full, so some messages were dropped".to_owned();
             (peers.sink)(PeerEvent::Unreachable { to: self.to, why });
         }
     }
@@ -138,8 +138,8 @@ impl Link {
                 peer = self.to,
                 len,
                 limit = MESSAGES_LEN_MAX,
-                "messages that are too large for the wire are dropped; the log holds entries that no configuration of a \
-                 networked node allows"
+                "dropping messages that exceed the network size limit; the log contains entries larger than a \
+                 networked node can be configured to accept"
             );
         }
     }

@@ -71,7 +71,7 @@ impl Http {
     /// Logs that a client gets no answer as long as it is set up as it is. Probes get theirs, and are not noted.
     pub(super) fn note_refused(&self, from: SocketAddr, why: &Status) {
         if why.code() == Code::FailedPrecondition && self.refusals.is_due() {
-            tracing::warn!(%from, "a client is refused: {}", why.message());
+            tracing::warn!(%from, "rejected a client: {}", why.message());
         }
     }
 
@@ -125,7 +125,8 @@ impl Http {
         let this = self.clone();
         async move {
             if is_grpc(&head.headers) {
-                let why = format!("this node has no method {}; server reflection lists those it has", head.uri.path());
+                let why =
+                    format!("unknown method {}; use server reflection to list the available methods", head.uri.path());
                 return Status::unimplemented(why).into_http();
             }
             let Some(info) = info(&head.extensions) else { return Response::default() };
@@ -161,10 +162,13 @@ impl Http {
             return refuse(why);
         }
         if route.is_none() && path != "/" {
-            return text(StatusCode::NOT_FOUND, format!("there is no {path} here. There are\n\n{}", routes::list()));
+            return text(
+                StatusCode::NOT_FOUND,
+                format!("{path} was not found. Available endpoints:\n\n{}", routes::list()),
+            );
         }
         if head.method != Method::GET && head.method != Method::HEAD {
-            let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, format!("{path} takes GET and HEAD"));
+            let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, format!("{path} supports only GET and HEAD"));
             refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
             return refused;
         }
@@ -203,10 +207,10 @@ fn refuse_caller(error: &ClientError, headers: &HeaderMap) -> Response<Bytes> {
         ClientError::Rejected { why: Reason::Access(why) } => why.cause(),
         _ => return text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     };
-    let how = "send the token of a user, as `Authorization: Bearer TOKEN` or as the password of any name";
+    let how = "send a user's token as `Authorization: Bearer TOKEN`, or as the basic auth password with any user name";
     let mut refused = text(StatusCode::UNAUTHORIZED, format!("{why}; {how}"));
     let ask = HeaderValue::from_static(match answer::takes_html(headers) {
-        true => "Basic realm=\"d-engine: a token as the password\", charset=\"UTF-8\"",
+        true => "Basic realm=\"d-engine: enter a token as the password\", charset=\"UTF-8\"",
         false => "Bearer",
     });
     refused.headers_mut().insert(header::WWW_AUTHENTICATE, ask);

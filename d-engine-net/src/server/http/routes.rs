@@ -28,44 +28,44 @@ pub(super) struct Route {
 pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/healthz",
-        about: "200 while the node runs",
+        about: "liveness: 200 while the node is running",
         is_health: true,
         answer: |_| Box::pin(ready(text(StatusCode::OK, "ok"))),
     },
     Route {
         path: "/readyz",
-        about: "200 if the node can serve, else 503 with the reason",
+        about: "readiness: 200 if the node can serve requests, otherwise 503 with the reason",
         is_health: true,
         answer: |node| Box::pin(ready(readiness(node))),
     },
     Route {
         path: "/leader",
-        about: "who leads; 200 if it is this node, else 503",
+        about: "the current leader: 200 if it is this node, otherwise 503",
         is_health: false,
         answer: |node| Box::pin(ready(leader(&node.status()))),
     },
     Route {
         path: "/status.json",
-        about: "what this node knows of itself and its cluster",
+        about: "this node's status and its view of the cluster",
         is_health: false,
         answer: |node| Box::pin(ready(status(node))),
     },
     Route {
         path: "/cluster.json",
-        about: "the whole cluster, as its members describe it together",
+        about: "the status of the whole cluster, collected from all members",
         is_health: false,
         answer: |node| Box::pin(cluster(node)),
     },
     Route {
         path: "/ui",
-        about: "a page for people: roles, load, who is behind, last events",
+        about: "a dashboard with roles, load, replication lag and recent events",
         // The page asks for a token, with which it then asks for /cluster.json.
         is_health: true,
         answer: |_| Box::pin(ready(ui::page())),
     },
     Route {
         path: "/metrics",
-        about: "metrics for Prometheus",
+        about: "Prometheus metrics",
         is_health: false,
         answer: |node| Box::pin(ready(metrics(node))),
     },
@@ -94,13 +94,13 @@ fn readiness(node: &dyn NodeService) -> Response<Bytes> {
 
 fn leader(status: &NodeStatus) -> Response<Bytes> {
     let Some(leader) = status.leader else {
-        let why = format!("node {} knows no leader in term {}", status.node, status.term);
+        let why = format!("node {} has no known leader in term {}", status.node, status.term);
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     let member = status.members.iter().find(|member| member.node == leader && !member.address.is_empty());
     let place = member.map(|member| format!(", at {}", member.address)).unwrap_or_default();
     let code = if leader == status.node { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    text(code, format!("node {leader} leads in term {}{place}", status.term))
+    text(code, format!("node {leader} is the leader in term {}{place}", status.term))
 }
 
 fn status(node: &dyn NodeService) -> Response<Bytes> {
@@ -124,8 +124,8 @@ fn metrics(node: &dyn NodeService) -> Response<Bytes> {
         Some(metrics) => super::answer::of_kind(KIND, metrics),
         None => text(
             StatusCode::NOT_FOUND,
-            "no metrics are collected in this process; the binary d-engine collects them, and a program that embeds a node calls \
-             d_engine::metrics::install() at its start (feature `prometheus`)",
+            "this process does not collect metrics; a program that embeds a node must enable the `prometheus` feature \
+             and call d_engine::metrics::install() at start-up",
         ),
     }
 }

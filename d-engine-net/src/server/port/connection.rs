@@ -72,14 +72,13 @@ pub(super) async fn serve(
 
 /// The client, and the common name of its certificate; `None`: the connection has ended.
 async fn identify(port: &Port, socket: TcpStream, from: SocketAddr) -> Option<(Client, Option<Arc<str>>)> {
-    const PLAIN: &str =
-        "this port takes only connections with TLS; use https://, with the authority of its certificate";
-    const NAMELESS: &str = "this port demands a certificate of its clients; give one, with its key";
+    const PLAIN: &str = "this port requires TLS; use https:// and specify the CA that signed its certificate";
+    const NAMELESS: &str = "this port requires a client certificate; specify a certificate and its key";
     // Without this option, small responses wait until the ones before are acknowledged.
     socket.set_nodelay(true).ok()?;
     let warn = |why: &str| {
         if port.refusals.is_due() {
-            tracing::warn!(%from, "TLS with a client failed: {why}");
+            tracing::warn!(%from, "TLS handshake with a client failed: {why}");
         }
     };
     if first_byte(&socket).await? != tls::HANDSHAKE {
@@ -87,7 +86,7 @@ async fn identify(port: &Port, socket: TcpStream, from: SocketAddr) -> Option<(C
         return Some((Client { objection, ..client(Stream::Plain(socket), PeerIdentity::Plain).await? }, None));
     }
     let Some(tls) = &port.tls else {
-        warn("its port has no certificate");
+        warn("this port has no certificate");
         refuse_handshake(socket).await;
         return None;
     };

@@ -54,7 +54,7 @@ pub(crate) fn span_from_wire(span: Option<v1::KeySpan>) -> KeySpan {
 fn put_from_wire(put: v1::PutRequest) -> Result<KvPut, Malformed> {
     let v1::PutRequest { key, value, lease_choice, keep_value, prev, session: _ } = put;
     if keep_value && !value.is_empty() {
-        return Err(Malformed("a put keeps its value or has one, not both".to_owned()));
+        return Err(Malformed("a put cannot both set a value and keep the existing one".to_owned()));
     }
     let mut put = if keep_value { KvPut::keep_value(key) } else { KvPut::new(key, value) };
     put.prev = prev;
@@ -78,7 +78,7 @@ pub(crate) fn put_command(put: v1::PutRequest) -> Result<KvCommand, Malformed> {
 
 pub(crate) fn delete_from_wire(delete: v1::DeleteRangeRequest) -> Result<KvDelete, Malformed> {
     // A missing field must not remove every key.
-    let span = delete.span.ok_or_else(|| Malformed::missing("the span of a delete"))?;
+    let span = delete.span.ok_or_else(|| Malformed::missing("the key range of a delete"))?;
     let from_wire = KvDelete::new(span_from_wire(Some(span)), delete.prev);
     Ok(if delete.may_overlap { from_wire.may_overlap() } else { from_wire })
 }
@@ -108,7 +108,7 @@ fn operation_from_wire(operation: v1::txn_request::Operation) -> Result<KvOp, Ma
         Some(WireOp::Delete(delete)) => delete_from_wire(delete).map(KvOp::Delete),
         Some(WireOp::Range(range)) => Ok(KvOp::Range(range_from_wire(range))),
         Some(WireOp::Txn(txn)) => txn_from_wire(txn).map(KvOp::Txn),
-        None => Err(Malformed::missing("the kind of a transaction's operation")),
+        None => Err(Malformed::missing("the type of a transaction operation")),
     }
 }
 
@@ -119,7 +119,7 @@ fn compare_from_wire(compare: v1::Compare) -> Result<KvCompare, Malformed> {
         Ok(v1::compare::Relation::NotEqual) => Relation::NotEqual,
         Ok(v1::compare::Relation::Less) => Relation::Less,
         Ok(v1::compare::Relation::Greater) => Relation::Greater,
-        Err(_) => return Err(Malformed(format!("relation {relation} of a comparison is not known"))),
+        Err(_) => return Err(Malformed(format!("unknown comparison relation {relation}"))),
     };
     let test = match test {
         Some(Test::Value(value)) => KvTest::Value(relation, value),
@@ -128,12 +128,12 @@ fn compare_from_wire(compare: v1::Compare) -> Result<KvCompare, Malformed> {
         Some(Test::ModRevision(number)) => KvTest::ModRevision(relation, number),
         Some(Test::Lease(number)) => KvTest::Lease(relation, number),
         Some(Test::Exists(exists)) => KvTest::Exists(exists),
-        None => return Err(Malformed::missing("the test of a transaction's comparison")),
+        None => return Err(Malformed::missing("the test of a transaction comparison")),
     };
     match each {
         None => Ok(KvCompare::new(key, test)),
         Some(span) if key.is_empty() => Ok(KvCompare::each(span_from_wire(Some(span)), test)),
-        Some(_) => Err(Malformed("a comparison is about a key or about a range, not both".to_owned())),
+        Some(_) => Err(Malformed("a comparison cannot have both a key and a range".to_owned())),
     }
 }
 
@@ -252,7 +252,7 @@ fn change_from_wire(change: v1::Change) -> Result<KvChange, Malformed> {
         Some(wire_change::Change::Delete(wire_change::Delete { key, prev })) => {
             Ok(KvChange::Delete { key, prev: prev.map(record_from_wire) })
         }
-        None => Err(Malformed::missing("the kind of a change")),
+        None => Err(Malformed::missing("the type of a change")),
     }
 }
 

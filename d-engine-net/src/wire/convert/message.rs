@@ -29,10 +29,10 @@ pub(crate) fn hello_from_wire(hello: &v1::Hello) -> Result<Hello, Malformed> {
         protocol_min: hello.protocol_min,
         protocol_max: hello.protocol_max,
         feature_level: hello.feature_level,
-        cluster: id_from_wire(&hello.cluster, "the cluster of a Hello")?,
+        cluster: id_from_wire(&hello.cluster, "the cluster id in a Hello")?,
         group: hello.group,
         node: hello.node,
-        incarnation: id_from_wire(&hello.incarnation, "the incarnation of a Hello")?,
+        incarnation: id_from_wire(&hello.incarnation, "the incarnation in a Hello")?,
         election_timeout_min_ms: hello.election_timeout_min_ms,
         clock_drift_ppm: hello.clock_drift_ppm,
         address: hello.address.clone(),
@@ -103,7 +103,7 @@ fn append_reply_to_wire(reply: AppendReply) -> Option<wire::AppendReply> {
 
 /// `Ok(None)`: a kind that this build does not know, from a newer sender.
 pub(crate) fn message_from_wire(message: v1::RaftMessage, incarnation: u128) -> Result<Option<Message>, Malformed> {
-    let incarnation = id_or(incarnation, &message.incarnation, "the incarnation of a message")?;
+    let incarnation = id_or(incarnation, &message.incarnation, "the incarnation in a message")?;
     let Some(body) = message.body else { return Ok(None) };
     Ok(Some(Message { term: message.term, incarnation, group: message.group, body: body_from_wire(body)? }))
 }
@@ -130,14 +130,14 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
-            let cluster = id_from_wire(&cluster, "the cluster of a welcome")?;
-            Body::Welcome { cluster, receiver: id_from_wire(&receiver, "the receiver of a welcome")? }
+            let cluster = id_from_wire(&cluster, "the cluster id in a Welcome")?;
+            Body::Welcome { cluster, receiver: id_from_wire(&receiver, "the receiver in a Welcome")? }
         }
     })
 }
 
 fn append_from_wire(append: wire::AppendEntries) -> Result<Append, Malformed> {
-    let receiver = id_or(0, &append.receiver, "the receiver of an append")?;
+    let receiver = id_or(0, &append.receiver, "the receiver in an AppendEntries")?;
     let entries = append.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
     Ok(Append {
         session: append.session,
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn wrong_lengths_and_damaged_entries_are_malformed() {
         let bad_id = v1::RaftMessage { incarnation: Bytes::from_static(b"short"), ..Default::default() };
-        assert!(message_from_wire(bad_id, 5).unwrap_err().to_string().contains("5 bytes instead of 16"));
+        assert!(message_from_wire(bad_id, 5).unwrap_err().to_string().contains("5 bytes long, expected 16"));
         let mut bytes = Entry::new(1, 1, EntryKind::Command, b"data").encode().to_vec();
         bytes[30] ^= 1;
         let body = Some(wire::Body::Formation(bytes.into()));

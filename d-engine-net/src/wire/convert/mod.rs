@@ -70,7 +70,7 @@ pub(crate) fn id_to_wire(id: u128) -> Bytes {
 
 pub(crate) fn id_from_wire(bytes: &[u8], what: &str) -> Result<u128, Malformed> {
     let bytes: [u8; 16] =
-        bytes.try_into().map_err(|_| Malformed(format!("{what} has {} bytes instead of 16", bytes.len())))?;
+        bytes.try_into().map_err(|_| Malformed(format!("{what} is {} bytes long, expected 16", bytes.len())))?;
     Ok(u128::from_be_bytes(bytes))
 }
 
@@ -101,6 +101,6 @@ pub(crate) fn mode_from_wire(mode: i32) -> Result<ReadMode, Malformed> {
         Ok(v1::ReadMode::Linearizable) => Ok(ReadMode::Linearizable),
         Ok(v1::ReadMode::Local) => Ok(ReadMode::Local),
         Ok(v1::ReadMode::Lease) => Ok(ReadMode::Lease),
-        Err(_) => Err(Malformed(format!("read mode {mode} is not known"))),
+        Err(_) => Err(Malformed(format!("unknown read mode {mode}"))),
     }
 }

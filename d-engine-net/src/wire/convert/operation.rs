@@ -91,7 +91,9 @@ pub(super) fn membership_from_wire(refusal: v1::MembershipRefusal) -> Reason {
         Ok(Kind::OtherNode) => E::OtherNode { node, address: text(0), found: number(0) },
         Ok(Kind::NotTransferred) => E::NotTransferred { node, why: text(0) },
         Ok(Kind::Unspecified) | Err(_) => {
-            return Reason::Unsupported { why: format!("a newer node refused a membership change, kind {kind}") };
+            return Reason::Unsupported {
+                why: format!("a newer node rejected the membership change with an unknown error (kind {kind})"),
+            };
         }
     };
     Reason::Membership(error)

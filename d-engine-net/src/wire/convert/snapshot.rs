@@ -19,7 +19,7 @@ pub(crate) fn offer_to_wire(offer: &SnapshotOffer, hello: &Hello, to: u64) -> v1
 
 /// The offer, the Hello of its sender, and the node that it is for.
 pub(crate) fn offer_from_wire(offer: v1::SnapshotOffer) -> Result<(SnapshotOffer, Hello, u64), String> {
-    let wire = offer.hello.ok_or_else(|| Malformed::missing("the Hello of an offer"))?;
+    let wire = offer.hello.ok_or_else(|| Malformed::missing("the Hello of a snapshot offer"))?;
     let hello = hello_from_wire(&wire)?;
     let metadata = SnapshotMetadata::decode(&offer.metadata).map_err(|error| error.to_string())?;
     let digest = digest_from_wire(&offer.digest)?;
@@ -38,7 +38,7 @@ pub(crate) fn head_from_wire(head: v1::SnapshotHead) -> Result<SnapshotHead, Str
 
 fn digest_from_wire(bytes: &[u8]) -> Result<SnapshotChecksum, String> {
     let digest =
-        bytes.try_into().map_err(|_| format!("the digest of a snapshot has {} bytes instead of 32", bytes.len()))?;
+        bytes.try_into().map_err(|_| format!("the snapshot digest is {} bytes long, expected 32", bytes.len()))?;
     Ok(SnapshotChecksum::new(digest))
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn chunk_to_wire(offset: u64, data: Bytes) -> v1::SnapshotChunk {
 pub(crate) fn chunk_from_wire(chunk: v1::SnapshotChunk) -> Result<(u64, Bytes), String> {
     let v1::SnapshotChunk { offset, data, checksum: expected } = chunk;
     if data.len() > SNAPSHOT_CHUNK_LEN_MAX || checksum(&[&data]) != expected {
-        return Err(format!("the chunk at byte {offset} of the snapshot is damaged"));
+        return Err(format!("the snapshot chunk at byte {offset} is corrupt"));
     }
     Ok((offset, data))
 }
