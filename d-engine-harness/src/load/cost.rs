@@ -60,10 +60,10 @@ fn switches(process: &str) -> u64 {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn the_cost_of_this_process_is_the_same_by_its_clock_and_by_proc() {
         let wait = || std::thread::sleep(Duration::from_millis(1));
