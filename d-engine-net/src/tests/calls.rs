@@ -8,6 +8,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
+use super::clock::{HANG_GUARD, within};
 use super::fake::{FakeServer, VALUE_LEN_MAX, dead_address};
 use crate::api::{ClientError, LeaderHint, NodeService as _, Range, ReadMode, Reason};
 use crate::client::{Client, ClientOptions, Connection};
@@ -20,7 +21,8 @@ fn bytes(text: &'static str) -> Bytes {
 
 /// A client without a session, which sends each write once.
 fn plain(endpoints: &[&str]) -> Client {
-    Client::with_options(endpoints.iter().copied(), ClientOptions::default().without_session()).unwrap()
+    Client::with_options(endpoints.iter().copied(), ClientOptions::default().timeout(HANG_GUARD).without_session())
+        .unwrap()
 }
 
 fn hasty(endpoints: &[&str]) -> Client {
@@ -28,8 +30,8 @@ fn hasty(endpoints: &[&str]) -> Client {
     Client::with_options(endpoints.iter().copied(), options).unwrap()
 }
 
-fn soon() -> Instant {
-    Instant::now() + Duration::from_secs(5)
+fn deadline() -> Instant {
+    Instant::now() + HANG_GUARD
 }
 
 fn lead_to(address: &str) -> ClientError {
@@ -80,8 +82,8 @@ async fn every_error_of_a_node_reaches_the_caller() {
     ];
     for error in errors {
         server.node.fail_with(error.clone());
-        assert_eq!(connection.propose(bytes("c"), false, soon()).await, Err(error.clone()));
-        assert_eq!(connection.read(bytes("q"), ReadMode::Linearizable, soon()).await, Err(error));
+        assert_eq!(connection.propose(bytes("c"), false, deadline()).await, Err(error.clone()));
+        assert_eq!(connection.read(bytes("q"), ReadMode::Linearizable, deadline()).await, Err(error));
     }
     server.stop().await;
 }
@@ -146,12 +148,12 @@ async fn a_stream_bounds_the_bytes_of_its_requests_in_flight() {
     let waiting: Vec<_> = (0..4)
         .map(|_| {
             let (connection, command) = (connection.clone(), largest.clone());
-            tokio::spawn(async move { connection.propose(command, false, soon()).await })
+            tokio::spawn(async move { connection.propose(command, false, deadline()).await })
         })
         .collect();
     server.node.proposed(waiting.len()).await;
-    assert_eq!(connection.propose(bytes("one more"), false, soon()).await, Err(ClientError::Busy));
-    assert!(connection.status(soon()).await.is_ok(), "requests without bytes are served");
+    assert_eq!(connection.propose(bytes("one more"), false, deadline()).await, Err(ClientError::Busy));
+    assert!(connection.status(deadline()).await.is_ok(), "requests without bytes are served");
     server.stop().await;
     for call in waiting {
         assert_eq!(call.await.unwrap(), Err(ClientError::Unknown));
@@ -194,7 +196,7 @@ async fn the_leader_is_found_once_and_then_called_directly() {
 #[tokio::test]
 async fn a_leader_that_cannot_be_reached_is_reached_through_another_node() {
     let follower = FakeServer::start().await;
-    follower.node.fail_with(lead_to(&dead_address().await));
+    follower.node.fail_with(lead_to(&dead_address()));
     let client = plain(&[&follower.address]);
     let call = tokio::spawn(async move { client.put("k", "v").await });
     while follower.node.proposals.load(Ordering::Relaxed) == follower.node.forwarded.load(Ordering::Relaxed) {
@@ -222,16 +224,17 @@ async fn calls_are_repeated_while_nodes_are_busy_or_elect_a_leader() {
 #[tokio::test]
 async fn dead_endpoints_are_skipped_and_a_dead_cluster_is_an_error_in_time() {
     let server = FakeServer::start().await;
-    let (dead, other) = (dead_address().await, dead_address().await);
+    let (dead, other) = (dead_address(), dead_address());
     let client = plain(&[&dead, &other, &server.address]);
     client.put("k", "v").await.unwrap();
     server.stop().await;
-    let since = Instant::now();
-    let error = hasty(&[&dead, &other]).put("k", "v").await.unwrap_err();
-    assert!(matches!(error, ClientError::Unavailable { .. }), "nothing was sent: {error}");
-    let error = hasty(&[&dead]).status_of(&dead).await.unwrap_err();
-    assert!(error.to_string().contains(&dead), "{error}");
-    assert!(since.elapsed() < Duration::from_secs(2));
+    within(Duration::from_secs(2), async {
+        let error = hasty(&[&dead, &other]).put("k", "v").await.unwrap_err();
+        assert!(matches!(error, ClientError::Unavailable { .. }), "nothing was sent: {error}");
+        let error = hasty(&[&dead]).status_of(&dead).await.unwrap_err();
+        assert!(error.to_string().contains(&dead), "{error}");
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -261,16 +264,19 @@ async fn a_write_without_an_answer_is_unknown_and_a_read_is_not() {
     let server = FakeServer::start().await;
     *lock(&server.node.silent) = true;
     let client = hasty(&[&server.address]);
-    let since = Instant::now();
-    assert_eq!(client.put("k", "v").await, Err(ClientError::Unknown));
-    assert!(since.elapsed() >= Duration::from_millis(300) && since.elapsed() < Duration::from_secs(2));
-    assert!(client.get("k").await.is_ok(), "the connection stays open");
+    within(Duration::from_secs(2), async {
+        let since = Instant::now();
+        assert_eq!(client.put("k", "v").await, Err(ClientError::Unknown));
+        assert!(since.elapsed() >= Duration::from_millis(300));
+        assert!(client.get("k").await.is_ok(), "the connection stays open");
+    })
+    .await;
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_write_in_flight_on_a_broken_connection_is_unknown_and_the_next_one_reconnects() {
-    let server = FakeServer::start().await;
+    let server = FakeServer::start_on_reserved_port().await;
     *lock(&server.node.silent) = true;
     let client = plain(&[&server.address]);
     let call = tokio::spawn({
@@ -291,11 +297,9 @@ async fn shutdown_does_not_wait_for_requests_that_are_never_answered() {
     let server = FakeServer::start().await;
     *lock(&server.node.silent) = true;
     let connection = Connection::new(&server.address);
-    let call = tokio::spawn(async move { connection.propose(bytes("c"), false, soon()).await });
+    let call = tokio::spawn(async move { connection.propose(bytes("c"), false, deadline()).await });
     server.node.proposed(1).await;
-    let since = Instant::now();
-    server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(2));
+    within(Duration::from_secs(2), server.stop()).await;
     assert_eq!(call.await.unwrap(), Err(ClientError::Unknown));
 }
 
@@ -335,7 +339,7 @@ async fn a_follower_that_gets_a_lease_read_names_the_leader_which_answers_it() {
     assert_eq!((reads(&follower), reads(&leader)), (2, 2));
 
     // If the client cannot reach the leader, the follower answers.
-    *lock(&follower.node.follows) = Some(lead_to(&dead_address().await));
+    *lock(&follower.node.follows) = Some(lead_to(&dead_address()));
     client.get_in_mode("k", ReadMode::Lease).await.unwrap();
     assert_eq!((reads(&follower), reads(&leader)), (3, 2));
     follower.stop().await;

@@ -400,6 +400,11 @@ impl FakeServer {
         Self::start_at("127.0.0.1:0", hello(1), Arc::new(|_| {})).await
     }
 
+    /// A server whose port no other test takes after it has stopped.
+    pub(super) async fn start_on_reserved_port() -> Self {
+        Self::start_at(&dead_address(), hello(1), Arc::new(|_| {})).await
+    }
+
     pub(super) async fn start_at(address: &str, hello: watch::Receiver<Hello>, sink: PeerSink) -> Self {
         Self::start_with(address, Arc::default(), hello, sink).await
     }
@@ -453,10 +458,9 @@ impl FakeServer {
     }
 }
 
-/// An address at which no server listens.
-pub(super) async fn dead_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+/// An address at which no server listens, and which no other test uses.
+pub(super) fn dead_address() -> String {
+    format!("127.0.0.1:{}", d_engine_harness::processes::free_ports(1).unwrap()[0])
 }
 
 /// A Hello that never changes.

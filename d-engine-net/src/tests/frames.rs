@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::certificates::Files;
+use super::clock::steadily;
 use super::fake::{FakeServer, VALUE_LEN_MAX, hello};
 use crate::api::{ClientError, ServerLimits};
 use crate::client::{Client, ClientOptions, Connection};
@@ -102,7 +103,8 @@ async fn a_client_uses_frames_where_they_pass_and_grpc_elsewhere() {
             client.put(number.to_string(), value.clone()).await.unwrap();
             assert!(client.get(number.to_string()).await.unwrap().value == Some(value));
         });
-        join_all(calls).await;
+        // Opening a pipeline must not time out, or the client falls back to gRPC.
+        steadily(join_all(calls)).await;
         assert_eq!(*lock(&proxy.first_bytes), connections);
         server.stop().await;
     }
@@ -134,7 +136,7 @@ async fn a_client_that_drops_its_tls_connection_is_not_counted_as_a_failure() {
 
 #[tokio::test]
 async fn a_write_in_flight_on_a_broken_grpc_stream_is_unknown_and_the_next_one_reconnects() {
-    let server = FakeServer::start().await;
+    let server = FakeServer::start_on_reserved_port().await;
     let (client, address, node) = (client(&server.address).grpc_only(), server.address.clone(), server.node.clone());
     *lock(&node.silent) = true;
     let (written, ()) = tokio::join!(client.put("k", "v"), async {
@@ -254,15 +256,18 @@ async fn pipelines_connections_and_credentials_beyond_their_limits_are_not_accep
 
 #[tokio::test]
 async fn each_request_of_a_batch_counts_for_the_rate() {
-    let server = FakeServer::start_limited(ServerLimits { requests_per_s: 3, ..ServerLimits::default() }).await;
-    let mut socket = open(&server).await;
-    let command = KvCommand::Put { key: "k".into(), value: "v".into() }.encode();
-    let put = Op::Propose(v1::Propose { command, forwarded: true, key_value: true });
-    socket.write_all(&batch(vec![put; 10])).await.unwrap();
-    let refused = format!("{:?}", responses(&mut socket, 10).await).matches("limits.max_requests_per_s").count();
-    // Opening counts as one, and a slow machine may have earned it again.
-    assert!((7..=8).contains(&refused), "{refused}");
-    server.stop().await;
+    steadily(async {
+        let server = FakeServer::start_limited(ServerLimits { requests_per_s: 3, ..ServerLimits::default() }).await;
+        let mut socket = open(&server).await;
+        let command = KvCommand::Put { key: "k".into(), value: "v".into() }.encode();
+        let put = Op::Propose(v1::Propose { command, forwarded: true, key_value: true });
+        socket.write_all(&batch(vec![put; 10])).await.unwrap();
+        let refused = format!("{:?}", responses(&mut socket, 10).await).matches("limits.max_requests_per_s").count();
+        // Opening the pipeline counts as one request.
+        assert_eq!(refused, 8);
+        server.stop().await;
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::Code;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
@@ -12,6 +12,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tonic_reflection::pb::v1alpha;
 
+use super::clock::{HANG_GUARD, within};
 use super::fake::FakeServer;
 use crate::api::ServerLimits;
 use crate::sync::lock;
@@ -43,9 +44,8 @@ async fn the_process_always_serves_and_its_services_while_the_node_is_ready() {
     let listed = health.list(HealthListRequest {}).await.unwrap().into_inner().statuses;
     assert_eq!((listed.len(), listed[""].status(), listed["d_engine.v1.Lease"].status()), (9, Serving, NotServing));
     assert_eq!(changes.message().await.unwrap().unwrap().status(), NotServing);
-    let since = Instant::now();
-    server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(1), "watches end with the server: {:?}", since.elapsed());
+    // Open watches end with the server.
+    within(Duration::from_secs(1), server.stop()).await;
 }
 
 #[tokio::test]
@@ -60,9 +60,7 @@ async fn a_refused_connection_answers_health_checks_and_nothing_else() {
         crate::wire::convert::status_to_error(&refused).map(|error| error.to_string().contains("no effect")),
         Some(true)
     );
-    let since = Instant::now();
-    server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
+    within(Duration::from_secs(1), server.stop()).await;
 }
 
 #[tokio::test]
@@ -78,7 +76,7 @@ async fn tools_learn_the_services_from_the_node() {
     let questions = futures_util::StreamExt::chain(stream::iter(questions), stream::pending());
     let mut answers =
         ServerReflectionClient::new(channel.clone()).server_reflection_info(questions).await.unwrap().into_inner();
-    let mut next = async || timeout(Duration::from_secs(10), answers.message()).await.unwrap().unwrap().unwrap();
+    let mut next = async || timeout(HANG_GUARD, answers.message()).await.unwrap().unwrap().unwrap();
     let ServerReflectionResponse { message_response: Some(MessageResponse::ListServicesResponse(listed)), .. } =
         next().await
     else {
@@ -96,7 +94,6 @@ async fn tools_learn_the_services_from_the_node() {
     let mut old_client = v1alpha::server_reflection_client::ServerReflectionClient::new(channel);
     let mut answers = old_client.server_reflection_info(stream::iter([old])).await.unwrap().into_inner();
     assert!(answers.message().await.unwrap().is_some());
-    let since = Instant::now();
-    server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(1), "calls end with the server: {:?}", since.elapsed());
+    // Open calls end with the server.
+    within(Duration::from_secs(1), server.stop()).await;
 }

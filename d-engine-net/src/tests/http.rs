@@ -5,11 +5,12 @@ use std::time::Duration;
 use d_engine_core::command::{AccessRights, AccessUser};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::{Service as _, http};
 
 use super::certificates::Files;
+use super::clock::{HANG_GUARD, within};
 use super::fake::{FakeServer, hello};
 use crate::api::{AccessToken, ServerLimits};
 use crate::sync::lock;
@@ -21,7 +22,7 @@ async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) ->
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     // An error: the server has closed the connection before it had read everything.
-    let _ = timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await.expect("the connection ends");
+    let _ = timeout(HANG_GUARD, stream.read_to_end(&mut answer)).await.expect("the connection ends");
     String::from_utf8(answer).unwrap()
 }
 
@@ -98,22 +99,24 @@ async fn a_connection_serves_several_requests_and_ends_with_the_server() {
     // A request that never ends does not delay the server's end.
     let mut endless = TcpStream::connect(&server.address).await.unwrap();
     endless.write_all(b"GET /metrics HTTP/1.1\r\nX: ").await.unwrap();
-    let since = Instant::now();
-    server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
+    within(Duration::from_secs(1), server.stop()).await;
     assert_eq!(stream.read(&mut answer).await.unwrap(), 0);
 }
 
 #[tokio::test]
 async fn slow_long_and_malformed_requests_are_cut_off() {
-    let limits = ServerLimits { receive_timeout: Duration::from_millis(50), header_bytes: 2000, ..Default::default() };
-    let server = FakeServer::start_limited(limits).await;
-    let open = async || TcpStream::connect(&server.address).await.unwrap();
-    assert_eq!(talk(open().await, "GET /healthz HTTP/1.1\r\nHost: n\r\n").await, "", "the rest never comes");
-    assert_eq!(code(&ask(&server.address, "GET /healthz", &format!("X: {}\r\n", "x".repeat(3000))).await), 431);
-    assert_eq!(code(&talk(open().await, "PRINT /healthz HTTP/1.1\r\n\r\n").await), 405);
-    assert_eq!(code(&talk(open().await, "hello\r\n\r\n").await), 400);
-    server.stop().await;
+    within(Duration::from_secs(10), async {
+        let limits =
+            ServerLimits { receive_timeout: Duration::from_millis(50), header_bytes: 2000, ..Default::default() };
+        let server = FakeServer::start_limited(limits).await;
+        let open = async || TcpStream::connect(&server.address).await.unwrap();
+        assert_eq!(talk(open().await, "GET /healthz HTTP/1.1\r\nHost: n\r\n").await, "", "the rest never comes");
+        assert_eq!(code(&ask(&server.address, "GET /healthz", &format!("X: {}\r\n", "x".repeat(3000))).await), 431);
+        assert_eq!(code(&talk(open().await, "PRINT /healthz HTTP/1.1\r\n\r\n").await), 405);
+        assert_eq!(code(&talk(open().await, "hello\r\n\r\n").await), 400);
+        server.stop().await;
+    })
+    .await;
 }
 
 #[tokio::test]

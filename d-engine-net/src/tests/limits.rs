@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 
+use super::clock::{HANG_GUARD, steadily};
 use super::fake::FakeServer;
 use crate::api::ServerLimits;
 use crate::client::{Client, Connection};
@@ -89,13 +90,16 @@ async fn a_request_that_does_not_arrive_in_time_is_refused_and_its_connection_go
 
 #[tokio::test]
 async fn requests_above_the_rate_are_refused_by_its_name_on_every_service() {
-    let server = start(ServerLimits { requests_per_s: 1, ..ServerLimits::default() }).await;
-    let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
-    kv.get(v1::GetRequest::default()).await.unwrap();
-    let refused = kv.get(v1::GetRequest::default()).await.unwrap_err();
-    assert!(refused.message().contains("limits.max_requests_per_s"), "{refused}");
-    let pipelined = Connection::new(&server.address).status(Instant::now() + Duration::from_secs(5)).await;
-    let refused = pipelined.unwrap_err().to_string();
-    assert!(refused.contains("limits.max_requests_per_s"), "{refused}");
-    server.stop().await;
+    steadily(async {
+        let server = start(ServerLimits { requests_per_s: 1, ..ServerLimits::default() }).await;
+        let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+        kv.get(v1::GetRequest::default()).await.unwrap();
+        let refused = kv.get(v1::GetRequest::default()).await.unwrap_err();
+        assert!(refused.message().contains("limits.max_requests_per_s"), "{refused}");
+        let pipelined = Connection::new(&server.address).status(Instant::now() + HANG_GUARD).await;
+        let refused = pipelined.unwrap_err().to_string();
+        assert!(refused.contains("limits.max_requests_per_s"), "{refused}");
+        server.stop().await;
+    })
+    .await;
 }

@@ -10,8 +10,9 @@ use d_engine_raft::{Append, Body, Message};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
+use super::clock::{HANG_GUARD, within};
 use super::fake::{FakeServer, dead_address, facts, hello};
 use crate::peers::{PeerAddress, PeerEvent, Peers};
 use crate::wire::convert::hello_to_wire;
@@ -47,7 +48,7 @@ impl Node {
     }
 
     async fn next(&mut self) -> PeerEvent {
-        timeout(Duration::from_secs(10), self.events.recv()).await.expect("an event comes in time").unwrap()
+        timeout(HANG_GUARD, self.events.recv()).await.expect("an event comes in time").unwrap()
     }
 
     async fn connected(&mut self) {
@@ -135,17 +136,15 @@ async fn a_message_that_no_frame_can_carry_is_dropped_and_the_connection_stays()
 
 #[tokio::test]
 async fn a_peer_that_restarts_is_found_again_quickly() {
-    let (mut one, two) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+    let (mut one, two) = (Node::start(facts(1)).await, Node::start_at(&dead_address(), facts(2)).await);
     one.knows(2, &two);
     one.connected().await;
     let address = two.server.address.clone();
     two.server.kill().await;
     one.unreachable().await;
     let mut two = Node::start_at(&address, facts(2)).await;
-    let since = Instant::now();
     one.server.peers.send([(2, probe(1))]);
-    one.connected().await;
-    assert!(since.elapsed() < Duration::from_millis(1500), "{:?}", since.elapsed());
+    within(Duration::from_millis(1500), one.connected()).await;
     one.server.peers.send([(2, probe(2))]);
     while two.message().await.1 != probe(2) {}
     one.server.stop().await;
@@ -154,7 +153,7 @@ async fn a_peer_that_restarts_is_found_again_quickly() {
 
 #[tokio::test]
 async fn a_peer_that_connects_is_connected_back_at_once() {
-    let address = dead_address().await;
+    let address = dead_address();
     let mut one = Node::start(facts(1)).await;
     one.server.peers.set_addresses(vec![(2, address.clone())]);
     for _ in 0..4 {
@@ -341,7 +340,7 @@ async fn a_peer_is_connected_at_its_new_address() {
 #[tokio::test]
 async fn a_peer_is_found_at_whichever_address_it_answers() {
     let (mut one, two, three) = (Node::start(facts(1)).await, Node::start(facts(2)).await, Node::start(facts(3)).await);
-    let mut second = PeerAddress::new(2, dead_address().await);
+    let mut second = PeerAddress::new(2, dead_address());
     // As after a restart of containers: its old address belongs to another node now.
     second.addresses.extend([three.server.address.clone(), two.server.address.clone()]);
     one.server.peers.set_members(vec![second]);
@@ -355,7 +354,7 @@ async fn a_peer_is_found_at_whichever_address_it_answers() {
 #[tokio::test]
 async fn a_member_is_connected_at_the_address_in_its_hello() {
     let (mut one, mut two) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
-    let member = PeerAddress { incarnation: facts(2).incarnation, ..PeerAddress::new(2, dead_address().await) };
+    let member = PeerAddress { incarnation: facts(2).incarnation, ..PeerAddress::new(2, dead_address()) };
     one.server.peers.set_members(vec![member.clone()]);
     one.unreachable().await;
     two.hello.send_replace(Hello { address: two.server.address.clone(), ..facts(2) });
@@ -370,7 +369,7 @@ async fn a_member_is_connected_at_the_address_in_its_hello() {
     // Another data directory is the member with this id now: the address in this one's Hello is not used.
     one.server.peers.set_members(vec![PeerAddress { incarnation: 7, ..member }]);
     let refused = async { while !one.unreachable().await.contains("refused") {} };
-    timeout(Duration::from_secs(10), refused).await.expect("only the member's address is dialled");
+    timeout(HANG_GUARD, refused).await.expect("only the member's address is dialled");
     assert_eq!(one.server.peers.reached_at(2), None);
 
     // While it is connected it is answered, because it may be the member's successor.
@@ -412,7 +411,7 @@ async fn nodes_connect_although_their_names_resolve_slowly() {
     let port = two.server.address.rsplit_once(':').unwrap().1;
     peers.set_addresses(vec![(2, format!("node-2:{port}"))]);
     let connected = async { while !matches!(events.recv().await, Some(PeerEvent::Connected { .. })) {} };
-    timeout(Duration::from_secs(10), connected).await.expect("they connect");
+    timeout(HANG_GUARD, connected).await.expect("they connect");
     peers.shutdown().await;
     two.server.stop().await;
 }
@@ -424,8 +423,9 @@ async fn shutdown_does_not_wait_for_peers_that_do_not_answer() {
     let hole = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let swallowing = hole.local_addr().unwrap().to_string();
     peers.set_addresses(vec![(2, two.server.address.clone()), (3, "127.0.0.1:1".to_owned()), (4, swallowing)]);
-    let since = Instant::now();
-    peers.shutdown().await;
-    two.server.stop().await;
-    assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
+    within(Duration::from_secs(1), async {
+        peers.shutdown().await;
+        two.server.stop().await;
+    })
+    .await;
 }

@@ -3,6 +3,7 @@
 mod access;
 mod calls;
 pub(crate) mod certificates;
+pub(crate) mod clock;
 mod fake;
 mod frames;
 mod health;

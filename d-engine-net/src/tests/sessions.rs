@@ -7,6 +7,7 @@ use bytes::Bytes;
 use d_engine_core::command::WatchEnd;
 use tonic::Code;
 
+use super::clock::{HANG_GUARD, steadily};
 use super::fake::FakeServer;
 use crate::api::{ClientError, Delete, Put, ReadMode, Reason, Txn, Watch, Watched, Watcher};
 use crate::client::{Client, ClientOptions};
@@ -23,7 +24,7 @@ fn client(servers: &[&FakeServer]) -> Client {
 
 /// The keys in a watcher's next event.
 async fn next_keys(watcher: &mut Watcher) -> Vec<Bytes> {
-    match tokio::time::timeout(Duration::from_secs(20), watcher.next()).await.expect("a change in time").unwrap() {
+    match tokio::time::timeout(HANG_GUARD, watcher.next()).await.expect("a change in time").unwrap() {
         Watched::Changes { changes, .. } => changes.iter().map(|change| change.key().clone()).collect(),
         other => panic!("{other:?}"),
     }
@@ -98,7 +99,7 @@ async fn typed_calls_cover_leases_and_transactions_and_their_refusals() {
 
 #[tokio::test]
 async fn a_watch_continues_on_another_node_when_its_own_is_killed() {
-    let first = FakeServer::start().await;
+    let first = FakeServer::start_on_reserved_port().await;
     let second = first.start_another().await;
     let client = client(&[&first, &second]);
     let mut watcher = client.watch(Watch::all()).await.unwrap();
@@ -120,7 +121,7 @@ async fn a_watch_continues_on_another_node_when_its_own_is_killed() {
 #[tokio::test]
 async fn a_watch_ends_as_compacted_only_if_no_node_that_answers_keeps_the_changes() {
     let restarted = FakeServer::start().await;
-    let keeper = FakeServer::start().await;
+    let keeper = FakeServer::start_on_reserved_port().await;
     restarted.node.keep_from(9);
     let nodes = client(&[&restarted, &keeper]);
     client(&[&keeper]).put("a", "1").await.unwrap();
@@ -147,7 +148,7 @@ async fn a_watch_ends_as_compacted_only_if_no_node_that_answers_keeps_the_change
     keeper.kill().await;
     let impatient =
         Client::with_options(addresses, ClientOptions::default().timeout(Duration::from_millis(300))).unwrap();
-    let error = impatient.watch(Watch::all().since(1)).await.unwrap_err();
+    let error = steadily(impatient.watch(Watch::all().since(1))).await.unwrap_err();
     assert_eq!(error, Reason::Compacted { first_revision: 9 }.into(), "no other node can be reached");
     restarted.stop().await;
 }

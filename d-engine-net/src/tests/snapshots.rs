@@ -53,7 +53,7 @@ async fn a_broken_transfer_continues_where_it_ended() {
 
 #[tokio::test]
 async fn a_refused_snapshot_names_the_cause() {
-    let server = FakeServer::start().await;
+    let server = FakeServer::start_on_reserved_port().await;
     assert_eq!(refusal(&server, facts(2), 1).await, "no place for it");
     *lock(&server.node.snapshot) = Some(Vec::new());
     let foreign = Hello { cluster: 8, ..facts(2) };

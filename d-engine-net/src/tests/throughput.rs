@@ -1,4 +1,4 @@
-//! What the wire alone costs; run with `cargo test --release -p d-engine-net -- --ignored --nocapture throughput`.
+//! What the wire alone costs; run with `cargo test --release -p d-engine-net -- --ignored --nocapture performance`.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -7,8 +7,8 @@ use super::fake::FakeServer;
 use crate::client::{Client, ClientOptions};
 
 #[test]
-#[ignore = "measures; run by hand on a quiet machine"]
-fn throughput_of_client_and_server_without_consensus() {
+#[ignore = "timed; run by cargo verify timed"]
+fn performance_of_client_and_server_without_consensus() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let server = FakeServer::start().await;

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::certificates::{Authority, Files, Flaw};
+use super::clock::{HANG_GUARD, steadily, within};
 use super::fake::{FakeServer, facts, hello};
 use super::snapshots::offer;
 use crate::api::SnapshotAnswer;
@@ -43,7 +44,7 @@ impl Node {
     }
 
     async fn next(&mut self) -> PeerEvent {
-        timeout(Duration::from_secs(20), self.events.recv()).await.expect("an event comes in time").unwrap()
+        timeout(HANG_GUARD, self.events.recv()).await.expect("an event comes in time").unwrap()
     }
 
     /// How the attempt to reach the other node ends.
@@ -97,7 +98,7 @@ async fn snapshots_and_calls_of_nodes_travel_encrypted() {
     two.dials(1, &one.address);
     two.connected().await.unwrap();
     let Ok(SnapshotAnswer::Accepted(_)) = two.server.peers.offer_snapshot(1, offer()).await else { panic!("refused") };
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    let deadline = tokio::time::Instant::now() + HANG_GUARD;
     assert_eq!(Connection::between_nodes(&one.address, &tls).status(deadline).await.unwrap().node, 1);
     two.server.stop().await;
     one.stop().await;
@@ -121,7 +122,7 @@ async fn a_cluster_moves_to_tls_and_back_while_each_node_reaches_each_other() {
                 Some(tls) => Connection::between_nodes(&to.server.address, tls),
                 None => Connection::new(&to.server.address),
             };
-            connection.status(tokio::time::Instant::now() + Duration::from_secs(10)).await.unwrap();
+            connection.status(tokio::time::Instant::now() + HANG_GUARD).await.unwrap();
         }
         one.server.stop().await;
         two.server.stop().await;
@@ -135,7 +136,8 @@ async fn call(address: &str, tls: Option<ClientTls>) -> Result<(), String> {
         Some(tls) => Client::with_tls([address], options, tls),
         None => Client::with_options([address], options),
     };
-    let status = client.map_err(|error| error.to_string())?.status().await;
+    let client = client.map_err(|error| error.to_string())?;
+    let status = steadily(client.status()).await;
     status.map(drop).map_err(|error| error.to_string())
 }
 
@@ -248,7 +250,7 @@ async fn a_handshake_that_stops_half_way_is_ended_by_the_server() {
     let server = Node::start(1, Some(files.node(true))).await.server;
     let mut socket = tokio::net::TcpStream::connect(&server.address).await.unwrap();
     socket.write_all(&[0x16, 3, 1, 2]).await.unwrap();
-    let ended = timeout(Duration::from_secs(10), socket.read(&mut [0; 16])).await.unwrap();
+    let ended = within(Duration::from_secs(10), socket.read(&mut [0; 16])).await;
     assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     server.stop().await;
 }
@@ -259,7 +261,7 @@ async fn changed_certificates_are_shown_to_new_connections_and_old_ones_stay() {
     let tls = files.node(true);
     let server = Node::start(1, Some(tls.clone())).await.server;
     let before = Connection::with_tls(&server.address, files.client("client")).unwrap();
-    let deadline = || tokio::time::Instant::now() + Duration::from_secs(10);
+    let deadline = || tokio::time::Instant::now() + HANG_GUARD;
     before.status(deadline()).await.unwrap();
     // Another authority signs from now on; the old one is not trusted any more.
     let other = Files::new();

@@ -1,11 +1,10 @@
 //! Many watches on one connection, and where a watch begins.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Code;
 
+use super::clock::HANG_GUARD;
 use super::fake::FakeServer;
 use crate::api::{ClientError, Watch, Watched};
 use crate::client::Client;
@@ -15,8 +14,6 @@ use crate::wire::v1;
 use crate::wire::v1::kv_client::KvClient;
 use crate::wire::v1::watch_client::WatchClient;
 
-const WITHIN: Duration = Duration::from_secs(30);
-
 #[tokio::test]
 async fn thousands_of_open_watches_leave_room_for_calls_on_their_connection() {
     let server = FakeServer::start().await;
@@ -24,11 +21,11 @@ async fn thousands_of_open_watches_leave_room_for_calls_on_their_connection() {
     let mut watches = WatchClient::new(channel.clone());
     let mut open = Vec::new();
     for _ in 0..5_000 {
-        let opened = timeout(WITHIN, watches.open(v1::WatchRequest::default())).await.expect("a stream is free");
+        let opened = timeout(HANG_GUARD, watches.open(v1::WatchRequest::default())).await.expect("a stream is free");
         open.push(opened.unwrap().into_inner());
     }
     let get = v1::GetRequest { key: "k".into(), ..v1::GetRequest::default() };
-    let got = timeout(WITHIN, KvClient::new(channel).get(get)).await.expect("a stream is free");
+    let got = timeout(HANG_GUARD, KvClient::new(channel).get(get)).await.expect("a stream is free");
     assert_eq!(got.unwrap().into_inner().record, None);
     drop(open);
     server.stop().await;
@@ -43,7 +40,7 @@ async fn more_watches_than_fit_one_connection_all_get_their_events() {
         watchers.push(client.watch(Watch::key("k")).await.unwrap());
     }
     client.put("k", "v").await.unwrap();
-    for event in join_all(watchers.iter_mut().map(|watcher| timeout(WITHIN, watcher.next()))).await {
+    for event in join_all(watchers.iter_mut().map(|watcher| timeout(HANG_GUARD, watcher.next()))).await {
         assert!(matches!(event.expect("in time"), Ok(Watched::Changes { revision: 1, .. })));
     }
     server.stop().await;

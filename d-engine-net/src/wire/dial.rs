@@ -196,51 +196,61 @@ impl Dialling {
 #[cfg(test)]
 mod tests {
     use std::io;
+    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::sync::Barrier;
 
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+    use crate::tests::clock::steadily;
 
-    /// Loopback addresses for the names in these tests; `slow` takes longer than [`RESOLVE_TIMEOUT`].
+    /// A second loopback address. A Linux container may have no IPv6, and macOS has only one IPv4 loopback address.
+    const SILENT: IpAddr = if cfg!(target_os = "linux") {
+        IpAddr::V4(Ipv4Addr::new(127, 0, 0, 9))
+    } else {
+        IpAddr::V6(Ipv6Addr::LOCALHOST)
+    };
+    /// A lookup of `slow` blocks until the test also waits here.
+    static SLOW_LOOKUP: Barrier = Barrier::new(2);
+
+    /// Loopback addresses for the names in these tests.
     fn names() -> &'static Names {
         Box::leak(Box::new(Names::new(|host| {
-            let (address, silent) = ([127, 0, 0, 1].into(), [127, 0, 0, 9].into());
+            let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
             match host {
                 "quick" => Ok(vec![address]),
                 "slow" => {
-                    std::thread::sleep(RESOLVE_TIMEOUT + Duration::from_millis(200));
+                    SLOW_LOOKUP.wait();
                     Ok(vec![address])
                 }
-                "both" => Ok(vec![silent, address]),
+                "both" => Ok(vec![SILENT, address]),
                 _ => Err(io::Error::other("no such name")),
             }
         })))
     }
 
     /// A listener whose queue is full: it drops packets, as an address without a host does.
-    async fn silent(port: u16) -> (socket2::Socket, Vec<TcpStream>) {
-        use socket2::{Domain, Socket, Type};
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        let address = SocketAddr::from(([127, 0, 0, 9], port));
-        socket.bind(&address.into()).unwrap();
-        socket.listen(0).unwrap();
+    async fn silent(port: u16) -> (TcpListener, Vec<TcpStream>) {
+        let socket = if SILENT.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.unwrap();
+        let address = SocketAddr::new(SILENT, port);
+        socket.bind(address).unwrap();
+        let listener = socket.listen(1).unwrap();
         let mut held = Vec::new();
-        let connect = || timeout(Duration::from_millis(100), TcpStream::connect(address));
-        while let Ok(connected) = connect().await {
-            held.push(connected.unwrap());
+        while let Ok(Ok(connected)) = timeout(Duration::from_millis(100), TcpStream::connect(address)).await {
+            held.push(connected);
         }
-        (socket, held)
+        (listener, held)
     }
 
     #[tokio::test]
     async fn a_silent_address_of_a_name_does_not_hide_the_next_one() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let _silent = silent(port).await;
-        let since = Instant::now();
-        let reached = Dialling::new(names(), [format!("both:{port}")]).next().await.unwrap();
+        let _silent = steadily(silent(port)).await;
+        let mut dialling = Dialling::new(names(), [format!("both:{port}")]);
+        let reached = steadily(dialling.next()).await.unwrap();
         assert_eq!(reached.socket.peer_addr().unwrap(), listener.local_addr().unwrap());
-        assert!(since.elapsed() < CONNECT_TIMEOUT, "{:?}", since.elapsed());
+        assert!(dialling.failures.is_empty(), "it waited for the first address: {:?}", dialling.failures);
     }
 
     #[tokio::test]
@@ -249,15 +259,21 @@ mod tests {
         let (names, address) = (names(), format!("slow:{}", listener.local_addr().unwrap().port()));
         let Err(late) = Dialling::new(names, [address.clone()]).next().await else { panic!("too quick") };
         assert!(late.contains("not resolved within 2s"), "{late}");
-        assert_eq!(Dialling::new(names, [address.clone()]).next().await.unwrap().given, address);
-        let since = Instant::now();
-        Dialling::new(names, [address]).next().await.unwrap();
-        assert!(since.elapsed() < RESOLVE_TIMEOUT, "the address is known from before: {:?}", since.elapsed());
+
+        let mut second = Dialling::new(names, [address.clone()]);
+        SLOW_LOOKUP.wait();
+        assert_eq!(steadily(second.next()).await.unwrap().given, address);
+
+        // This attempt's lookup stays blocked, so only the remembered address can be used.
+        let mut third = Dialling::new(names, [address]);
+        steadily(third.next()).await.unwrap();
+        assert!(third.failures.is_empty(), "it waited for the lookup: {:?}", third.failures);
+        SLOW_LOOKUP.wait();
     }
 
     #[tokio::test]
     async fn every_address_that_fails_is_named_with_the_cause() {
-        let port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+        let port = d_engine_harness::processes::free_ports(1).unwrap()[0];
         let addresses = [format!("quick:{port}"), "absent:1".to_owned(), "nonsense".to_owned()];
         let Err(why) = Dialling::new(names(), addresses).next().await else { panic!("somebody is there") };
         for part in ["refused", "absent:1: no such name", "nonsense: no address"] {
