@@ -21,7 +21,7 @@ async fn nodes_of_one_process_are_told_apart_and_what_is_gone_is_not_reported() 
     d_engine::metrics::install().unwrap();
     let again = d_engine::metrics::install().unwrap_err().to_string();
     assert!(again.contains("has another recorder"), "{again}");
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::builder(3).configure(support::stable_leader).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let id = leader.id();
     let other = cluster.ids().into_iter().find(|other| *other != id).unwrap();

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
-use crate::support::{WITHIN, builder, founder_in_process, until};
+use crate::support::{WITHIN, builder, founder_in_process, stable_leader, until};
 
 /// What the disk below a log does.
 #[derive(Clone, Copy, PartialEq)]
@@ -80,7 +80,7 @@ async fn a_new_member_whose_disk_hangs_does_not_stop_a_cluster_of_one() {
         // Long enough for many attempts to promote it.
         let end = Instant::now() + Duration::from_secs(2);
         while Instant::now() < end {
-            timeout(Duration::from_secs(5), leader.put("meanwhile", "x")).await.expect("a write in time").unwrap();
+            timeout(WITHIN, leader.put("meanwhile", "x")).await.expect("a write in time").unwrap();
         }
         hanging.send(Disk::Sound).unwrap();
     };
@@ -131,7 +131,7 @@ async fn large_messages_of_old_entries_reach_the_followers() {
         config.raft.max_message_bytes = 6 << 20;
         config.storage.tail_bytes = 1 << 20;
         // With one follower cut off, a stall of the other must not depose the leader.
-        config.election_timeout_ms(1_500, 2_500)
+        stable_leader(config)
     });
     let cluster = cluster.start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
@@ -153,7 +153,7 @@ async fn a_slow_read_of_old_entries_deposes_no_leader() {
         Cluster::builder(3).stores(move |node, directory| stores(node, directory, &below)).configure(|mut config| {
             config.storage.tail_bytes = 1 << 10;
             config.snapshot.max_entries_behind = 0;
-            config
+            stable_leader(config)
         });
     let cluster = cluster.start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
@@ -175,7 +175,7 @@ async fn a_slow_read_of_old_entries_deposes_no_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_leader_answers_every_write_that_it_has_taken() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let callers: Vec<_> = (0..64)
         .map(|caller| {

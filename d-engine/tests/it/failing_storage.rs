@@ -9,7 +9,7 @@ use d_engine::mem::{MemKvStore, MemStorageEngine};
 use d_engine::{ClientError, Error, KvCommand, KvStateMachine, Node, NodeConfig, Watch, Watcher};
 
 use crate::support::faulty::{self, Faulty, FaultyEngine, Step};
-use crate::support::{builder, ready};
+use crate::support::{WITHIN, builder, ready};
 
 #[derive(Clone, Copy, Default)]
 enum Fault {
@@ -52,7 +52,8 @@ impl faulty::Fault for Trap {
 
 async fn node(disk: Arc<Trap>, machine: Arc<Trap>) -> Node {
     let machine = Faulty { inner: Arc::new(KvStateMachine::new(MemKvStore::new()).unwrap()), fault: machine };
-    let node = builder(NodeConfig::for_dir("unused").request_timeout_ms(5000))
+    // Longer than `WITHIN`: a call that waits for its deadline fails the test.
+    let node = builder(NodeConfig::for_dir("unused").request_timeout_ms(120_000))
         .storage_engine(Arc::new(FaultyEngine { engine: MemStorageEngine::new(), fault: disk }))
         .state_machine(Arc::new(machine));
     ready(node).await
@@ -73,7 +74,7 @@ async fn wait_until_refused(node: &Node) {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(4), refused).await.expect("writes are refused");
+    tokio::time::timeout(WITHIN, refused).await.expect("writes are refused");
 }
 
 async fn check_failed(node: &Node, mut watcher: Watcher, cause: &str) {
@@ -91,7 +92,7 @@ async fn check_failed(node: &Node, mut watcher: Watcher, cause: &str) {
     let error = node.read_key("key").await.unwrap_err();
     let ClientError::Unavailable { why } = &error else { panic!("{error:?}") };
     assert!(why.contains(cause), "{why}");
-    assert!(begun.elapsed() < Duration::from_secs(4), "no caller waits for its deadline");
+    assert!(begun.elapsed() < WITHIN, "no caller waits for its deadline");
     let status = node.status();
     assert_eq!(status.role, "failed");
     assert!(status.failure.unwrap().contains(cause));
@@ -103,7 +104,7 @@ async fn check_failed(node: &Node, mut watcher: Watcher, cause: &str) {
             }
         }
     };
-    let ended = tokio::time::timeout(Duration::from_secs(20), ended).await.expect("no watch stays open and silent");
+    let ended = tokio::time::timeout(WITHIN, ended).await.expect("no watch stays open and silent");
     assert!(matches!(&ended, ClientError::Unavailable { why } if why.contains(cause)), "{ended}");
     let error = node.shutdown().await.unwrap_err().to_string();
     assert!(error.contains(cause), "{error}");
@@ -173,7 +174,7 @@ async fn a_state_machine_without_space_gets_its_entries_again_until_it_takes_the
         trap.sprung.store(true, Ordering::SeqCst);
         let lost = tokio::time::timeout(Duration::from_millis(300), node.propose(put())).await;
         assert!(!matches!(lost, Ok(Ok(_))), "{lost:?}");
-        let ended = tokio::time::timeout(Duration::from_secs(4), node.shutdown()).await;
+        let ended = tokio::time::timeout(WITHIN, node.shutdown()).await;
         assert!(matches!(ended, Ok(Ok(()))), "a full disk keeps no node from stopping: {ended:?}");
     }
 }

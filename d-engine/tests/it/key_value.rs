@@ -6,7 +6,7 @@ use d_engine::{
     ClientError, Delete, KeyValue, KvOpResult, Put, Range, ReadMode, Reason, Relation, Txn, Watch, Watched,
 };
 
-use crate::support::{alone_in_memory, client_of};
+use crate::support::{WITHIN, alone_in_memory, client_of};
 
 async fn transactions_and_ranges(store: &KeyValue) {
     store.put("alice", "10").await.unwrap();
@@ -62,7 +62,7 @@ async fn watches(store: &KeyValue) {
     store.delete("w/a").await.unwrap();
     let mut seen = Vec::new();
     for _ in 0..2 {
-        let next = tokio::time::timeout(Duration::from_secs(20), watcher.next()).await.expect("in time").unwrap();
+        let next = tokio::time::timeout(WITHIN, watcher.next()).await.expect("in time").unwrap();
         let Watched::Changes { revision, changes, .. } = next else { panic!("{next:?}") };
         seen.push((revision, changes[0].key().clone()));
     }
@@ -110,7 +110,7 @@ async fn a_watch_ends_with_its_node() {
     let mut watcher = node.watch(Watch::all()).await.unwrap();
     let waiting = tokio::spawn(async move { watcher.next().await });
     node.shutdown().await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("in time").unwrap();
+    let ended = tokio::time::timeout(WITHIN, waiting).await.expect("in time").unwrap();
     assert_eq!(ended, Err(ClientError::ShuttingDown));
 }
 

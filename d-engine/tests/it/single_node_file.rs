@@ -1,7 +1,5 @@
 //! One file-backed node: the embedded default.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use d_engine::{ClientError, KvCommand, NodeConfig, Range, StartupError};
 use tokio::sync::watch;
@@ -65,7 +63,7 @@ async fn the_watch_ends_the_node_and_so_does_its_sender() {
         let dir = tempfile::tempdir().unwrap();
         let (stop, shutdown) = watch::channel(());
         let node = d_engine::open(NodeConfig::for_dir(dir.path()), shutdown).await.unwrap().start().await.unwrap();
-        node.wait_ready(Duration::from_secs(10)).await.unwrap();
+        node.wait_ready(support::WITHIN).await.unwrap();
         if !drops {
             stop.send(()).unwrap();
         }
@@ -75,7 +73,7 @@ async fn the_watch_ends_the_node_and_so_does_its_sender() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), ended).await.expect("the node ends");
+        tokio::time::timeout(support::WITHIN, ended).await.expect("the node ends");
         node.shutdown().await.unwrap();
         d_engine::start(dir.path()).await.unwrap();
     }

@@ -7,7 +7,7 @@ use d_engine::archive::{SaveOptions, save};
 use d_engine::testing::Cluster;
 use d_engine::{Node, NodeConfig, Operation};
 
-use crate::support::{WITHIN, on_files, ready, until};
+use crate::support::{WITHIN, on_files, ready, stable_leader, until};
 
 /// Purges everything up to a snapshot, in small segments, so that files are deleted.
 fn config(dir: &Path) -> NodeConfig {
@@ -133,7 +133,7 @@ fn damage(dir: &Path, name: &str) {
 async fn a_leader_whose_snapshot_is_damaged_or_gone_makes_another_for_the_follower_that_needs_it() {
     let lose = |dir: &Path| std::fs::remove_dir_all(dir).unwrap();
     for spoil in [|dir: &Path| damage(dir, "snapshot.bin"), lose] {
-        let cluster = Cluster::builder(3).configure(purging).start().await.unwrap();
+        let cluster = Cluster::builder(3).configure(|config| stable_leader(purging(config))).start().await.unwrap();
         let leader = cluster.wait_for_leader().await.unwrap();
         let behind = cluster.ids().into_iter().find(|id| *id != leader.id()).unwrap();
         cluster.shut_down(behind).await.unwrap();

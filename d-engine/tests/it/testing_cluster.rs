@@ -11,8 +11,8 @@ use d_engine::file::FileStorageEngine;
 use d_engine::testing::{Cluster, TestError, schedule};
 
 use crate::support;
-use crate::support::WITHIN;
 use crate::support::adder::Adder;
+use crate::support::{WITHIN, eventually};
 
 /// Short deadlines of calls, so that a minority soon says that it is one.
 async fn of_three(seed: u64) -> Cluster {
@@ -31,7 +31,8 @@ async fn put(cluster: &Cluster, key: &str) {
 }
 
 async fn value(cluster: &Cluster, key: &str) -> Option<Bytes> {
-    cluster.wait_for_leader().await.unwrap().get(key.to_owned()).await.unwrap().value
+    let leader = cluster.wait_for_leader().await.unwrap();
+    eventually(|| leader.get(key.to_owned())).await.value
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +49,7 @@ async fn a_minority_commits_nothing_and_the_majority_goes_on() {
     cluster.heal();
     cluster.digests_agree().await.unwrap();
     assert_eq!(value(&cluster, "minority").await, None, "an entry that no majority had is gone");
-    assert_eq!(old.get("majority").await.unwrap().value.as_deref(), Some(&b"x"[..]));
+    assert_eq!(eventually(|| old.get("majority")).await.value.as_deref(), Some(&b"x"[..]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

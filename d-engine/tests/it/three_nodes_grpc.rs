@@ -69,7 +69,7 @@ async fn a_node_tells_about_its_machine_and_how_it_reaches_the_others() {
     assert_eq!(reached.collect::<Vec<_>>(), [(2, cluster.address(2), None), (3, cluster.address(3), None)]);
     let holds = found.host.directories.iter().map(|directory| directory.holds.as_str());
     assert_eq!(holds.take(2).collect::<Vec<_>>(), ["log", "kv"]);
-    assert_eq!((found.settings.election_timeout_min_ms, found.access_control), (500, false));
+    assert_eq!((found.settings.election_timeout_min_ms, found.access_control), (1_500, false));
 
     nodes.remove(2).shutdown().await.unwrap();
     let later = client.inspect(cluster.address(1), false).await.unwrap();

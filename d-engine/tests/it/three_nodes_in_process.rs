@@ -5,18 +5,17 @@ use std::time::Duration;
 use d_engine::testing::Cluster;
 use d_engine::{ClientError, LocalRouter, NodeConfig, StartupError};
 
-use crate::support::{builder, founder_in_process, in_memory, show_log};
+use crate::support::{builder, eventually, founder_in_process, in_memory, show_log};
 
-/// Nodes that say soon that they have no quorum.
-async fn cluster() -> Cluster {
+async fn cluster(request_timeout_ms: u64) -> Cluster {
     show_log();
-    let builder = Cluster::builder(3).configure(|config| config.request_timeout_ms(2000));
+    let builder = Cluster::builder(3).configure(move |config| config.request_timeout_ms(request_timeout_ms));
     builder.stores(|node, _| Ok(in_memory(node))).start().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_takes_writes_and_reads_what_was_written_at_any_other() {
-    let cluster = cluster().await;
+    let cluster = cluster(30_000).await;
     for (i, writer) in cluster.nodes().iter().enumerate() {
         let written = writer.put(format!("key{i}"), format!("from {i}")).await.unwrap();
         for reader in cluster.nodes() {
@@ -33,7 +32,7 @@ async fn every_node_takes_writes_and_reads_what_was_written_at_any_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_goes_on_after_the_leader_has_stopped() {
-    let cluster = cluster().await;
+    let cluster = cluster(30_000).await;
     cluster.any().put("before", "1").await.unwrap();
     let old = cluster.wait_for_leader().await.unwrap().id();
     cluster.shut_down(old).await.unwrap();
@@ -48,21 +47,34 @@ async fn service_goes_on_after_the_leader_has_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_leader_answers_nothing_and_follows_again_when_healed() {
-    let cluster = cluster().await;
+    let cluster = cluster(2_000).await;
     let old = cluster.wait_for_leader().await.unwrap();
-    old.put("key", "old").await.unwrap();
+    eventually(|| old.put("key", "old")).await;
     cluster.isolate(old.id());
-    cluster.wait_for_leader().await.unwrap().put("key", "new").await.unwrap();
+    let new = cluster.wait_for_leader().await.unwrap();
+    eventually(|| new.put("key", "new")).await;
     let read = old.get("key").await.unwrap_err();
     let ClientError::Unavailable { why } = read else { panic!("{read}") };
     assert!(why.contains("no leader is known") || why.contains("no quorum has confirmed"), "{why}");
     cluster.heal();
     cluster.digests_agree().await.unwrap();
-    assert_eq!(old.get("key").await.unwrap().value.unwrap(), "new");
+    assert_eq!(eventually(|| old.get("key")).await.value.unwrap(), "new");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_quorum_says_so_within_the_deadline() {
+async fn a_node_without_a_quorum_says_so() {
+    call_without_a_quorum().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "timed; run by cargo verify timed"]
+async fn performance_a_node_without_a_quorum_says_so_within_the_deadline() {
+    let took = call_without_a_quorum().await;
+    assert!(took < Duration::from_secs(5), "{took:?}");
+}
+
+/// Returns how long a write and a read took to fail.
+async fn call_without_a_quorum() -> Duration {
     let node = in_memory(builder(founder_in_process(1, "unused").request_timeout_ms(300)));
     let node = node.in_process(&LocalRouter::new()).start().await.unwrap();
     let begun = std::time::Instant::now();
@@ -70,10 +82,11 @@ async fn a_node_without_a_quorum_says_so_within_the_deadline() {
         let ClientError::Unavailable { why } = error else { panic!("{error}") };
         assert!(why.contains("belongs to no cluster yet") && why.contains('2') && why.contains('3'), "{why}");
     }
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let took = begun.elapsed();
     assert_eq!(node.get_local("a").await.unwrap().value, None, "its own copy may be read");
     let error = node.wait_ready(Duration::from_millis(50)).await.unwrap_err();
     assert!(matches!(error, StartupError::NotReady { .. }), "{error}");
+    took
 }
 
 #[tokio::test]

@@ -40,8 +40,8 @@ async fn report(name: &str, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timed; for a quiet machine"]
-async fn embedded_rates() {
+#[ignore = "timed; run by cargo verify timed"]
+async fn performance_of_an_embedded_node() {
     let dir = tempfile::tempdir().unwrap();
     let node = d_engine::start(dir.path()).await.unwrap();
     report("file", &node).await;

@@ -8,7 +8,7 @@ use d_engine::testing::Cluster;
 use d_engine::{Client, ClientError, Delete, Node, NodeConfig, Watch, Watched, Watcher};
 use tokio::time::timeout;
 
-use crate::support::{OverTcp, WITHIN, client_of, eventually, on_files, ready, shut_down};
+use crate::support::{OverTcp, WITHIN, client_of, eventually, on_files, ready, shut_down, stable_leader};
 
 /// The next change as `revision key`, whatever comes between.
 async fn next(watcher: &mut Watcher) -> String {
@@ -35,7 +35,7 @@ async fn put(node: &Node, key: &str, value: Vec<u8>) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_begins_after_an_answered_put_does_not_return_it_at_any_node() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let late = cluster.nodes().into_iter().find(|node| node.id() != leader.id()).unwrap();
     cluster.isolate(late.id());
@@ -58,7 +58,7 @@ async fn a_watch_that_begins_after_an_answered_put_does_not_return_it_at_any_nod
 async fn a_watch_on_a_node_that_an_installed_snapshot_takes_forward_misses_nothing() {
     let purging = |mut config: NodeConfig| {
         config.snapshot.max_entries_behind = 0;
-        config
+        stable_leader(config)
     };
     let cluster = Cluster::builder(3).configure(purging).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
@@ -112,7 +112,7 @@ async fn a_restart_of_all_nodes_ends_no_watch_and_repeats_nothing() {
 }
 
 async fn alone(dir: &Path) -> (Node, Client) {
-    let node = ready(on_files(NodeConfig::for_dir(dir).listen("127.0.0.1:0")).await).await;
+    let node = ready(on_files(NodeConfig::for_dir(dir).listen("127.0.0.1:0").request_timeout_ms(60_000)).await).await;
     let client = client_of(&node);
     (node, client)
 }

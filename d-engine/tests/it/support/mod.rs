@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{Client, ClientError, KvStateMachine, Node, NodeBuilder, NodeConfig};
+use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeBuilder, NodeConfig};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -21,6 +21,11 @@ pub const WITHIN: Duration = Duration::from_secs(60);
 /// Shows the log of the nodes if the test fails.
 pub fn show_log() {
     let _ = tracing_subscriber::fmt().with_env_filter("d_engine=info").with_test_writer().try_init();
+}
+
+/// Election timeouts that outlast a slow fsync on a busy machine, for tests that rely on the leader staying the same.
+pub fn stable_leader(config: NodeConfig) -> NodeConfig {
+    config.election_timeout_ms(1_500, 2_500)
 }
 
 /// A node that runs until it is shut down or dropped.
@@ -49,7 +54,8 @@ pub async fn alone_in_memory() -> Node {
 
 /// A client of a cluster of one.
 pub fn client_of(node: &Node) -> Client {
-    Client::new([node.status().members[0].address.clone()]).unwrap()
+    let address = node.status().members[0].address.clone();
+    Client::with_options([address], ClientOptions::default().timeout(WITHIN)).unwrap()
 }
 
 /// File storage and the key-value machine.
@@ -78,10 +84,10 @@ pub struct OverTcp {
 }
 
 impl OverTcp {
-    /// Addresses that were free a moment ago.
+    /// No other test is given these addresses, even while a node is down.
     pub fn new(count: usize) -> Self {
-        let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
+        let ports = d_engine_harness::processes::free_ports(count).unwrap();
+        let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self { directory: tempfile::tempdir().unwrap(), addresses }
     }
 
@@ -94,7 +100,7 @@ impl OverTcp {
     }
 
     pub fn config(&self, id: u64) -> NodeConfig {
-        NodeConfig::new(id, self.directory(id)).listen(self.address(id))
+        stable_leader(NodeConfig::new(id, self.directory(id)).listen(self.address(id)))
     }
 
     /// The same as one of the founders.
