@@ -129,34 +129,62 @@ fn records_of_any_length_and_any_bytes_fit_a_table_and_are_whole_elsewhere() {
 }
 
 #[test]
-fn a_request_that_no_node_answers_fails_in_time() {
+fn a_request_that_no_node_answers_fails() {
+    request_without_a_node();
+}
+
+#[test]
+#[ignore = "timed; run by cargo verify timed"]
+fn performance_a_request_that_no_node_answers_fails_in_time() {
+    let took = request_without_a_node();
+    assert!(took < Duration::from_secs(5), "{took:?}");
+}
+
+/// Returns the longest time that a command took to fail.
+fn request_without_a_node() -> Duration {
     let address = free_address();
+    let mut longest = Duration::ZERO;
     for command in [&["put", "k", "v"][..], &["get", "k"], &["status"]] {
         let started = Instant::now();
         let ran = run(&[command, &["--timeout", "2", "--endpoints", &address]].concat());
-        assert!(started.elapsed() < Duration::from_secs(5), "{command:?} took {:?}", started.elapsed());
+        longest = longest.max(started.elapsed());
         ran.failed(1, &address);
     }
     run(&["get", "k", "--endpoints", "no address"]).failed(2, "--endpoints");
     assert_eq!(run(&["get", "k", "--timeout", "never"]).code, 2);
+    longest
 }
 
 #[test]
-fn a_node_without_a_quorum_answers_with_an_error_within_the_deadline() {
+fn a_node_without_a_quorum_answers_with_an_error() {
+    request_without_a_quorum();
+}
+
+#[test]
+#[ignore = "timed; run by cargo verify timed"]
+fn performance_a_node_without_a_quorum_answers_with_an_error_within_the_deadline() {
+    let took = request_without_a_quorum();
+    assert!(took < Duration::from_secs(6), "{took:?}");
+}
+
+/// Returns the longest time that a command took to fail.
+fn request_without_a_quorum() -> Duration {
     let mut cluster = Cluster::start();
     cluster.run(&["put", "k", "v"]).ok();
     cluster.servers.drain(1..).for_each(Server::kill);
     let server = &cluster.servers[0];
+    let mut longest = Duration::ZERO;
     for command in [&["put", "k", "w"][..], &["get", "k"]] {
         let started = Instant::now();
         let ran = server.run(&[command, &["--timeout", "3"]].concat());
-        assert!(started.elapsed() < Duration::from_secs(6), "{command:?} took {:?}", started.elapsed());
+        longest = longest.max(started.elapsed());
         // A leader that has not noticed yet takes the write, and nobody knows what becomes of it.
         assert!(matches!(ran.code, 1 | 4), "{ran:?}");
         assert!(ran.err.contains("\ntry: "), "{ran:?}");
     }
     // The node still tells what it has, to those who ask for just that.
     assert_eq!(server.run(&["get", "k", "--local"]).ok(), "v");
+    longest
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn an_election_shows_the_value_of_the_elected_one() {
     let elected = ["elect", "-o", "json", "--endpoints", &server.address, "e", "10.0.0.7:80"];
     let elected = start(&mut d_engine(&elected));
     shows(observer_log.path(), "(nobody is elected)\n10.0.0.7:80\n");
-    assert_eq!(server.run(&["elect", "e", "--timeout", "0.5", "-o", "plain"]).ok(), "10.0.0.7:80");
+    assert_eq!(server.run(&["elect", "e", "--timeout", "3", "-o", "plain"]).ok(), "10.0.0.7:80");
     signal("TERM", &[elected.id()]);
     let printed = json(&ended(elected).ok());
     assert!(printed["key"].as_str().unwrap().starts_with("election/e/") && printed["token"].is_u64(), "{printed}");

@@ -66,6 +66,18 @@ fn an_interrupted_demo_says_so_and_removes_its_files() {
 
 #[test]
 fn nodes_end_with_a_demo_that_is_killed() {
+    kill_a_demo();
+}
+
+#[test]
+#[ignore = "timed; run by cargo verify timed"]
+fn performance_nodes_end_with_a_demo_that_is_killed() {
+    let took = kill_a_demo();
+    assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+/// Returns how long the nodes outlived the demo. They allow themselves less than half a second, plus any fsync in progress.
+fn kill_a_demo() -> Duration {
     let temporary = tempfile::tempdir().unwrap();
     let mut command = d_engine(&["demo", "--json", "--keys", "5000000"]);
     let mut child =
@@ -76,9 +88,7 @@ fn nodes_end_with_a_demo_that_is_killed() {
     child.wait().unwrap();
     let killed = Instant::now();
     eventually("no node is left", || nodes.iter().all(|node| !is_alive(*node)));
-    // They give themselves less than half a second; only a sync that is under way may take its time.
-    assert!(killed.elapsed() < Duration::from_secs(2), "the nodes lived on for {:?}", killed.elapsed());
-    println!("the nodes ended after {:?}", killed.elapsed());
+    let took = killed.elapsed();
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 1, "nobody was left to remove the files");
 
     let mut next = d_engine(&["demo", "--json", "--keys", "5000000"]);
@@ -88,4 +98,5 @@ fn nodes_end_with_a_demo_that_is_killed() {
     next.kill().unwrap();
     next.wait().unwrap();
     assert_eq!(left, 1, "the next demo removes what a dead one left, and nothing that is in use");
+    took
 }

@@ -4,7 +4,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
 
 use crate::common::{self, Server, eventually, free_address, members, run};
 
@@ -33,7 +32,7 @@ fn idle_clients(address: &str) -> Vec<TcpStream> {
 /// What the node answers to a request for a path.
 fn ask(address: &str, path: &str) -> String {
     let mut client = TcpStream::connect(address).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    client.set_read_timeout(Some(common::PATIENCE)).unwrap();
     client.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
     let mut said = Vec::new();
     client.read_to_end(&mut said).unwrap();

@@ -151,7 +151,7 @@ fn a_restore_that_is_killed_leaves_a_directory_that_is_whole_or_refused() {
     restore(&archive, 1, &members, &whole).ok();
     let takes = started.elapsed();
     let (mut refused, mut complete) = (0, 0);
-    for turn in 0..=24u32 {
+    for turn in 0..=25u32 {
         let target = dir.path().join(format!("t{turn}"));
         let mut command = d_engine(&["snapshot", "restore", text(&archive), "--node-id", "1"]);
         command.args(["--members", &members, "--dir", text(&target)]);
@@ -159,6 +159,12 @@ fn a_restore_that_is_killed_leaves_a_directory_that_is_whole_or_refused() {
         if turn < 24 {
             std::thread::sleep(takes.mul_f64(f64::from(turn) / 24.0));
             // It may have ended.
+            let _ = child.kill();
+        } else if turn == 25 {
+            // On a busy machine, every timed kill can miss the restore.
+            while !target.join("RESTORING").exists() && child.try_wait().unwrap().is_none() {
+                std::hint::spin_loop();
+            }
             let _ = child.kill();
         }
         let _ = child.wait();

@@ -22,8 +22,20 @@ fn of<'a>(findings: &'a [Value], check: &str) -> (&'a str, &'a str) {
 }
 
 #[test]
-fn a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
-    let cluster = Cluster::start();
+fn a_cluster_is_healthy_until_a_node_hangs() {
+    examine_a_cluster_whose_node_hangs();
+}
+
+#[test]
+#[ignore = "timed; run by cargo verify timed"]
+fn performance_a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
+    let took = examine_a_cluster_whose_node_hangs();
+    assert!(took < Duration::from_secs(10), "{took:?}");
+}
+
+/// Returns how long `doctor` took while a node was stopped.
+fn examine_a_cluster_whose_node_hangs() -> Duration {
+    let cluster = Cluster::with_stable_leader();
     cluster.make_leader(1);
     let endpoints = cluster.addresses.join(",");
     eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
@@ -32,9 +44,10 @@ fn a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
     assert_eq!(of(&found, "quorum"), ("ok", "node 1 leads; 1 more of the 3 nodes may fail"));
     let is_wrong = |finding: &&Value| finding["verdict"] != "ok";
     let wrong = found.iter().filter(is_wrong).filter_map(|finding| finding["check"].as_str());
-    // On a busy machine syncs and answers are slow, and that is said.
-    let wrong: Vec<&str> = wrong.filter(|check| !["disk syncs", "connections"].contains(check)).collect();
-    assert_eq!(wrong, ["machines"], "{found:#?}");
+    // These verdicts depend on the load and the free space of the machine that runs the test.
+    let wrong: Vec<&str> = wrong.filter(|check| !["disk syncs", "connections", "free space"].contains(check)).collect();
+    // Only on Linux can nodes tell that they share a machine.
+    assert!(wrong == ["machines"] || (wrong.is_empty() && cfg!(not(target_os = "linux"))), "{found:#?}");
 
     let hanging = cluster.servers[2].pid();
     signal("STOP", &[hanging]);
@@ -44,7 +57,7 @@ fn a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
     signal("CONT", &[hanging]);
     assert_eq!((code, of(&found, "members").0), (1, "problem"), "{found:#?}");
     assert!(of(&found, "members").1.starts_with("node 3 at "), "{found:#?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    took
 }
 
 #[test]

@@ -13,6 +13,12 @@ const DASHBOARD: &str = include_str!("../../../deploy/grafana/d-engine.json");
 /// Labels that every metric of a node has, that buckets have, and that Prometheus adds.
 const IMPLIED: [&str; 4] = ["node", "le", "job", "instance"];
 
+/// Whether this platform exports a metric. Three metrics are read from `/proc`.
+fn is_available(name: &str) -> bool {
+    let from_proc = ["_process_start_time_seconds", "_process_resident_memory_bytes", "_process_open_fds"];
+    cfg!(target_os = "linux") || !from_proc.iter().any(|suffix| name.ends_with(suffix))
+}
+
 /// Type, meaning and labels of a metric.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Metric {
@@ -102,7 +108,8 @@ fn the_page_the_alerts_and_the_dashboard_name_what_nodes_export() {
     nodes.iter().for_each(|node| drop(node.wait_for_line("leads")));
     nodes[0].run(&["put", "k", "v"]).ok();
     let mut exported = Metrics::new();
-    let documented = documented();
+    let mut documented = documented();
+    documented.retain(|name, _| is_available(name));
     // Some are measured a little after the start.
     eventually("every documented metric is exported", || {
         addresses.iter().for_each(|address| read(&scrape(address), &mut exported));
@@ -120,7 +127,7 @@ fn the_page_the_alerts_and_the_dashboard_name_what_nodes_export() {
     for (file, text) in [("alerts.yml", ALERTS), ("d-engine.json", DASHBOARD)] {
         let used = used(text);
         assert!(used.len() > 10, "{file} names {} metrics", used.len());
-        for (name, labels) in used {
+        for (name, labels) in used.into_iter().filter(|(name, _)| is_available(name)) {
             let metric = exported.get(&name).unwrap_or_else(|| panic!("{file} names {name}, which no node exports"));
             let unknown = labels.iter().find(|label| !IMPLIED.contains(label) && !metric.labels.contains(**label));
             assert_eq!(unknown, None, "{file} selects {name} by a label that it does not have");

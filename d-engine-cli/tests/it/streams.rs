@@ -11,9 +11,16 @@ use crate::common::{self, Cluster, Server, d_engine, eventually, free_address, j
 
 /// A pipe whose reader has closed it.
 fn closed_pipe() -> PipeWriter {
-    let (reader, writer) = pipe().unwrap();
+    let (reader, mut writer) = pipe().unwrap();
     drop(reader);
+    // A process that another test is starting briefly inherits the reader.
+    eventually("the pipe is closed", || writer.write(b"x").is_err());
     writer
+}
+
+/// A file on which every write fails for lack of space. Only Linux has one.
+fn full_disk() -> Option<Stdio> {
+    cfg!(target_os = "linux").then(|| File::options().write(true).open("/dev/full").unwrap().into())
 }
 
 /// A pipe that is full and has a reader that does not read.
@@ -32,7 +39,7 @@ fn exit_code_of_node(output: Stdio, error: Stdio, log: &[&str]) -> Option<i32> {
     let mut command = d_engine(&["serve", "--exit-with-parent", "--id", "1", "--listen", &address, "--data"]);
     let command = command.arg(dir.path()).args(log).stdin(Stdio::piped()).stdout(output).stderr(error);
     let mut node = command.spawn().unwrap();
-    let put = |key: u32| run(&["put", &key.to_string(), "v", "--timeout", "2", "--endpoints", &address]);
+    let put = |key: u32| run(&["put", &key.to_string(), "v", "--timeout", "30", "--endpoints", &address]);
     eventually("it takes writes", || put(0).code == 0);
     (1..20).for_each(|key| drop(put(key).ok()));
     signal("TERM", &[node.id()]);
@@ -48,12 +55,11 @@ fn exit_code_of_node(output: Stdio, error: Stdio, log: &[&str]) -> Option<i32> {
 fn a_node_serves_and_ends_in_order_whatever_becomes_of_its_output() {
     let (reader, full) = full_pipe();
     let closed = closed_pipe();
-    let on_a_full_disk = || File::options().write(true).open("/dev/full").unwrap();
-    let cases: [(&str, Stdio, Stdio); 3] = [
-        ("a full disk", on_a_full_disk().into(), on_a_full_disk().into()),
+    let mut cases: Vec<(&str, Stdio, Stdio)> = vec![
         ("a closed pipe", closed.try_clone().unwrap().into(), closed.into()),
         ("a full pipe", full.try_clone().unwrap().into(), full.into()),
     ];
+    cases.extend(full_disk().zip(full_disk()).map(|(output, error)| ("a full disk", output, error)));
     for (what, output, error) in cases {
         assert_eq!(exit_code_of_node(output, error, &["--log=d_engine=trace"]), Some(0), "{what}");
     }
@@ -132,14 +138,21 @@ fn a_lost_answer_is_a_failure_with_an_exit_code_of_its_own() {
         let mut command = d_engine(&[arguments, &["--endpoints", &server.address]].concat());
         command.stdout(output).stderr(Stdio::piped()).spawn().unwrap().wait_with_output().unwrap().into()
     };
-    let full = || File::options().write(true).open("/dev/full").unwrap().into();
-    for arguments in [&["get", "k"][..], &["put", "l", "v"], &["range", "-o", "json"], &["status"], &["member", "list"]]
-    {
-        let ran = to(full(), arguments);
-        assert!(ran.code == 5 && ran.err.contains("No space left on device"), "{arguments:?}: {ran:?}");
+    if full_disk().is_some() {
+        let full = || full_disk().unwrap();
+        for arguments in
+            [&["get", "k"][..], &["put", "l", "v"], &["range", "-o", "json"], &["status"], &["member", "list"]]
+        {
+            let ran = to(full(), arguments);
+            assert!(ran.code == 5 && ran.err.contains("No space left on device"), "{arguments:?}: {ran:?}");
+        }
+        assert_eq!(server.run(&["get", "l"]).ok(), "v", "what was asked for is done");
+        assert_eq!(
+            to(full(), &["get", "missing", "-o", "json"]).code,
+            3,
+            "the key is missing wherever the answer goes"
+        );
     }
-    assert_eq!(server.run(&["get", "l"]).ok(), "v", "what was asked for is done");
-    assert_eq!(to(full(), &["get", "missing", "-o", "json"]).code, 3, "the key is missing wherever the answer goes");
     // As with `head`, which has what it wanted.
     let ran = to(closed_pipe().into(), &["range"]);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));

@@ -1,4 +1,5 @@
 //! Certificates from `certs dev`, nodes and clients that use them, and a running cluster that moves to TLS and back.
+#![allow(clippy::print_stdout, reason = "a test")]
 
 use std::path::Path;
 use std::sync::Arc;
@@ -119,7 +120,19 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
+async fn a_cluster_moves_to_tls_and_back_under_load() {
+    move_to_tls_and_back().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "timed; run by cargo verify timed"]
+async fn performance_a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
+    let took = move_to_tls_and_back().await;
+    assert!(took < Duration::from_secs(10), "{took:?}");
+}
+
+/// Returns the time of the slowest write.
+async fn move_to_tls_and_back() -> Duration {
     let directory = tempfile::tempdir().unwrap();
     let set = directory.path().join("certs");
     run(&["certs", "dev", set.to_str().unwrap()]).ok();
@@ -137,10 +150,10 @@ async fn a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
         let status = run(&[&["status", "--endpoints", &addresses.join(",")], &strs(flags)[..]].concat());
         status.err.contains("1 more of the 3 nodes may fail")
     };
-    let plain = || Client::with_options(&addresses, ClientOptions::default().timeout(Duration::from_secs(20))).unwrap();
+    let plain = || Client::with_options(&addresses, ClientOptions::default().timeout(common::PATIENCE)).unwrap();
     let encrypted = || {
         let tls = ClientTls::new(set.join("nodes-ca.pem")).certificate(set.join("client.pem"), set.join("client.key"));
-        Client::with_tls(&addresses, ClientOptions::default().timeout(Duration::from_secs(20)), tls).unwrap()
+        Client::with_tls(&addresses, ClientOptions::default().timeout(common::PATIENCE), tls).unwrap()
     };
     let mut nodes: Vec<Option<Server>> = (0..3).map(|place| Some(start(place, "off"))).collect();
     eventually("it serves", || whole(&[]));
@@ -152,6 +165,7 @@ async fn a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
         ("optional", encrypted(), &with_tls[..]),
         ("off", plain(), &[][..]),
     ];
+    let mut slowest = Duration::ZERO;
     for (mode, client, flags) in steps {
         let load = Load::begin(client);
         for (place, node) in nodes.iter_mut().enumerate() {
@@ -163,9 +177,8 @@ async fn a_cluster_moves_to_tls_and_back_under_load_without_an_outage() {
         }
         let (writes, longest) = load.end().await;
         println!("to {mode}: {writes} writes, the longest took {longest:?}");
-        assert!(
-            writes > 0 && longest < Duration::from_secs(10),
-            "{mode}: {writes} writes, the longest took {longest:?}"
-        );
+        assert!(writes > 0, "{mode}: no write succeeded");
+        slowest = slowest.max(longest);
     }
+    slowest
 }

@@ -2,7 +2,6 @@
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::Mutex;
 
 use d_engine_harness::processes::free_ports;
 
@@ -10,8 +9,6 @@ use crate::common::{Program, Ran, children_of, d_engine, eventually, is_alive, r
 
 /// The first of three free ports in a row, that no other test here is given.
 fn first_port() -> String {
-    static ASKING: Mutex<()> = Mutex::new(());
-    let _asking = ASKING.lock().unwrap();
     loop {
         let ports = free_ports(3).unwrap();
         if ports[0] + 1 == ports[1] && ports[1] + 1 == ports[2] {

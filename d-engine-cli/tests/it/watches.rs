@@ -37,7 +37,7 @@ fn a_watch_of_compacted_revisions_names_the_command_to_go_on_and_a_timeout_ends_
 
 /// Prints what it is told about a change, and the length of its standard input, once the file `go` is there.
 const TOLD: &str = r#"until [ -e "$0/go" ]; do sleep 0.01; done
-echo "$D_ENGINE_WATCH_REVISION $D_ENGINE_WATCH_TYPE $D_ENGINE_WATCH_KEY ${D_ENGINE_WATCH_VALUE-none} ${D_ENGINE_WATCH_PREV-none} $(wc -c)" >> "$0/log""#;
+echo "$D_ENGINE_WATCH_REVISION $D_ENGINE_WATCH_TYPE $D_ENGINE_WATCH_KEY ${D_ENGINE_WATCH_VALUE-none} ${D_ENGINE_WATCH_PREV-none} $(($(wc -c)))" >> "$0/log""#;
 
 #[test]
 fn a_slow_command_runs_for_each_change_in_order_however_much_waits_for_it() {

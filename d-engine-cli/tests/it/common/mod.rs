@@ -9,9 +9,10 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use d_engine_harness::processes::{Lifetime, Process};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything that should take a moment may take.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The binary, with an environment that says nothing to it.
 pub fn d_engine(arguments: &[&str]) -> Command {
@@ -231,13 +232,24 @@ impl Server {
 pub struct Cluster {
     pub servers: Vec<Server>,
     pub addresses: Vec<String>,
+    /// Additional flags for every node.
+    flags: &'static [&'static str],
     directory: tempfile::TempDir,
 }
 
 impl Cluster {
     pub fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    /// With election timeouts that outlast a slow fsync on a busy machine, for tests that rely on the leader staying the same.
+    pub fn with_stable_leader() -> Self {
+        Self::start_with(&["--set", "raft.election_timeout_min_ms=1500", "--set", "raft.election_timeout_max_ms=2500"])
+    }
+
+    fn start_with(flags: &'static [&'static str]) -> Self {
         let addresses = std::iter::repeat_with(free_address).take(3).collect();
-        let mut cluster = Self { servers: Vec::new(), addresses, directory: tempfile::tempdir().unwrap() };
+        let mut cluster = Self { servers: Vec::new(), addresses, flags, directory: tempfile::tempdir().unwrap() };
         cluster.start_all();
         cluster
     }
@@ -250,7 +262,8 @@ impl Cluster {
     /// Starts the node with this id.
     pub fn node(&self, id: usize) -> Server {
         let peers = members(&self.addresses);
-        Server::start(&self.data(id), id as u64, &self.addresses[id - 1], &["--peers", &peers])
+        let flags = [&["--peers", peers.as_str()][..], self.flags].concat();
+        Server::start(&self.data(id), id as u64, &self.addresses[id - 1], &flags)
     }
 
     /// The data directory of the node with this id.
@@ -277,25 +290,55 @@ impl Cluster {
 }
 
 pub fn signal(name: &str, pids: &[u32]) {
-    let pids = pids.iter().map(u32::to_string);
-    assert!(Command::new("kill").arg(format!("-{name}")).args(pids).status().unwrap().success());
+    let signal = match name {
+        "CONT" => Signal::CONT,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        "USR1" => Signal::USR1,
+        other => panic!("unknown signal {other}"),
+    };
+    for pid in pids {
+        kill_process(Pid::from_raw(i32::try_from(*pid).unwrap()).unwrap(), signal).unwrap();
+    }
 }
 
-/// Whether the process exists and is no zombie.
+/// An entry of the process table.
+struct Listed {
+    pid: u32,
+    parent: u32,
+    is_zombie: bool,
+}
+
+/// All processes. Linux has `/proc` but may lack `ps`; on macOS it is the other way round.
+fn processes() -> Vec<Listed> {
+    let parse = |pid: &str, state_and_parent: &str| {
+        let mut fields = state_and_parent.split_whitespace();
+        let is_zombie = fields.next()?.starts_with('Z');
+        Some(Listed { pid: pid.parse().ok()?, parent: fields.next()?.parse().ok()?, is_zombie })
+    };
+    if cfg!(target_os = "linux") {
+        let read = |entry: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+            parse(entry.file_name().to_str()?, stat.rsplit_once(") ")?.1)
+        };
+        std::fs::read_dir("/proc").unwrap().flatten().filter_map(read).collect()
+    } else {
+        let table = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output().unwrap();
+        let table = Ran::from(table).ok();
+        let rows = table.lines().filter_map(|line| line.trim().split_once(' '));
+        rows.filter_map(|(pid, rest)| parse(pid, rest)).collect()
+    }
+}
+
+/// Whether the process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+    processes().iter().any(|process| process.pid == pid && !process.is_zombie)
 }
 
 pub fn children_of(parent: u32) -> Vec<u32> {
-    let processes = std::fs::read_dir("/proc").unwrap().flatten();
-    processes
-        .filter_map(|process| process.file_name().to_str()?.parse::<u32>().ok())
-        .filter(|pid| {
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
-            fields.split(' ').nth(1) == Some(&parent.to_string())
-        })
-        .collect()
+    processes().iter().filter(|process| process.parent == parent).map(|process| process.pid).collect()
 }
 
 /// Asks again until it is so.
