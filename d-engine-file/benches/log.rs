@@ -7,7 +7,6 @@
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
-use std::fs::File;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -131,6 +130,10 @@ fn reads(c: &mut Criterion) {
     let mut group = c.benchmark_group(GROUP);
     group.sample_size(20);
     for (place, tail_cache_bytes) in [("memory", 1 << 30), ("page cache", 0), ("disk", 0)] {
+        // Only Linux can evict a file from the page cache.
+        if place == "disk" && cfg!(not(target_os = "linux")) {
+            continue;
+        }
         let dir = dir();
         let log = filled(&dir, MANY, 100, tail_cache_bytes);
         let forget = || {
@@ -160,8 +163,10 @@ fn reads(c: &mut Criterion) {
 /// Makes the system forget what it has cached of the log's files, which are all synced.
 fn forget_files(dir: &tempfile::TempDir) {
     for entry in std::fs::read_dir(dir.path().join("log/wal")).unwrap() {
-        let file = File::open(entry.unwrap().path()).unwrap();
+        let file = std::fs::File::open(entry.unwrap().path()).unwrap();
+        #[cfg(target_os = "linux")]
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        drop(file);
     }
 }
 

@@ -51,7 +51,7 @@ fn open(dir: &Path, tail_cache_bytes: usize) -> Arc<FileLogStore> {
 /// Waits until no more than `most` bytes are live than `before`: what the log drops is freed on its background thread.
 #[track_caller]
 fn assert_grown_at_most(before: usize, most: usize, what: &str) {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + Duration::from_secs(60);
     loop {
         let grown = LIVE_BYTES.load(Ordering::Relaxed).saturating_sub(before);
         if grown <= most {

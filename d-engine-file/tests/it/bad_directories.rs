@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use d_engine_core::{Error, HardState, KvStore, LogId, LogStore, MetaStore, StorageEngine, WriteBatch, checksum};
+use d_engine_core::{Error, HardState, KvStore, LogStore, MetaStore, StorageEngine, WriteBatch, checksum};
 use d_engine_file::{FileKvStore, FileStorageEngine, inspect};
-use rustix::mount::{self, MountFlags, UnmountFlags};
 
-use crate::common::{self, content, entries, image, long_entry, now, open, scratch, segments, small, try_open};
+use crate::common::{content, entries, long_entry, now, open, scratch, segments, small, try_open};
 
 /// Everything in a directory: names, kinds, bytes.
 fn tree(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
@@ -263,127 +262,6 @@ fn a_segment_that_was_cut_short_is_refused_wherever_it_stands() {
     }
 }
 
-/// A file system of the test's own; `None` where it cannot be mounted, which is said. No program does it: a process that
-/// starts holds the locks of all concurrent tests for a moment.
-struct Mount(tempfile::TempDir);
-
-impl Mount {
-    fn tmpfs(bytes: u64) -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let size = std::ffi::CString::new(format!("size={bytes}")).unwrap();
-        match mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), size.as_c_str()) {
-            Ok(()) => Some(Self(dir)),
-            Err(error) => {
-                // Never where it is known to work.
-                assert!(std::env::var("CI").is_err() || !rustix::process::geteuid().is_root(), "{error}");
-                common::note("not checked: file systems can be mounted by root only");
-                None
-            }
-        }
-    }
-
-    fn remount(&self, flags: MountFlags) {
-        mount::mount_remount(self.0.path(), flags, c"").unwrap();
-    }
-
-    fn place(&self) -> PathBuf {
-        self.0.path().join("place")
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let _ = mount::unmount(self.0.path(), UnmountFlags::DETACH);
-    }
-}
-
-#[test]
-fn a_read_only_file_system_is_an_error_of_the_system_and_can_still_be_looked_at() {
-    let Some(mount) = Mount::tmpfs(64 << 20) else { return };
-    let place = mount.place();
-    {
-        let log = open(&place);
-        now(log.persist_entries(entries(1..=3, 1))).unwrap();
-    }
-    mount.remount(MountFlags::RDONLY);
-    match refused(&place) {
-        Error::Io { doing, source } => {
-            assert_eq!(source.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
-            assert!(doing.contains(place.to_str().unwrap()), "{doing}");
-        }
-        other => panic!("{other:?}"),
-    }
-    let seen = inspect(&place).unwrap();
-    assert!(seen.damage.is_empty(), "{:?}", seen.damage);
-    assert_eq!(seen.log.unwrap().last, LogId::new(1, 3));
-    // A directory that is not there cannot be made.
-    match try_open(&mount.0.path().join("new")).unwrap_err() {
-        Error::Io { doing, .. } => assert!(doing.contains("new"), "{doing}"),
-        other => panic!("{other:?}"),
-    }
-    mount.remount(MountFlags::empty());
-    assert_eq!(content(&open(&place)).1, entries(1..=3, 1));
-}
-
-/// Takes all the space there is.
-fn fill(path: &Path) {
-    use std::io::Write;
-    let mut file = fs::File::create(path).unwrap();
-    for size in [1 << 20, 4096] {
-        while file.write_all(&vec![0; size]).is_ok() {}
-    }
-}
-
-#[test]
-fn a_disk_that_is_full_at_the_first_open_is_no_space_and_leaves_nothing_half_made() {
-    let Some(mount) = Mount::tmpfs(4 << 20) else { return };
-    fill(&mount.0.path().join("filler"));
-    let place = mount.place();
-    match try_open(&place) {
-        Err(Error::NoSpace { doing }) => assert!(doing.contains(place.to_str().unwrap()), "{doing}"),
-        // The directory itself may not fit.
-        Err(Error::Io { source, .. }) => assert_eq!(source.kind(), std::io::ErrorKind::StorageFull),
-        other => panic!("{other:?}"),
-    }
-    fs::remove_file(mount.0.path().join("filler")).unwrap();
-    let log = open(&place);
-    now(log.persist_entries(entries(1..=3, 1))).unwrap();
-    assert_eq!(content(&log).1, entries(1..=3, 1));
-}
-
-#[test]
-fn a_disk_that_is_full_at_a_later_open_costs_nothing_that_was_there() {
-    let Some(mount) = Mount::tmpfs(4 << 20) else { return };
-    let place = mount.place();
-    {
-        let log = open(&place);
-        now(log.persist_entries(entries(1..=3, 1))).unwrap();
-    }
-    // Without its last sync noted, the end has to be written anew, for which there is no space.
-    let copy = mount.0.path().join("copy");
-    let log = open(&place);
-    now(log.persist_entries(entries(4..=6, 1))).unwrap();
-    fs::create_dir_all(copy.join("wal")).unwrap();
-    for (path, bytes) in content_of(&place) {
-        fs::write(copy.join(path.strip_prefix(&place).unwrap()), bytes).unwrap();
-    }
-    drop(log);
-    fill(&mount.0.path().join("filler"));
-    let before = content_of(&copy);
-    match try_open(&copy) {
-        Err(Error::NoSpace { doing }) => assert!(doing.contains(copy.to_str().unwrap()), "{doing}"),
-        other => panic!("{other:?}"),
-    }
-    assert_eq!(content_of(&copy), before, "segments and state are as they were");
-    fs::remove_file(mount.0.path().join("filler")).unwrap();
-    assert_eq!(content(&open(&copy)).1, entries(1..=6, 1));
-}
-
-/// Segments and state files with their bytes: what counts.
-fn content_of(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    image(dir).into_iter().filter(|(path, _)| !path.to_string_lossy().ends_with(".tmp")).collect()
-}
-
 #[test]
 fn a_directory_that_is_open_is_locked_and_not_looked_at() {
     let dir = scratch();
@@ -393,4 +271,135 @@ fn a_directory_that_is_open_is_locked_and_not_looked_at() {
     assert!(matches!(inspect(dir.path()), Err(Error::Locked { .. })));
     drop(log);
     assert_eq!(inspect(dir.path()).unwrap().log.unwrap().last.index, 3);
+}
+
+/// Tests that mount a tmpfs, which requires Linux.
+#[cfg(target_os = "linux")]
+mod mounted {
+    use d_engine_core::LogId;
+    use rustix::mount::{self, MountFlags, UnmountFlags};
+
+    use super::*;
+    use crate::common::{self, image};
+
+    /// A file system of the test's own; `None` where it cannot be mounted, which is said. No program does it: a process that
+    /// starts holds the locks of all concurrent tests for a moment.
+    struct Mount(tempfile::TempDir);
+
+    impl Mount {
+        fn tmpfs(bytes: u64) -> Option<Self> {
+            let dir = tempfile::tempdir().unwrap();
+            let size = std::ffi::CString::new(format!("size={bytes}")).unwrap();
+            match mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), size.as_c_str()) {
+                Ok(()) => Some(Self(dir)),
+                Err(error) => {
+                    // Never where it is known to work.
+                    assert!(std::env::var("CI").is_err() || !rustix::process::geteuid().is_root(), "{error}");
+                    common::note("not checked: file systems can be mounted by root only");
+                    None
+                }
+            }
+        }
+
+        fn remount(&self, flags: MountFlags) {
+            mount::mount_remount(self.0.path(), flags, c"").unwrap();
+        }
+
+        fn place(&self) -> PathBuf {
+            self.0.path().join("place")
+        }
+    }
+
+    impl Drop for Mount {
+        fn drop(&mut self) {
+            let _ = mount::unmount(self.0.path(), UnmountFlags::DETACH);
+        }
+    }
+
+    #[test]
+    fn a_read_only_file_system_is_an_error_of_the_system_and_can_still_be_looked_at() {
+        let Some(mount) = Mount::tmpfs(64 << 20) else { return };
+        let place = mount.place();
+        {
+            let log = open(&place);
+            now(log.persist_entries(entries(1..=3, 1))).unwrap();
+        }
+        mount.remount(MountFlags::RDONLY);
+        match refused(&place) {
+            Error::Io { doing, source } => {
+                assert_eq!(source.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+                assert!(doing.contains(place.to_str().unwrap()), "{doing}");
+            }
+            other => panic!("{other:?}"),
+        }
+        let seen = inspect(&place).unwrap();
+        assert!(seen.damage.is_empty(), "{:?}", seen.damage);
+        assert_eq!(seen.log.unwrap().last, LogId::new(1, 3));
+        // A directory that is not there cannot be made.
+        match try_open(&mount.0.path().join("new")).unwrap_err() {
+            Error::Io { doing, .. } => assert!(doing.contains("new"), "{doing}"),
+            other => panic!("{other:?}"),
+        }
+        mount.remount(MountFlags::empty());
+        assert_eq!(content(&open(&place)).1, entries(1..=3, 1));
+    }
+
+    /// Takes all the space there is.
+    fn fill(path: &Path) {
+        use std::io::Write;
+        let mut file = fs::File::create(path).unwrap();
+        for size in [1 << 20, 4096] {
+            while file.write_all(&vec![0; size]).is_ok() {}
+        }
+    }
+
+    #[test]
+    fn a_disk_that_is_full_at_the_first_open_is_no_space_and_leaves_nothing_half_made() {
+        let Some(mount) = Mount::tmpfs(4 << 20) else { return };
+        fill(&mount.0.path().join("filler"));
+        let place = mount.place();
+        match try_open(&place) {
+            Err(Error::NoSpace { doing }) => assert!(doing.contains(place.to_str().unwrap()), "{doing}"),
+            // The directory itself may not fit.
+            Err(Error::Io { source, .. }) => assert_eq!(source.kind(), std::io::ErrorKind::StorageFull),
+            other => panic!("{other:?}"),
+        }
+        fs::remove_file(mount.0.path().join("filler")).unwrap();
+        let log = open(&place);
+        now(log.persist_entries(entries(1..=3, 1))).unwrap();
+        assert_eq!(content(&log).1, entries(1..=3, 1));
+    }
+
+    #[test]
+    fn a_disk_that_is_full_at_a_later_open_costs_nothing_that_was_there() {
+        let Some(mount) = Mount::tmpfs(4 << 20) else { return };
+        let place = mount.place();
+        {
+            let log = open(&place);
+            now(log.persist_entries(entries(1..=3, 1))).unwrap();
+        }
+        // Without its last sync noted, the end has to be written anew, for which there is no space.
+        let copy = mount.0.path().join("copy");
+        let log = open(&place);
+        now(log.persist_entries(entries(4..=6, 1))).unwrap();
+        fs::create_dir_all(copy.join("wal")).unwrap();
+        for (path, bytes) in content_of(&place) {
+            fs::write(copy.join(path.strip_prefix(&place).unwrap()), bytes).unwrap();
+        }
+        drop(log);
+        fill(&mount.0.path().join("filler"));
+        let before = content_of(&copy);
+        match try_open(&copy) {
+            Err(Error::NoSpace { doing }) => assert!(doing.contains(copy.to_str().unwrap()), "{doing}"),
+            other => panic!("{other:?}"),
+        }
+        assert_eq!(content_of(&copy), before, "segments and state are as they were");
+        fs::remove_file(mount.0.path().join("filler")).unwrap();
+        assert_eq!(content(&open(&copy)).1, entries(1..=6, 1));
+    }
+
+    /// Segments and state files with their bytes: what counts.
+    fn content_of(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+        image(dir).into_iter().filter(|(path, _)| !path.to_string_lossy().ends_with(".tmp")).collect()
+    }
 }

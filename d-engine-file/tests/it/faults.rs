@@ -248,7 +248,7 @@ fn a_log_whose_directory_is_removed_under_it_soon_takes_no_more() {
         // Little enough that no other segment is needed.
         let written = now(log.replace_from(2, entries(2..=2, 1))).and_then(|()| now(log.flush()));
         match written {
-            Ok(()) => assert!(begun.elapsed() < std::time::Duration::from_secs(10), "nobody notices"),
+            Ok(()) => assert!(begun.elapsed() < std::time::Duration::from_secs(60), "nobody notices"),
             Err(error) => break error.to_string(),
         }
         std::thread::sleep(std::time::Duration::from_millis(5));

@@ -57,12 +57,16 @@ fn version_2() -> Content {
 
 #[test]
 fn version_2_reads_as_it_was_written() {
+    if std::env::var_os("D_ENGINE_WRITE_GOLDEN").is_some() {
+        write_the_golden_files();
+    }
     reads(2, &version_2());
 }
 
-#[test]
-#[ignore = "writes the files of a new version"]
+/// Writes the golden files of the current format. To add a version, adapt this function and the test that calls it, and run that
+/// test with `D_ENGINE_WRITE_GOLDEN=1`. The directory must not exist yet: the files of a released version never change.
 fn write_the_golden_files() {
+    assert!(!golden(2).exists(), "{} already exists", golden(2).display());
     let mut options = options();
     options.compression = Compression::Lz4;
     let engine = FileStorageEngine::open_with(golden(2), &options).unwrap();
