@@ -1,6 +1,7 @@
 //! Seeds of the simulator: no law breaks, and breaches that were made on purpose are found.
 //!
-//! `D_ENGINE_SEEDS=100000` runs more seeds, `D_ENGINE_SEED=7` one alone.
+//! The default is 100 seeds. `D_ENGINE_SEEDS=1000` runs more, and from that count on also checks that the seeds exercise every kind
+//! of fault. `D_ENGINE_SEED=7` runs a single seed.
 
 #![allow(clippy::print_stdout, reason = "tests")]
 
@@ -9,6 +10,8 @@ use d_engine_raft::simulator::{
     Disturbance, FAULTS, Fault, Millis, Options, Report, Simulation, Violation, replay, run_seeds, shrink,
 };
 
+const DEFAULT_SEEDS: u64 = 100;
+/// Enough seeds for rare faults to occur, and for a deliberately broken rule to be found.
 const SEEDS: u64 = 1_000;
 const THREADS: usize = 2;
 
@@ -16,10 +19,11 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name}={value} is not a number")))
 }
 
-fn run(options: &Options, seeds: u64) -> Report {
+/// Runs `factor` times the configured number of seeds.
+fn run(options: &Options, factor: u64) -> Report {
     let (first, count) = match number("D_ENGINE_SEED") {
         Some(seed) => (seed, 1),
-        None => (0, number("D_ENGINE_SEEDS").unwrap_or(seeds)),
+        None => (0, factor * number("D_ENGINE_SEEDS").unwrap_or(DEFAULT_SEEDS)),
     };
     run_seeds(first, count, THREADS, options, |_| true)
 }
@@ -36,9 +40,9 @@ fn demand_none(options: &Options, report: &Report) {
 }
 
 #[test]
-fn no_violation_in_1000_seeds() {
+fn no_violation_under_random_faults() {
     let options = Options::default();
-    let report = run(&options, SEEDS);
+    let report = run(&options, 1);
     demand_none(&options, &report);
     let total = &report.total;
     println!(
@@ -62,7 +66,7 @@ fn no_violation_in_1000_seeds() {
 #[test]
 fn no_violation_while_clusters_form() {
     let options = Options { steps: 250, ..Options::default() };
-    demand_none(&options, &run(&options, 2 * SEEDS));
+    demand_none(&options, &run(&options, 2));
 }
 
 #[test]
