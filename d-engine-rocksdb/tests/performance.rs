@@ -20,29 +20,29 @@ fn open() -> (tempfile::TempDir, Arc<RocksLogStore>) {
     (dir, log)
 }
 
-/// The shortest of several times.
-#[derive(Debug)]
-struct Best(Duration);
+/// The times of one operation in all rounds.
+#[derive(Debug, Default)]
+struct Times(Vec<Duration>);
 
-impl Best {
+impl Times {
     fn note(&mut self, started: Instant) {
-        self.0 = self.0.min(started.elapsed());
+        self.0.push(started.elapsed());
     }
 
     #[track_caller]
-    fn at_most(&self, what: &str, limit: Duration) {
-        println!("{what}: {:?}", self.0);
-        assert!(self.0 <= limit, "{what} took {:?}; the published limit is {limit:?}", self.0);
+    fn median_at_most(mut self, what: &str, limit: Duration) {
+        self.0.sort_unstable();
+        let median = self.0[self.0.len() / 2];
+        println!("{what}: median {median:?}, fastest {:?}", self.0[0]);
+        assert!(median <= limit, "{what} took {median:?} (median); the published limit is {limit:?}");
     }
 }
 
-const NEVER: Best = Best(Duration::MAX);
-
 #[tokio::test]
-#[ignore = "timed; run with --ignored on a quiet machine"]
+#[ignore = "timed; run by cargo verify timed"]
 async fn performance_meets_the_published_targets() {
-    let [mut persist, mut entry, mut get, mut last, mut purge, mut truncate, mut reset] = [const { NEVER }; 7];
-    // Over several seconds: a shared machine is often slow for one, and reading has little room below its limit.
+    let [mut persist, mut entry, mut get, mut last, mut purge, mut truncate, mut reset] = <[Times; 7]>::default();
+    // The rounds span several seconds, so that a brief stall of the machine does not move the median.
     for _ in 0..60 {
         let (_dir, log) = open();
         let batches: Vec<_> = (0..MANY / 1000).map(|batch| entries(batch * 1000 + 1, batch * 1000 + 1000)).collect();
@@ -75,12 +75,12 @@ async fn performance_meets_the_published_targets() {
         reset.note(started);
     }
     let millis = Duration::from_millis;
-    persist.at_most("persisting 10,000 entries, with a flush,", millis(100));
-    entry.at_most("entry", millis(1));
+    persist.median_at_most("persisting 10,000 entries, with a flush,", millis(100));
+    entry.median_at_most("entry", millis(1));
     // An entry is decoded and checked, and the blocks of a file are uncompressed: ten times what an entry in memory takes.
-    get.at_most("get_entries of 10,000", millis(10));
-    last.at_most("last_index", Duration::from_micros(100));
-    purge.at_most("purging 10,000", millis(100));
-    truncate.at_most("truncating 5,000", millis(100));
-    reset.at_most("reset", millis(1000));
+    get.median_at_most("get_entries of 10,000", millis(10));
+    last.median_at_most("last_index", Duration::from_micros(100));
+    purge.median_at_most("purging 10,000", millis(100));
+    truncate.median_at_most("truncating 5,000", millis(100));
+    reset.median_at_most("reset", millis(1000));
 }

@@ -11,9 +11,9 @@ pub(crate) async fn check<F>(suite: &str, mut measure: impl FnMut(u64) -> F) -> 
 where
     F: Future<Output = Result<Duration, Error>>,
 {
-    let smoke = best_of_3(100, &mut measure).await?;
-    let scaled = best_of_3(1_000, &mut measure).await?;
-    let many = best_of_3(10_000, &mut measure).await?;
+    let smoke = median_of_3(100, &mut measure).await?;
+    let scaled = median_of_3(1_000, &mut measure).await?;
+    let many = median_of_3(10_000, &mut measure).await?;
     say(&format!("{suite}: 100 entries in {smoke:?}, 1,000 in {scaled:?}, 10,000 in {many:?}"));
     at_most("100 entries", smoke, Duration::from_secs(1))?;
     at_most("10,000 entries", many, Duration::from_secs(1))?;
@@ -22,15 +22,16 @@ where
     at_most("1,000 entries, with 100 taking a thirtieth of the limit,", scaled, base * 30)
 }
 
-async fn best_of_3<F>(n: u64, measure: &mut impl FnMut(u64) -> F) -> Result<Duration, Error>
+async fn median_of_3<F>(n: u64, measure: &mut impl FnMut(u64) -> F) -> Result<Duration, Error>
 where
     F: Future<Output = Result<Duration, Error>>,
 {
-    let mut best = Duration::MAX;
-    for _ in 0..3 {
-        best = best.min(measure(n).await?);
+    let mut times = [Duration::ZERO; 3];
+    for time in &mut times {
+        *time = measure(n).await?;
     }
-    Ok(best)
+    times.sort_unstable();
+    Ok(times[1])
 }
 
 fn at_most(what: &str, found: Duration, limit: Duration) -> Result<(), Error> {

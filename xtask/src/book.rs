@@ -31,18 +31,11 @@ pub(crate) fn check(update: bool) -> Result<(), Failed> {
     }
     let has_commands = |page: &&Page| transcripts::has_any(&page.text) || generated::has_any(&page.text);
     for page in pages.iter().filter(has_commands) {
-        let run = || {
-            let renewed = generated::renewed(&page.text, &binary);
-            let now = renewed.and_then(|text| {
-                if transcripts::has_any(&text) { transcripts::rerun(&text, &binary, update) } else { Ok(text) }
-            });
-            now.map_err(|why| format!("docs/{}: {why}", page.name))
-        };
-        let mut now = run()?;
-        if now != page.text && !update {
-            // On a busy machine another leader may have been elected in between.
-            now = run()?;
-        }
+        let renewed = generated::renewed(&page.text, &binary);
+        let now = renewed.and_then(|text| {
+            if transcripts::has_any(&text) { transcripts::rerun(&text, &binary, update) } else { Ok(text) }
+        });
+        let now = now.map_err(|why| format!("docs/{}: {why}", page.name))?;
         if now == page.text {
             println!("docs/{}: its commands print what it shows", page.name);
         } else if update {

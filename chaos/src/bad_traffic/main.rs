@@ -25,9 +25,9 @@ use honest::Honest;
 use loads::{Kind, LARGE_KEY, LARGE_LEN};
 use report::{Measured, Report};
 
-/// How often a load is repeated while the honest client is too slow and nothing else is wrong: other programs on the machine may
-/// be the cause, and what the load itself causes happens each time.
-const ATTEMPTS: u32 = 3;
+/// How often each load runs. Latency is judged by the median round, so that one stall of the machine does not decide the result.
+/// Every other limit applies to all rounds.
+const ROUNDS: usize = 3;
 /// Time between two looks at what the nodes use.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Within this time after a load, the nodes must have closed its connections.
@@ -38,7 +38,7 @@ const DESCRIPTORS_MORE: usize = 16;
 #[derive(Parser)]
 #[command(about = "Sends bad traffic to a local cluster and measures what an honest client notices")]
 struct Arguments {
-    /// Seconds of each kind of traffic, and of the quiet before
+    /// Seconds per round; each kind of traffic runs three rounds, after one round without bad traffic
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Sends only these kinds
@@ -115,15 +115,14 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     report.add(quiet);
     let kinds = if arguments.only.is_empty() { Kind::value_variants() } else { &arguments.only };
     for kind in kinds {
-        for attempt in 1..=ATTEMPTS {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
             let measured = cluster.measure(&kind.name(), &honest, kind.run(&targets, time)).await?;
             cluster.until_closed(descriptors).await.map_err(|why| format!("{}: {why}", kind.name()))?;
             eprintln!("{}", measured.line());
-            if attempt == ATTEMPTS || !report.is_only_slow(&measured) {
-                report.add(measured);
-                break;
-            }
+            rounds.push(measured);
         }
+        report.add(Measured::of_rounds(&rounds));
     }
     honest.stop();
     cluster.nodes.shut_down(Duration::from_secs(20)).await

@@ -29,6 +29,25 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
+    /// Combines one or more rounds of a load: the median of each latency, and the sum or the worst of everything else.
+    pub(crate) fn of_rounds(rounds: &[Self]) -> Self {
+        let median = |latency: fn(&Self) -> Duration| {
+            let mut all: Vec<Duration> = rounds.iter().map(latency).collect();
+            all.sort_unstable();
+            all[all.len() / 2]
+        };
+        Self {
+            name: rounds[0].name.clone(),
+            calls: rounds.iter().map(|round| round.calls).sum(),
+            p50: median(|round| round.p50),
+            p99: median(|round| round.p99),
+            errors: rounds.iter().flat_map(|round| round.errors.clone()).collect(),
+            resident: rounds.iter().map(|round| round.resident).fold(0, u64::max),
+            descriptors: rounds.iter().map(|round| round.descriptors).fold(0, usize::max),
+            led_on: rounds.iter().all(|round| round.led_on),
+        }
+    }
+
     pub(crate) fn line(&self) -> String {
         let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         format!(
@@ -73,12 +92,6 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Whether the honest client was slower than allowed, and nothing else is wrong.
-    pub(crate) fn is_only_slow(&self, measured: &Measured) -> bool {
-        let quiet = self.quiet(measured);
-        measured.slowness(quiet).is_some() && measured.violations(quiet).len() == 1
-    }
-
     /// p99 of the quiet.
     fn quiet(&self, measured: &Measured) -> Duration {
         self.measured.first().map_or(measured.p99, |quiet| quiet.p99)
@@ -126,6 +139,13 @@ mod tests {
             descriptors: 40,
             led_on: true,
         }
+    }
+
+    #[test]
+    fn latency_is_the_median_of_the_rounds_and_any_round_can_break_another_limit() {
+        let deposed = Measured { led_on: false, ..measured("idle", 1) };
+        let all = Measured::of_rounds(&[measured("idle", 900), deposed, measured("idle", 20)]);
+        assert_eq!((all.p99, all.calls, all.led_on), (Duration::from_millis(20), 300, false));
     }
 
     #[test]

@@ -29,6 +29,11 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Starts a cluster.
 const UP: &str = "d-engine up";
 
+/// Gives nodes election timeouts that outlast a stall of the machine, so that node 1 stays the leader. Other commands, such as
+/// `config explain`, still show the defaults.
+const STABLE_LEADER: &str = "case \"$1\" in up | serve) \
+    export D_ENGINE__RAFT__ELECTION_TIMEOUT_MIN_MS=2000 D_ENGINE__RAFT__ELECTION_TIMEOUT_MAX_MS=2800 ;; esac";
+
 /// Kills what runs in the background when the shell ends, and thus also when this process does.
 const PREPARE: &str = "background=; trap 'kill $background 2>/dev/null; wait' EXIT\n";
 
@@ -56,7 +61,7 @@ impl Session {
         }
         // `up` would take ports 9081 to 9083.
         let up = format!("if [ \"$1\" = up ]; then shift; set -- up --port {}1 \"$@\"; fi", &ports[1..]);
-        let script = format!("#!/bin/sh\n{up}\nexec '{}' \"$@\"\n", binary.display());
+        let script = format!("#!/bin/sh\n{up}\n{STABLE_LEADER}\nexec '{}' \"$@\"\n", binary.display());
         write_program(&programs.join("d-engine"), &script).map_err(because)?;
         let path = std::env::var("PATH").unwrap_or_default();
         let (mut reader, writer) = std::io::pipe().map_err(because)?;
