@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Error, Result};
 
-/// CRC-32 (IEEE) of the parts, one after the other.
+/// Computes the CRC-32 (IEEE) of the concatenated parts.
 pub fn checksum(parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for part in parts {
@@ -13,7 +13,7 @@ pub fn checksum(parts: &[&[u8]]) -> u32 {
     hasher.finalize()
 }
 
-/// Reads little-endian fields from the front of a slice; running out of bytes is an error that names the subject.
+/// Reads little-endian fields from the front of a slice. Reading past the end returns a `Corrupt` error that names the subject.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -21,7 +21,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader over `bytes`; `subject` names them in errors.
+    /// Creates a reader over `bytes`. `subject` describes the data in error messages.
     pub fn new(bytes: &'a [u8], subject: &'static str) -> Self {
         Self { rest: bytes, subject }
     }
@@ -31,7 +31,7 @@ impl<'a> Reader<'a> {
         self.subject
     }
 
-    /// The next `n` bytes.
+    /// Reads the next `n` bytes.
     pub fn take(&mut self, n: usize) -> Result<&'a [u8]> {
         if self.rest.len() < n {
             return Err(Error::corrupt(format!("{}: {} bytes expected, {} left", self.subject, n, self.rest.len())));
@@ -47,43 +47,43 @@ impl<'a> Reader<'a> {
         Ok(out)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// The next two bytes.
+    /// Reads a little-endian `u16`.
     pub fn u16(&mut self) -> Result<u16> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    /// The next four bytes.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Result<u32> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    /// The next eight bytes.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self) -> Result<u64> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// The next sixteen bytes.
+    /// Reads a little-endian `u128`.
     pub fn u128(&mut self) -> Result<u128> {
         Ok(u128::from_le_bytes(self.array()?))
     }
 
-    /// A `u32` length and that many bytes.
+    /// Reads a `u32` length followed by that many bytes.
     pub fn bytes(&mut self) -> Result<&'a [u8]> {
         let len = self.u32()? as usize;
         self.take(len)
     }
 
-    /// What has not been read.
+    /// Returns the bytes that have not been read yet.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// An error unless everything has been read.
+    /// Returns a `Corrupt` error if any bytes are left unread.
     pub fn finish(self) -> Result<()> {
         if self.rest.is_empty() {
             return Ok(());

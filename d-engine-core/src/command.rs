@@ -1,8 +1,8 @@
-//! The built-in key-value commands with their outcomes, queries and answers, as versioned bytes.
+//! The built-in key-value commands, outcomes, queries and responses, and their versioned encodings.
 //!
-//! Only what they are and how they are written; what they do is d-engine-kv's business. A newer version, an unknown kind
-//! or an unknown flag is `Unsupported`; bytes that fit no version are `Corrupt`. Decoding slices its input, never panics
-//! and allocates nothing by a length that it has not checked.
+//! This module defines the types and their encoding; `d-engine-kv` executes them. Decoding returns `Unsupported` for a newer
+//! version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes. It slices its input, never panics, and
+//! validates every length before allocating.
 
 mod access;
 mod codec;
@@ -37,36 +37,37 @@ pub use span::KeySpan;
 pub use txn::{KvCompare, KvTest, KvTxn, Relation};
 pub use watch::{KvChange, KvWatch, WatchEnd, WatchMessage};
 
-/// The longest key, in bytes. A rule of the replicated state, hence not configurable.
+/// The maximum key length, in bytes. All replicas must enforce the same limit, so it is not configurable.
 pub const MAX_KEY_LEN: usize = 64 * 1024;
-/// The most comparisons, and the most operations of each list, of a transaction.
+/// The maximum number of comparisons in a transaction, and of operations in each of its branches.
 pub const MAX_TXN_OPS: usize = 128;
-/// The most transactions in each other, the outermost included.
+/// The maximum nesting depth of transactions, counting the outermost one.
 pub const MAX_TXN_DEPTH: usize = 16;
-/// The longest time of a lease, in milliseconds: ten years.
+/// The maximum time to live of a lease, in milliseconds (ten years).
 pub const MAX_TTL_MS: u64 = 10 * 365 * 24 * 3_600 * 1_000;
-/// The most leases that one command names.
+/// The maximum number of leases in one command.
 pub const MAX_LEASES: usize = 65_536;
-/// The lowest id of a session that its caller has chosen; those below are indexes of entries.
+/// The lowest session id that a caller can choose. Lower ids are log indexes.
 pub const CHOSEN_SESSION_MIN: u64 = 1 << 63;
-/// The lowest id that nodes with access control choose for a lease, at random and below 2⁵³, which clients in every language can
-/// hold. Those that the state machine chooses count from 1: anybody can guess them.
+/// The lowest lease id that a node picks at random when access control is on. Random ids are below 2⁵³, so that clients in every
+/// language can represent them. Ids assigned by the state machine count up from 1 and are easy to guess.
 pub const RANDOM_LEASE_MIN: u64 = 1 << 52;
-/// The most bytes of earlier records that one outcome carries; a command whose outcome would carry more is refused.
+/// The maximum total size of the previous records in one outcome, in bytes. A command that would exceed it is rejected.
 pub const MAX_PREV_BYTES: usize = 4 << 20;
 
-/// A change of the key-value state, as it stands in the log.
+/// A change to the key-value state, as stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvCommand {
-    /// Sets a key and detaches it from its lease: the short form of [`PutWith`](KvCommand::PutWith) for what is written most.
+    /// Sets a key and detaches it from its lease. This is the compact form of [`PutWith`](KvCommand::PutWith) for the most common
+    /// write.
     Put {
         /// The key.
         key: Bytes,
         /// Its new value; may be empty.
         value: Bytes,
     },
-    /// Removes a key: the short form of [`DeleteRange`](KvCommand::DeleteRange).
+    /// Deletes one key. This is the compact form of [`DeleteRange`](KvCommand::DeleteRange).
     Delete {
         /// The key.
         key: Bytes,
@@ -75,82 +76,85 @@ pub enum KvCommand {
     Cas {
         /// The key.
         key: Bytes,
-        /// What the key must hold; `None`: it must not exist.
+        /// The value that the key must have, or `None` if the key must not exist.
         expected: Option<Bytes>,
-        /// What it holds afterwards; `None`: it is removed.
+        /// The new value, or `None` to delete the key.
         value: Option<Bytes>,
     },
-    /// Sets a key, with a lease, the record before, or parts kept.
+    /// Sets a key with options: attach a lease, return the previous record, or keep the current value or lease.
     PutWith(KvPut),
-    /// Removes the keys of a range.
+    /// Deletes the keys in a range.
     DeleteRange(KvDelete),
-    /// Compares, and carries out one of two lists of operations.
+    /// Evaluates comparisons, then executes one of two lists of operations.
     Txn(KvTxn),
-    /// Begins a lease.
+    /// Creates a lease.
     LeaseGrant {
-        /// Its id, which must be free; 0: the machine chooses one.
+        /// The lease id, which must be unused. With 0, the state machine assigns one.
         id: u64,
-        /// How long it lasts without a keep-alive, in milliseconds; at least 1, at most [`MAX_TTL_MS`].
+        /// The time to live without a keep-alive, in milliseconds, from 1 to [`MAX_TTL_MS`].
         ttl_ms: u64,
     },
-    /// Ends a lease and removes its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke {
         /// The lease.
         id: u64,
     },
-    /// Renews leases: their time starts again.
+    /// Renews leases, resetting each to its full time to live.
     LeaseKeepAlive {
-        /// The leases; one that is not there costs the others nothing.
+        /// The lease ids. A missing lease does not affect the others.
         ids: Vec<u64>,
     },
-    /// Ends leases whose time is over, and removes their keys. Proposed by the leader; does nothing to a lease that has been
-    /// renewed since.
+    /// Removes expired leases and deletes their keys. The leader proposes this command. It has no effect on a lease that was
+    /// renewed in the meantime.
     LeaseExpire {
-        /// The leases as the leader has seen them; one that has been renewed since stays.
+        /// The leases as the leader observed them. A lease that was renewed since then is kept.
         leases: Vec<LeaseMark>,
     },
-    /// Writes down how much of their time leases have left, for the next leader. Proposed by the leader; does nothing to a
-    /// lease that has been renewed since.
+    /// Records the remaining time of leases for the next leader. The leader proposes this command. It has no effect on a lease
+    /// that was renewed in the meantime.
     LeaseCheckpoint {
-        /// The leases with their times.
+        /// The leases and their remaining times.
         leases: Vec<LeaseTime>,
     },
     /// Opens a session; its id is the index of this command's entry.
     SessionOpen,
-    /// Ends a session and forgets its results.
+    /// Closes a session and discards its stored results.
     SessionClose {
         /// The session.
         session: u64,
     },
-    /// Sets how many sessions there may be; those applied to least recently go first.
+    /// Sets the maximum number of sessions. The least recently used sessions are evicted first.
     SessionLimit {
         /// The limit; at least 1.
         limit: u32,
     },
-    /// Changes who may do what. Members of versions before this kind stop at it.
+    /// Changes the access control settings.
     Access(AccessChange),
-    /// Sets how long history is kept: earlier revisions that can be read, and changes for watches that begin in the past. Members
-    /// of versions before this kind stop at it.
+    /// Sets how long history is kept, both for reads at past revisions and for watches that start in the past. Requires a
+    /// [feature level](KvCommand::feature_level) that includes this command.
     HistoryLimit {
-        /// How long, in milliseconds, by the clock of the leader; 0: until [`Compact`](KvCommand::Compact); `None`: none is kept.
+        /// The retention time in milliseconds, measured by the leader's clock. 0 keeps history until a
+        /// [`Compact`](KvCommand::Compact), and `None` turns history off.
         keep_ms: Option<u64>,
     },
-    /// Gives up the history before a revision, which itself can still be read. Members of versions before this kind stop at it.
+    /// Discards the history before a revision. That revision itself stays readable. Requires a
+    /// [feature level](KvCommand::feature_level) that includes this command.
     Compact {
         /// The revision.
         revision: u64,
     },
-    /// Opens a session with an id that its caller has chosen, or the next free one. Nodes with access control propose it for
-    /// [`SessionOpen`](KvCommand::SessionOpen), with a random id: who knows the id of a session sees the answers that it keeps.
+    /// Opens a session with the given id, or the next unused one. When access control is on, nodes propose this with a random id
+    /// instead of [`SessionOpen`](KvCommand::SessionOpen), because anyone who knows a session's id can read its stored results.
     SessionOpenAs {
-        /// The id; [`CHOSEN_SESSION_MIN`] is added to a lower one.
+        /// The session id. [`CHOSEN_SESSION_MIN`] is added to an id below that value.
         id: u64,
     },
-    /// Records where a member serves the etcd API, so that every member can list it, also while it is down. Makes no revision.
+    /// Records the URLs at which a member serves the etcd API, so that other members can list them even while it is down. Does
+    /// not create a revision.
     Advertise {
         /// The member.
         node: u64,
-        /// URLs, separated by commas; empty: none.
+        /// Comma-separated URLs, or empty if there are none.
         urls: Bytes,
     },
 }
@@ -180,43 +184,44 @@ codec! { enum KvCommand "{} of kind" {
 } }
 
 impl KvCommand {
-    /// The bytes to propose: `version u8 = 1 | flags u8 = 0 | tag u8 | fields`, with the fields `key value` (put, tag 1),
-    /// `key` (delete, tag 2) or `key expected? value?` (compare-and-swap, tag 3). A field is a little-endian `u32` length
-    /// and its bytes; an optional one (`?`) has a byte in front that says whether it is there, 0 or 1. The other kinds, tags
-    /// 4 to 19, have their fields in the order of their declaration; a list has a `u32` count in front.
+    /// Encodes the command for proposal as `version u8 = 1 | flags u8 = 0 | tag u8 | fields`. The fields are `key value` (put,
+    /// tag 1), `key` (delete, tag 2) or `key expected? value?` (compare-and-swap, tag 3). A field is a little-endian `u32` length
+    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 19,
+    /// encode their fields in declaration order. A list is preceded by a `u32` count.
     ///
     /// # Panics
-    /// If a key or value is longer than 4 GiB; [`check`](KvCommand::check) refuses it long before.
+    /// Panics if a key or value is longer than 4 GiB. [`check`](KvCommand::check) enforces much lower limits.
     pub fn encode(&self) -> Bytes {
         codec::encode(self)
     }
 
-    /// Reads what [`encode`](KvCommand::encode) wrote; copies `bytes` once.
+    /// Decodes the output of [`encode`](KvCommand::encode), copying `bytes` once.
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported`, as [`decode_bytes`](KvCommand::decode_bytes).
+    /// Returns `Corrupt` or `Unsupported`, like [`decode_bytes`](KvCommand::decode_bytes).
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         Self::decode_bytes(Bytes::copy_from_slice(bytes))
     }
 
-    /// Reads what [`encode`](KvCommand::encode) wrote; keys and values are slices of `bytes`. A command that belongs to a
-    /// session is read by [`KvRequest::decode_bytes`], which reads these too.
+    /// Decodes the output of [`encode`](KvCommand::encode). Keys and values are slices of `bytes`. Use
+    /// [`KvRequest::decode_bytes`] to decode commands that may belong to a session.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version. The text
-    /// of `Corrupt` becomes a result that must be equal on every replica: changing it needs a new version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes. The text
+    /// of a `Corrupt` error becomes the command's outcome, which must be identical on every replica, so changing that text
+    /// requires a new version.
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         codec::decode(&bytes, SUBJECT)
     }
 
-    /// Whether the command may be proposed: the limits that every replica keeps, and `max_value_len` for each value in it
-    /// (also one that it only compares with, since it costs the log as much).
+    /// Checks that the command may be proposed. It must respect the limits that every replica enforces, and no value may exceed
+    /// `max_value_len` bytes. This includes values in comparisons, which take the same space in the log.
     ///
-    /// Servers call this before they propose. The machine repeats it with `usize::MAX`: what it does must not depend on a
-    /// server's configuration.
+    /// Servers call this before proposing. The state machine repeats the check with `usize::MAX`, because its behaviour must not
+    /// depend on a server's configuration.
     ///
     /// # Errors
-    /// The first limit that is broken.
+    /// Returns the first limit that the command violates.
     pub fn check(&self, max_value_len: usize) -> Result<(), KvReject> {
         match self {
             Self::Put { key, value } => {
@@ -244,7 +249,8 @@ impl KvCommand {
         }
     }
 
-    /// The feature level that a member needs to read the command; one of a lower level stops at it.
+    /// Returns the feature level that a member needs to decode this command. A member with a lower level stops if it has to apply
+    /// the command.
     pub fn feature_level(&self) -> u32 {
         let is_of_level_2 = match self {
             Self::Access(_)
@@ -271,10 +277,10 @@ impl KvCommand {
     }
 }
 
-/// Whether a key can exist: it has at least one byte and at most [`MAX_KEY_LEN`].
+/// Checks that a key is between 1 and [`MAX_KEY_LEN`] bytes long.
 ///
 /// # Errors
-/// The limit that is broken.
+/// Returns `EmptyKey` or `KeyTooLarge`.
 pub fn check_key(key: &[u8]) -> Result<(), KvReject> {
     match key.len() {
         0 => Err(KvReject::EmptyKey),
@@ -283,10 +289,10 @@ pub fn check_key(key: &[u8]) -> Result<(), KvReject> {
     }
 }
 
-/// Whether a lease may last `ttl_ms` milliseconds.
+/// Checks that `ttl_ms` is a valid time to live for a lease, in milliseconds.
 ///
 /// # Errors
-/// `InvalidTtl`.
+/// Returns `InvalidTtl` if it is 0 or exceeds [`MAX_TTL_MS`].
 pub fn check_ttl(ttl_ms: u64) -> Result<(), KvReject> {
     if (1..=MAX_TTL_MS).contains(&ttl_ms) {
         return Ok(());

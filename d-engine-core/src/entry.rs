@@ -10,9 +10,10 @@ use bytes::{Bytes, BytesMut};
 use crate::codec::{Reader, checksum};
 use crate::{Error, Result};
 
-/// Position of an entry in the log (§5.3 of the Raft paper): indexes start at 1; the default is before the first.
+/// The position of an entry in the log (§5.3 of the Raft paper). Indexes start at 1, and the default value precedes the first
+/// entry.
 ///
-/// Ordered by term, then index: the order in which logs are compared for votes (§3.6.1).
+/// Ids are ordered by term, then by index, which is how logs are compared in elections (§3.6.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogId {
     /// Term of the leader that created the entry.
@@ -34,25 +35,25 @@ impl fmt::Display for LogId {
     }
 }
 
-/// What an entry is for. Exhaustive on purpose: a new kind must break every match.
+/// The kind of a log entry. This enum is deliberately exhaustive, so that adding a kind forces every match to handle it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// A command for the state machine.
     Command,
-    /// Appended by a new leader so that it may commit (§3.6.2, §6.4).
+    /// An empty entry that a new leader appends so that it can commit (§3.6.2, §6.4).
     Noop,
-    /// A [`Membership`](crate::Membership): formation, configuration change, feature level, cluster settings.
+    /// A [`Membership`](crate::Membership), which bootstraps the cluster or changes its members, feature level or settings.
     Membership,
 }
 
-/// Bytes of an encoded entry before its data.
+/// The length of an encoded entry's header, in bytes.
 pub const ENTRY_HEADER_LEN: usize = 28;
 const ENTRY_VERSION: u8 = 1;
 
 /// One entry of the Raft log.
 ///
-/// It is encoded once, where it is made; the encoded bytes are kept, sent and stored as they are, and `data` is a slice
-/// of them. Cloning is cheap and copies no bytes.
+/// An entry is encoded once, when it is created. The same bytes are then cached, sent and stored, and `data` is a slice of them.
+/// Cloning is cheap and copies no bytes.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Entry {
@@ -60,7 +61,7 @@ pub struct Entry {
     pub index: u64,
     /// Term in which the entry was created.
     pub term: u64,
-    /// What the entry is for.
+    /// The kind of entry.
     pub kind: EntryKind,
     /// The command or membership; empty for a no-op.
     pub data: Bytes,
@@ -68,7 +69,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Makes and encodes an entry.
+    /// Creates and encodes an entry.
     pub fn new(index: u64, term: u64, kind: EntryKind, data: impl AsRef<[u8]>) -> Self {
         let data = data.as_ref();
         let mut buffer = BytesMut::with_capacity(ENTRY_HEADER_LEN + data.len());
@@ -102,10 +103,10 @@ impl Entry {
         LogId::new(self.term, self.index)
     }
 
-    /// Checks that these entries have the indexes from `first` on, as a log takes them.
+    /// Checks that the entries have consecutive indexes starting at `first`.
     ///
     /// # Errors
-    /// `NotContiguous` with the first index that is another one.
+    /// Returns `NotContiguous` with the first unexpected index.
     pub fn check_contiguous(first: u64, entries: &[Self]) -> Result<()> {
         match (first..).zip(entries).find(|(expected, entry)| entry.index != *expected) {
             None => Ok(()),
@@ -113,8 +114,8 @@ impl Entry {
         }
     }
 
-    /// The bytes to store and send: version 1 is `crc32 | version u8 | kind u8 | flags u16 | len u32 | term u64 |
-    /// index u64 | data`, little-endian, the checksum over everything after itself.
+    /// Returns the bytes to store and send. Version 1 is little-endian `crc32 | version u8 | kind u8 | flags u16 | len u32 | term
+    /// u64 | index u64 | data`. The checksum covers everything after it.
     pub fn encode(&self) -> Bytes {
         self.encoded.clone()
     }
@@ -129,10 +130,10 @@ impl Entry {
         self.encoded.len()
     }
 
-    /// Reads exactly one entry and verifies it; keeps `bytes` without copying.
+    /// Decodes and verifies exactly one entry, keeping `bytes` without copying them.
     ///
     /// # Errors
-    /// `Corrupt` when a length or the checksum does not match, `Unsupported` for a newer version.
+    /// Returns `Corrupt` if a length or the checksum does not match, and `Unsupported` for a newer version.
     pub fn decode(bytes: Bytes) -> Result<Self> {
         let mut reader = Reader::new(&bytes, "entry");
         let sum = reader.u32()?;
@@ -144,7 +145,7 @@ impl Entry {
         let index = reader.u64()?;
         if reader.rest().len() != len {
             return Err(Error::corrupt(format!(
-                "entry {term}.{index}: length says {len} bytes, {} are there",
+                "entry {term}.{index}: expected {len} bytes, found {}",
                 reader.rest().len()
             )));
         }
@@ -163,7 +164,7 @@ impl Entry {
 }
 
 impl EntryKind {
-    /// The byte that stands for the kind on disk and on the wire.
+    /// Returns the byte that represents this kind on disk and on the wire.
     pub const fn to_byte(self) -> u8 {
         match self {
             Self::Command => 0,
@@ -172,7 +173,7 @@ impl EntryKind {
         }
     }
 
-    /// The kind behind a byte of [`EntryKind::to_byte`].
+    /// Decodes a byte produced by [`EntryKind::to_byte`].
     pub fn from_byte(byte: u8) -> Result<Self> {
         match byte {
             0 => Ok(Self::Command),

@@ -11,10 +11,10 @@ const BLOCK_LEN: usize = 32 << 10;
 /// Longer entries are allocated separately: they would leave much of a block unused, and keep much of it.
 const LONG: usize = BLOCK_LEN / 8;
 
-/// Makes entries, with one allocation for a block of short ones instead of two for each; an entry that is kept keeps
-/// its block, 32 KiB.
+/// Creates entries in shared 32 KiB blocks, with one allocation per block instead of two per short entry. Keeping an entry keeps
+/// its whole block alive.
 ///
-/// For entries that are kept and dropped together, as those of a leader are. Entries are the same as those of
+/// Use it for entries with similar lifetimes, such as those that a leader appends. The entries are identical to those from
 /// [`Entry::new`].
 #[derive(Default)]
 pub struct EntryMaker {
@@ -23,7 +23,7 @@ pub struct EntryMaker {
 }
 
 impl EntryMaker {
-    /// Makes and encodes an entry.
+    /// Creates and encodes an entry.
     pub fn make(&mut self, index: u64, term: u64, kind: EntryKind, data: &[u8]) -> Entry {
         let len = ENTRY_HEADER_LEN + data.len();
         if len > LONG {
@@ -37,7 +37,7 @@ impl EntryMaker {
     }
 }
 
-/// The same entries come of it, in other blocks.
+/// The clone creates identical entries, but allocates its own blocks.
 impl Clone for EntryMaker {
     fn clone(&self) -> Self {
         Self::default()

@@ -3,38 +3,38 @@
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 
-/// What a storage call returns.
+/// The result of a storage call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a storage or state machine call failed.
+/// An error from a storage or state machine call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The operating system refused an operation.
+    /// An I/O operation failed.
     #[error("{doing}: {source}")]
     Io {
-        /// What was being done, and to what.
+        /// The operation and the file that it was working on.
         doing: String,
-        /// What the operating system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// The device was full before the first byte of the batch was written: nothing changed, the call may be repeated.
-    /// Whether the caller does so is the caller's matter, so the text does not say it.
-    #[error("no space left on the device while {doing}; nothing of it was written")]
+    /// The device was full before any of the batch was written. Nothing changed, and the call may be retried. The message does
+    /// not mention a retry, because that is the caller's decision.
+    #[error("no space left on the device while {doing}; nothing was written")]
     NoSpace {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
     },
-    /// The system was short of file descriptors or memory before the first byte of the batch was written: nothing changed,
-    /// the call may be repeated, as after [`Error::NoSpace`].
-    #[error("{doing}: {source}; nothing of it was written")]
+    /// The system ran out of file descriptors or memory before any of the batch was written. As with [`Error::NoSpace`], nothing
+    /// changed and the call may be retried.
+    #[error("{doing}: {source}; nothing was written")]
     Shortage {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
-        /// What the operating system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// Bytes that had been durable are damaged. The store is left as it is: evidence is never overwritten.
+    /// Data that was durable is corrupt. The store is left unmodified, to preserve the evidence.
     #[error("damaged data{} at {place}", .indexes.as_ref().map(|r| format!(", entries {}..={},", r.start(), r.end())).unwrap_or_default())]
     Corrupt {
         /// File, offset and what did not match.
@@ -42,70 +42,71 @@ pub enum Error {
         /// The log indexes that are affected, where known.
         indexes: Option<RangeInclusive<u64>>,
     },
-    /// An earlier write or sync failed; every later write fails until the store is reopened.
-    #[error("the store refuses writes until it is reopened, because an earlier one failed: {why}")]
+    /// An earlier write or fsync failed. Every later write fails until the store is reopened.
+    #[error("the store refuses writes until it is reopened, because an earlier write failed: {why}")]
     Poisoned {
         /// The first failure.
         why: String,
     },
-    /// The entries asked for were purged; the log now begins at `first`.
-    #[error("the entries asked for were purged; the log begins at index {first}")]
+    /// The requested entries were purged. The log now starts at `first`.
+    #[error("the requested entries were purged; the log begins at index {first}")]
     Compacted {
-        /// The first index that may still be there.
+        /// The first index that may still be available.
         first: u64,
     },
-    /// A batch does not continue the log: a hole, an overlap, or indexes that do not increase. Nothing changed.
+    /// A batch does not continue the log: it leaves a gap, overlaps the log, or has indexes that do not increase. Nothing
+    /// changed.
     #[error("the batch does not continue the log: expected index {expected}, found {found}")]
     NotContiguous {
         /// The index that would have continued the log.
         expected: u64,
-        /// The index that came.
+        /// The index found instead.
         found: u64,
     },
-    /// Another process (or another handle of this one) has the directory open.
-    #[error("{path} is in use by another process; stop that one first")]
+    /// Another process, or another handle in this process, has the directory open.
+    #[error("{path} is in use by another process; stop that process first")]
     Locked {
         /// The directory.
         path: String,
     },
-    /// The code does not know this format, command or operation.
+    /// This build does not support the format, command or operation.
     #[error("not supported: {what}")]
     Unsupported {
-        /// What is not supported, with versions where there are any.
+        /// What is not supported, including version numbers where they apply.
         what: String,
     },
-    /// The caller broke a rule of the contract. Nothing changed.
+    /// The caller violated the contract. Nothing changed.
     #[error("invalid call: {why}")]
     Invalid {
-        /// Which rule.
+        /// The rule that was violated.
         why: String,
     },
-    /// An error of the backend's own.
+    /// A backend-specific error.
     #[error("storage backend: {0}")]
     Backend(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// What follows from an error.
+/// How an error affects the replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
     /// Nothing changed; the same call may succeed later.
     Retryable,
-    /// The call was wrong or its subject is gone; the store is sound.
+    /// The call was invalid, or the data that it refers to is gone. The store is intact.
     Call,
-    /// This replica's storage cannot be trusted further: it stops taking part until it is restarted.
+    /// The replica's storage can no longer be trusted. The replica stops participating until it is restarted.
     Fatal,
 }
 
 impl Error {
-    /// An [`Error::Io`] for an operation described in words. Where nothing has been written yet, [`Error::refused`] tells
-    /// a shortage that may pass from a failure.
+    /// Creates an [`Error::Io`] for the described operation. If nothing has been written yet, use [`Error::refused`], which
+    /// distinguishes temporary shortages from failures.
     pub fn io(doing: impl Into<String>, source: std::io::Error) -> Self {
         Self::Io { doing: doing.into(), source }
     }
 
-    /// The error of an operation that has changed nothing: `NoSpace` or `Shortage` if the system was short of something,
-    /// [`Error::Io`] otherwise. After the first byte of a batch, and after a sync, the same answer of the system is a
-    /// failure and belongs in [`Error::Io`].
+    /// Creates the error for an operation that changed nothing: `NoSpace` or `Shortage` if the system ran out of a resource, and
+    /// [`Error::Io`] otherwise. Do not use it once part of a batch has been written, or for a failed fsync. The same system
+    /// errors are fatal then, and must be reported as [`Error::Io`].
     pub fn refused(doing: impl Into<String>, source: std::io::Error) -> Self {
         let doing = doing.into();
         match source.kind() {
@@ -115,27 +116,27 @@ impl Error {
         }
     }
 
-    /// A [`Error::Corrupt`] without an index range.
+    /// Creates an [`Error::Corrupt`] without an index range.
     pub fn corrupt(place: impl Into<String>) -> Self {
         Self::Corrupt { place: place.into(), indexes: None }
     }
 
-    /// A [`Error::Unsupported`].
+    /// Creates an [`Error::Unsupported`].
     pub fn unsupported(what: impl Into<String>) -> Self {
         Self::Unsupported { what: what.into() }
     }
 
-    /// A [`Error::Invalid`].
+    /// Creates an [`Error::Invalid`].
     pub fn invalid(why: impl Into<String>) -> Self {
         Self::Invalid { why: why.into() }
     }
 
-    /// An [`Error::Backend`] around an error of the backend's library.
+    /// Wraps an error from the backend's library in an [`Error::Backend`].
     pub fn backend(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Backend(source.into())
     }
 
-    /// What follows from this error for the replica.
+    /// Returns how this error affects the replica.
     pub fn severity(&self) -> Severity {
         match self {
             Self::NoSpace { .. } | Self::Shortage { .. } => Severity::Retryable,
@@ -161,7 +162,7 @@ fn is_shortage(error: &std::io::Error) -> bool {
 
 impl From<std::io::Error> for Error {
     fn from(source: std::io::Error) -> Self {
-        Self::Io { doing: "input or output".into(), source }
+        Self::Io { doing: "I/O error".into(), source }
     }
 }
 
@@ -179,7 +180,7 @@ mod tests {
     #[test]
     fn a_full_disk_promises_nothing() {
         let error = Error::NoSpace { doing: "appending to f".into() };
-        assert_eq!(error.to_string(), "no space left on the device while appending to f; nothing of it was written");
+        assert_eq!(error.to_string(), "no space left on the device while appending to f; nothing was written");
     }
 
     #[cfg(unix)]

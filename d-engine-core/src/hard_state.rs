@@ -5,54 +5,54 @@ use bytes::Bytes;
 use crate::Result;
 use crate::codec::{seal, unseal};
 
-/// Who a data directory is. Part of the hard state, so that it shares the vote's fate in every adaptor.
+/// The identity of a data directory. It is part of the hard state, so every adaptor stores it together with the vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Identity {
-    /// Random id of the cluster; 0 until formed.
+    /// The cluster's random id, or 0 until the node belongs to a cluster.
     pub cluster: u128,
     /// Node id, chosen by the operator.
     pub node: u64,
-    /// Random id of this directory: a wiped node comes back with another one.
+    /// The directory's random id. A node whose directory was wiped gets a new one.
     pub incarnation: u128,
-    /// Whether the directory belongs to a cluster. Never goes back to false.
+    /// Whether the directory belongs to a cluster. Once true, it stays true.
     pub formed: bool,
 }
 
 impl Identity {
-    /// An identity that belongs to no cluster yet.
+    /// Creates an identity that does not belong to a cluster yet.
     pub const fn unformed(node: u64, incarnation: u128) -> Self {
         Self { cluster: 0, node, incarnation, formed: false }
     }
 
-    /// The same directory, now a part of `cluster`.
+    /// Returns this identity as a member of `cluster`.
     #[must_use]
     pub const fn form(self, cluster: u128) -> Self {
         Self { cluster, formed: true, ..self }
     }
 }
 
-/// What a server must not forget (Figure 2, persistent state), without the log. Term and vote are saved together.
+/// Raft's persistent state (Figure 2), excluding the log. The term and vote are saved together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct HardState {
     /// Latest term the server has seen.
     pub term: u64,
-    /// Who received this server's vote in `term`.
+    /// The candidate that this server voted for in `term`.
     pub voted_for: Option<u64>,
-    /// Who this directory is.
+    /// The identity of the data directory.
     pub identity: Option<Identity>,
 }
 
 const HARD_STATE_VERSION: u8 = 1;
 
 impl HardState {
-    /// A hard state.
+    /// Creates a hard state.
     pub const fn new(term: u64, voted_for: Option<u64>, identity: Option<Identity>) -> Self {
         Self { term, voted_for, identity }
     }
 
-    /// Versioned, checksummed bytes.
+    /// Encodes the value with a version and a checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![0u8; 4];
         out.push(HARD_STATE_VERSION);
@@ -70,10 +70,10 @@ impl HardState {
         seal(out)
     }
 
-    /// Reads and verifies what [`HardState::encode`] wrote.
+    /// Decodes and verifies the output of [`HardState::encode`].
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported`; an adaptor passes them on and never answers "no hard state" instead.
+    /// Returns `Corrupt` or `Unsupported`. An adaptor must propagate these errors, and never report a missing hard state instead.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let mut reader = unseal(bytes, "hard state", HARD_STATE_VERSION)?;
         let flags = reader.u8()?;

@@ -25,10 +25,10 @@ const SNAPSHOT_FILE: &str = "snapshot.bin";
 /// Bytes of the saved state in one record of a snapshot.
 const PIECE_LEN: usize = BLOCK_LEN_MAX / 2;
 
-/// A state that fits in memory; [`InMemory`] makes it a [`StateMachine`].
+/// Application state that fits in memory. Wrap it in [`InMemory`] to get a [`StateMachine`].
 ///
-/// Every replica applies the same commands in the same order and reaches the same state: no clock, randomness, iteration order
-/// or environment may enter into [`apply`](InMemoryState::apply).
+/// Every replica applies the same commands in the same order and must reach the same state. [`apply`](InMemoryState::apply) must
+/// therefore be deterministic: it must not depend on clocks, randomness, hash iteration order or the environment.
 ///
 /// ```
 /// use d_engine_core::{Bytes, Error, InMemory, InMemoryState, Result};
@@ -58,40 +58,43 @@ const PIECE_LEN: usize = BLOCK_LEN_MAX / 2;
 /// # assert!(matches!(applied, std::task::Poll::Ready(Ok(answers)) if answers[0].response == "5"));
 /// ```
 pub trait InMemoryState: Sized + Send + Sync + 'static {
-    /// Carries out a command, once, and answers the caller that proposed it. What is wrong with a command is an answer too.
+    /// Applies a command and returns the response for the caller that proposed it. Each log entry is applied once, but a command
+    /// that a client retries can be in the log more than once. Report an invalid command in the response.
     ///
-    /// A panic stops this replica, and nothing of the chunk counts: right for a command that only a later version can read. A
-    /// command on which every version panics stops every replica; refuse it in [`check`](InMemoryState::check).
+    /// A panic stops this replica, and none of the current chunk counts as applied. That is the right reaction to a command that
+    /// only a newer version can decode. A command that panics in every version stops every replica, so reject it in
+    /// [`check`](InMemoryState::check).
     fn apply(&mut self, command: &[u8]) -> Bytes;
 
-    /// Answers a question (`Node::read`). Commands wait meanwhile.
+    /// Evaluates a query from `Node::read`. No commands are applied while it runs.
     ///
-    /// `Node::read_key` asks the same with a key as the question, and takes an empty answer for no value.
+    /// `Node::read_key` also calls this method, with the key as the query, and treats an empty response as a missing value.
     fn query(&self, question: &[u8]) -> Bytes;
 
-    /// The whole state as bytes, for snapshots. Commands wait meanwhile, but not while the bytes are written to the disk.
+    /// Serializes the whole state for a snapshot. No commands are applied while it runs, but they are while the result is written
+    /// to disk.
     fn save(&self) -> Vec<u8>;
 
-    /// The state that [`save`](InMemoryState::save) has given, perhaps in an earlier version of the application. The bytes are
-    /// undamaged.
+    /// Restores a state from the output of [`save`](InMemoryState::save), which may come from an older version of the
+    /// application. The checksum of the bytes has already been verified.
     ///
     /// # Errors
-    /// The bytes cannot be read; the replica keeps the state that it has, and stops.
+    /// Return an error if the bytes cannot be decoded. The replica then keeps its current state and stops.
     fn restore(saved: &[u8]) -> Result<Self, Error>;
 
-    /// Refuses a command before it is proposed. Every replica must be able to apply what passes.
+    /// Validates a command before it is proposed. Every replica must be able to apply a command that passes.
     ///
     /// # Errors
-    /// Says what is wrong with the command; its caller gets the text.
+    /// Return an error that says what is wrong with the command. Its text is sent to the caller.
     fn check(_command: &[u8]) -> Result<(), Error> {
         Ok(())
     }
 }
 
-/// The [`StateMachine`] of an [`InMemoryState`].
+/// A [`StateMachine`] that wraps an [`InMemoryState`].
 ///
-/// Each command takes effect once, and readers see whole chunks. Nothing is kept across a restart but the engine's snapshots and the log,
-/// from which the state is built again. A snapshot needs memory for a second copy of the state.
+/// Each log entry takes effect once, and readers never see a partly applied chunk. After a restart, the state is rebuilt from the
+/// engine's snapshots and log. Taking a snapshot requires memory for a second copy of the state.
 pub struct InMemory<S> {
     replica: RwLock<Replica<S>>,
     /// The state at the beginning, saved.
@@ -108,7 +111,7 @@ struct Replica<S> {
 }
 
 impl<S: InMemoryState> InMemory<S> {
-    /// A machine that begins with `initial`, which must be the same on every replica.
+    /// Creates a state machine that starts from `initial`, which must be the same on every replica.
     pub fn new(initial: S) -> Self {
         let saved = initial.save();
         let replica = Replica { state: initial, applied: LogId::default(), commands: 0, runs: false, failure: None };
@@ -146,7 +149,7 @@ impl<S: InMemoryState> Replica<S> {
 
     fn apply(&mut self, chunk: &[Entry]) -> Result<Vec<ApplyResult>> {
         if !chunk.is_sorted_by(|one, next| one.index < next.index) {
-            return Err(Error::invalid("the indexes of a chunk do not increase"));
+            return Err(Error::invalid("the indexes in a chunk must increase"));
         }
         self.sound()?;
         let (mut applied, mut commands) = (self.applied, self.commands);
@@ -165,7 +168,7 @@ impl<S: InMemoryState> Replica<S> {
 
     fn apply_one(&mut self, entry: &Entry) -> Result<Bytes> {
         catch_unwind(AssertUnwindSafe(|| self.state.apply(&entry.data))).map_err(|panic| {
-            let why = format!("the state machine panicked at the command {}: {}", entry.id(), message(&*panic));
+            let why = format!("the state machine panicked while applying command {}: {}", entry.id(), message(&*panic));
             self.failure = Some(why.clone());
             Error::backend(why)
         })
@@ -214,7 +217,9 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
         let saved = self.saved()?;
         if saved.header.last_included != last_included {
             let found = saved.header.last_included;
-            return Err(Error::invalid(format!("a snapshot of {last_included} is wanted of the state after {found}")));
+            return Err(Error::invalid(format!(
+                "a snapshot at entry {last_included} was requested, but the last applied entry is {found}"
+            )));
         }
         Box::new(saved).write(&dir)
     }
@@ -228,7 +233,7 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
         Ok((replica.sound()?.query(&query), replica.applied))
     }
 
-    /// The answer to the question `key`; `None` if it is empty.
+    /// Evaluates `key` as a query. Returns `None` if the response is empty.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let answer = self.replica().sound()?.query(key);
         Ok((!answer.is_empty()).then(|| answer.into()))
@@ -252,7 +257,7 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
         self.replica().runs
     }
 
-    /// How many commands have made this state.
+    /// Returns the number of commands applied to this state.
     fn len(&self) -> usize {
         self.replica().commands as usize
     }
@@ -301,7 +306,10 @@ impl Saved {
         let mut sum = ChecksumWriter::new(io::sink());
         let len = io::copy(&mut file, &mut sum).map_err(reading)?;
         if (len, sum.finish().1) != (metadata.size, metadata.checksum) {
-            return Err(corrupt(format!("not the {} bytes with the checksum {}", metadata.size, metadata.checksum)));
+            return Err(corrupt(format!(
+                "the file does not match its metadata: expected {} bytes with checksum {}",
+                metadata.size, metadata.checksum
+            )));
         }
         file.rewind().map_err(reading)?;
         let mut reader = SnapshotReader::new(file)?;
@@ -309,13 +317,16 @@ impl Saved {
         for number in 0_u64.. {
             let Some((key, piece)) = reader.next_record()? else { break };
             if key[..] != number.to_be_bytes() {
-                return Err(corrupt("it was made by another kind of state machine".into()));
+                return Err(corrupt("it was created by a different kind of state machine".into()));
             }
             state.extend_from_slice(&piece);
         }
         let header = reader.header();
         if header.last_included != metadata.last_included {
-            return Err(corrupt(format!("it holds the state after {}", header.last_included)));
+            return Err(corrupt(format!(
+                "it contains the state at entry {}, which does not match its metadata",
+                header.last_included
+            )));
         }
         Ok(Self { header, state })
     }

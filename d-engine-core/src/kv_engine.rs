@@ -32,25 +32,26 @@ fn entry_key(index: u64) -> Bytes {
     [ENTRY, &index.to_be_bytes()].concat().into()
 }
 
-/// A [`StorageEngine`] over any [`KvStore`]: the Raft log and the hard state in a store of their own.
+/// A [`StorageEngine`] that keeps the Raft log and the hard state in a dedicated [`KvStore`].
 ///
-/// With it, a backend is the five methods of `KvStore`. The log asks more of the store than data do, which can be built again:
+/// With it, a backend only has to implement the five required methods of `KvStore`. Unlike state machine data, the log cannot be
+/// rebuilt, so the store must meet additional requirements:
 ///
-/// * The engine flushes after each group of writes, so [`flush`](KvStore::flush) should cost no more than a sync.
-/// * What was flushed survives a loss of power.
-/// * A store that has lost a file is an error and never empty: votes would be lost with it.
+/// * The engine flushes after each group of writes, so [`flush`](KvStore::flush) should cost no more than an fsync.
+/// * Flushed writes must survive power loss.
+/// * A store with a missing file must return an error instead of opening empty, which would lose the node's vote.
 pub struct KvStorageEngine<S: KvStore>(Arc<KvLog<S>>);
 
 impl<S: KvStore> KvStorageEngine<S> {
-    /// Log and hard state in `store`, which holds nothing else.
+    /// Opens the log and the hard state in `store`, which must not be used for anything else.
     ///
     /// # Errors
-    /// `Corrupt` if the store holds something else or is damaged; errors of the store.
+    /// Returns `Corrupt` if the store contains other data or is corrupt, and propagates errors from the store.
     pub fn new(store: S) -> Result<Self> {
         let found = store.get(ENDS)?;
         if found.is_none() && !store.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty() {
             return Err(Error::corrupt(
-                "key-value store: it has no record of a log, but other keys; a log needs a store of its own",
+                "key-value store: it contains keys but no log metadata; the log requires a store of its own",
             ));
         }
         let ends = found.as_deref().map_or(Ok(Ends::default()), Ends::decode)?;
@@ -249,7 +250,7 @@ fn damaged(index: u64, what: &str) -> Error {
 fn decode(index: u64, encoded: Bytes) -> Result<Entry> {
     match Entry::decode(encoded) {
         Ok(entry) if entry.index == index => Ok(entry),
-        Ok(entry) => Err(damaged(index, &format!("entry {} stands in its place", entry.id()))),
+        Ok(entry) => Err(damaged(index, &format!("found entry {} in its place", entry.id()))),
         Err(newer @ Error::Unsupported { .. }) => Err(newer),
         Err(error) => Err(damaged(index, &error.to_string())),
     }

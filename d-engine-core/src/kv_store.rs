@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{Error, Result};
 
-/// Bytes of the longest value for which [`KvStore::copies_short_values`] speaks.
+/// The maximum length, in bytes, of the values that [`KvStore::copies_short_values`] applies to.
 pub const SHORT_VALUE_MAX: usize = 512;
 
 /// The order of a scan.
@@ -21,9 +21,9 @@ pub enum Direction {
 /// A range of keys in byte order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyRange<'a> {
-    /// Where the range begins.
+    /// The lower bound.
     pub start: Bound<&'a [u8]>,
-    /// Where it ends.
+    /// The upper bound.
     pub end: Bound<&'a [u8]>,
 }
 
@@ -41,7 +41,7 @@ impl<'a> KeyRange<'a> {
         Self { start: Bound::Included(start), end: Bound::Unbounded }
     }
 
-    /// Whether `key` lies within.
+    /// Returns whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         let after_start = match self.start {
             Bound::Included(start) => key >= start,
@@ -56,8 +56,8 @@ impl<'a> KeyRange<'a> {
         after_start && before_end
     }
 
-    /// Whether no key can lie within: the ends cross or meet without including a key. Standard ordered maps panic on
-    /// such ranges; check first.
+    /// Returns whether the range cannot contain any key, because its bounds are reversed, or are equal and exclude that key. The
+    /// standard library's ordered maps can panic on such ranges, so check this first.
     pub fn is_empty(&self) -> bool {
         match (self.start, self.end) {
             (Bound::Included(a), Bound::Included(b)) => a > b,
@@ -78,25 +78,25 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl KeyRange<'_> {
-    /// The exclusive end of the keys that begin with `prefix`; `None`: up to the last key.
+    /// Returns the exclusive upper bound of the keys that start with `prefix`, or `None` if there is no upper bound.
     pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
         prefix_end(prefix)
     }
 }
 
-/// One step of a [`WriteBatch`].
+/// One operation in a [`WriteBatch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOp {
-    /// Sets a key. Empty values are legal.
+    /// Sets a key. The value may be empty.
     Put(Bytes, Bytes),
-    /// Removes a key; one that is not there is no error.
+    /// Deletes a key. Deleting a missing key is not an error.
     Delete(Bytes),
 }
 
-/// Writes that take effect together, in order: of two writes to one key the later one wins.
+/// A list of writes that are applied atomically and in order. If a key is written twice, the later write wins.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteBatch {
-    /// The steps.
+    /// The operations, in order.
     pub ops: Vec<WriteOp>,
 }
 
@@ -117,46 +117,53 @@ impl WriteBatch {
     }
 }
 
-/// An ordered map with atomic batches; `KvStateMachine::new(store)` of d-engine-kv makes it a whole state machine.
+/// An ordered map with atomic batches. `KvStateMachine::new(store)` in `d-engine-kv` turns it into a complete state machine.
 ///
-/// Laws: after a crash the store is in the state after a prefix of its write calls, each whole, that holds all which
-/// had returned before the last successful [`flush`](KvStore::flush) began. Byte order everywhere; empty values are
-/// legal. Reads may come from any thread during a write and never see half a batch. All methods may block.
+/// # Contract
+///
+/// * After a crash, the store reflects a prefix of its write calls, each applied in full. That prefix includes every call that
+///   returned before the last successful [`flush`](KvStore::flush) began.
+/// * Keys are always in byte order, and values may be empty.
+/// * Reads may run on any thread during a write, and never see a partial batch.
+/// * All methods may block.
 pub trait KvStore: Send + Sync + 'static {
-    /// The value of `key`.
+    /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// At most `limit` pairs of the range, in the direction's order, from one point in time.
+    /// Returns at most `limit` pairs in the range, ordered by `direction` and read at a single point in time.
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error>;
 
-    /// Applies the batch, all or nothing; readable on return, durable after [`flush`](KvStore::flush).
+    /// Applies the batch atomically. The writes are readable on return, and durable after [`flush`](KvStore::flush).
     fn write(&self, batch: WriteBatch) -> Result<(), Error>;
 
-    /// Replaces the whole content by the pairs, which come in ascending key order; atomic, and durable on return. Open
-    /// views keep the old state. If the iterator yields an error, the old content stays and that error is returned.
+    /// Replaces all contents with the given pairs, which are in ascending key order. The replacement is atomic, and durable on
+    /// return. Open views keep the old contents. If the iterator yields an error, the store is unchanged and that error is
+    /// returned.
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error>;
 
-    /// Makes every write that has returned durable. May cost O(state): called at shutdown and by policy only.
+    /// Makes every completed write durable. This may cost O(state), because a state machine is flushed only at shutdown and by
+    /// policy.
     fn flush(&self) -> Result<(), Error>;
 
-    /// A promise that reads and writes wait for no device, nor for other threads longer than they take to copy what they
-    /// read. [`flush`](KvStore::flush) and [`replace_all`](KvStore::replace_all) may.
+    /// Return true to promise that reads and writes never wait for a device, and wait for other threads only while those copy the
+    /// data they read. [`flush`](KvStore::flush) and [`replace_all`](KvStore::replace_all) may still block.
     fn never_waits(&self) -> bool {
         false
     }
 
-    /// A promise that [`write`](KvStore::write) copies key and value, and keeps neither's `Bytes`, if the value has at most
-    /// [`SHORT_VALUE_MAX`] bytes. The caller may then put many pairs into one allocation.
+    /// Return true to promise that, for values of at most [`SHORT_VALUE_MAX`] bytes, [`write`](KvStore::write) copies the key and
+    /// the value and retains neither `Bytes`. The caller may then pack many pairs into one allocation.
     fn copies_short_values(&self) -> bool {
         false
     }
 
-    /// Runs `f` on a point between two writes, on the caller's thread. `Ok(false)`: no views here, `f` was not called.
+    /// Runs `f` on the caller's thread, with a consistent view of the store between two writes. Returns `Ok(false)` without
+    /// calling `f` if the store does not support views.
     fn with_view(&self, _f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<bool, Error> {
         Ok(false)
     }
 
-    /// The values of several keys at one point in time where the store has views.
+    /// Returns the values of several keys. If the store supports views, they are read at a single point in time.
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
         let mut out = Vec::with_capacity(keys.len());
         let viewed = self.with_view(&mut |view| {
@@ -173,21 +180,22 @@ pub trait KvStore: Send + Sync + 'static {
         Ok(out)
     }
 
-    /// True if a restart of the process forgets everything.
+    /// Returns true if all data is lost when the process restarts.
     fn is_volatile(&self) -> bool {
         false
     }
 }
 
-/// One point in time of a [`KvStore`].
+/// A read-only view of a [`KvStore`] at one point in time.
 pub trait KvView {
-    /// The value of `key` then.
+    /// Returns the value of `key` in this view.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// At most `limit` pairs of the range as they were then, in the direction's order.
+    /// Returns at most `limit` pairs in the range from this view, ordered by `direction`.
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error>;
 
-    /// The exact number of keys in the range, if the store knows it without reading them. With `None` the caller scans.
+    /// Returns the exact number of keys in the range, if the store knows it without reading them. On `None`, the caller falls
+    /// back to a scan.
     fn count_keys(&self, _range: KeyRange<'_>) -> Option<u64> {
         None
     }

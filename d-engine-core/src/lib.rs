@@ -1,11 +1,12 @@
-//! The contract between d-engine and its storage: traits, the plain types in their signatures, and their bytes on disk.
+//! The storage and state machine traits of d-engine, with the types that they use and their on-disk encodings.
 //!
-//! Adaptor authors depend on this crate alone (and on `d-engine-test-suite` for their tests). It contains no consensus,
-//! no runtime and no wire format, and does no I/O but for the snapshots of [`InMemory`].
+//! A storage adaptor needs only this crate, plus `d-engine-test-suite` for its tests. The crate contains no consensus logic,
+//! async runtime or network protocol, and performs no I/O except for the snapshots of [`InMemory`].
 //!
-//! * [`StorageEngine`] = [`LogStore`] + [`MetaStore`]: the Raft log and the hard state.
-//! * [`StateMachine`]: what committed entries do; [`InMemoryState`] if the state fits in memory.
-//! * [`KvStore`]: an ordered map with atomic batches, the shortest way to publish a backend; [`KvStorageEngine`] keeps the log in one.
+//! * [`StorageEngine`] combines a [`LogStore`] for the Raft log and a [`MetaStore`] for the hard state.
+//! * [`StateMachine`] applies committed entries. [`InMemoryState`] is a simpler alternative for state that fits in memory.
+//! * [`KvStore`] is an ordered map with atomic batches, and the quickest way to write a backend. [`KvStorageEngine`] stores the
+//!   log in one.
 
 mod codec;
 pub mod command;
@@ -24,9 +25,9 @@ mod snapshot_metadata;
 mod state_machine;
 mod storage;
 
-/// The attribute that implementations of the asynchronous traits need.
+/// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
-/// Cheaply cloned bytes, as they stand in the traits' signatures.
+/// The cheaply cloneable byte buffer used in the traits' signatures.
 pub use bytes::Bytes;
 pub use codec::{Reader, checksum};
 pub use command::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord, KvReject, KvRequest};

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::codec::{Reader, seal, unseal};
 use crate::{Error, Result};
 
-/// A member's part in the cluster. Joining, Leaving and Demoting exist in a joint configuration only (§4.3).
+/// A member's role in the cluster. `Joining`, `Leaving` and `Demoting` occur only in a joint configuration (§4.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberKind {
     /// Votes, in both halves if the configuration is joint.
@@ -14,9 +14,9 @@ pub enum MemberKind {
     Learner,
     /// Votes in the new half only.
     Joining,
-    /// Votes in the old half only, and is gone afterwards.
+    /// Votes in the old half only, and is removed when the change completes.
     Leaving,
-    /// Votes in the old half only, and is a learner afterwards.
+    /// Votes in the old half only, and becomes a learner when the change completes.
     Demoting,
 }
 
@@ -26,56 +26,57 @@ pub enum MemberKind {
 pub struct Member {
     /// Node id.
     pub node: u64,
-    /// The data directory that counts under this id; a vote of another one does not.
+    /// The id of the member's data directory. Votes from another directory with the same node id are not counted.
     pub incarnation: u128,
     /// Where peers and clients reach the member, as `host:port`.
     pub address: String,
-    /// Its part.
+    /// The member's role.
     pub kind: MemberKind,
 }
 
 impl Member {
-    /// A member.
+    /// Creates a member.
     pub fn new(node: u64, incarnation: u128, address: impl Into<String>, kind: MemberKind) -> Self {
         Self { node, incarnation, address: address.into(), kind }
     }
 }
 
-/// Facts that every member of a cluster must share.
+/// Settings that all members of a cluster must share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ClusterSettings {
-    /// Lower bound of the election timeout, in milliseconds: leases and stickiness depend on it (§6.4.1).
+    /// The minimum election timeout, in milliseconds. Leader leases and leader stickiness depend on it (§6.4.1).
     pub election_timeout_min_ms: u64,
-    /// Assumed bound of the difference between two clocks' rates, in parts per million.
+    /// The assumed maximum difference between the rates of two clocks, in parts per million.
     pub clock_drift_ppm: u32,
-    /// The newest command, entry and snapshot versions that every member understands.
+    /// The feature level, which identifies the newest command, entry and snapshot versions that every member supports.
     pub feature_level: u32,
 }
 
 impl ClusterSettings {
-    /// Settings.
+    /// Creates the settings.
     pub const fn new(election_timeout_min_ms: u64, clock_drift_ppm: u32, feature_level: u32) -> Self {
         Self { election_timeout_min_ms, clock_drift_ppm, feature_level }
     }
 }
 
-/// The cluster's configuration: its members, and the settings they share. Takes effect when appended (§4.1).
+/// The cluster's configuration: its members and their shared settings. It takes effect as soon as it is appended to the log
+/// (§4.1).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Membership {
     /// Random id of the cluster.
     pub cluster: u128,
-    /// The members in order of their node ids.
+    /// The members, sorted by node id.
     pub members: Vec<Member>,
-    /// Facts that every member must share.
+    /// Settings that all members of a cluster must share.
     pub settings: ClusterSettings,
 }
 
 const MEMBERSHIP_VERSION: u8 = 1;
 
 impl Membership {
-    /// A configuration; the members are put in order.
+    /// Creates a configuration, sorting the members by node id.
     pub fn new(cluster: u128, mut members: Vec<Member>, settings: ClusterSettings) -> Self {
         members.sort_by_key(|member| member.node);
         Self { cluster, members, settings }
@@ -86,19 +87,19 @@ impl Membership {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Whether two majorities are needed (§4.3).
+    /// Returns whether this is a joint configuration, which requires a majority in both halves (§4.3).
     pub fn is_joint(&self) -> bool {
         use MemberKind::{Demoting, Joining, Leaving};
         self.members.iter().any(|member| matches!(member.kind, Joining | Leaving | Demoting))
     }
 
-    /// Voters of the new half; of the only half if the configuration is not joint.
+    /// Returns the voters of the new half, or all voters if the configuration is not joint.
     pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
         use MemberKind::{Joining, Voter};
         self.members.iter().filter(|m| matches!(m.kind, Voter | Joining)).map(|m| m.node)
     }
 
-    /// Voters of the old half; none if the configuration is not joint.
+    /// Returns the voters of the old half, or none if the configuration is not joint.
     pub fn old_voters(&self) -> impl Iterator<Item = u64> + '_ {
         use MemberKind::{Demoting, Leaving, Voter};
         let joint = self.is_joint();
@@ -110,7 +111,7 @@ impl Membership {
         self.member(node).is_some_and(|member| member.kind != MemberKind::Learner)
     }
 
-    /// Versioned, checksummed bytes.
+    /// Encodes the value with a version and a checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![0u8; 4];
         out.push(MEMBERSHIP_VERSION);
@@ -129,10 +130,10 @@ impl Membership {
         seal(out)
     }
 
-    /// Reads and verifies what [`Membership::encode`] wrote.
+    /// Decodes and verifies the output of [`Membership::encode`].
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported`.
+    /// Returns `Corrupt` for malformed bytes and `Unsupported` for a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let mut reader = unseal(bytes, "membership", MEMBERSHIP_VERSION)?;
         let cluster = reader.u128()?;
@@ -148,7 +149,7 @@ impl Membership {
         }
         reader.finish()?;
         if members.windows(2).any(|pair| pair[0].node >= pair[1].node) {
-            return Err(Error::corrupt("membership: members are not in order"));
+            return Err(Error::corrupt("membership: members are not in order of node id"));
         }
         Ok(Self { cluster, members, settings })
     }

@@ -1,11 +1,11 @@
-//! The slot file: small state that is replaced as a whole and survives a torn write.
+//! A file format for small state that is replaced as a whole and must survive torn writes.
 //!
-//! Pure bytes; the owner of the file reads, writes and syncs. A file is four slots of 4 KiB. Generation g
-//! goes to slots g mod 2 and 2 + g mod 2 under one sync, so that the generation before it stays untouched in the two
-//! others, and one damaged page costs nothing. Loading takes the highest valid generation; a file without one is an
-//! error, never "empty".
+//! This module only encodes and decodes; the caller reads, writes and syncs the file. A file has four 4 KiB slots. Generation g
+//! is written to slots g mod 2 and 2 + g mod 2, followed by one fsync. The previous generation stays intact in the other two
+//! slots, and no data is lost if one page is corrupted. Loading picks the highest valid generation. A file with no valid slot is
+//! an error and is never treated as empty.
 //!
-//! One slot, little-endian, zeros up to its end:
+//! Each slot is little-endian and padded with zeros:
 //!
 //! ```text
 //!  0  magic       8 bytes "d-eng\0sl"
@@ -23,44 +23,44 @@ use bytes::Bytes;
 use crate::codec::{Reader, checksum};
 use crate::{Error, Result};
 
-/// Bytes of one slot: the unit that a disk is assumed to damage or lose alone.
+/// The length of a slot, in bytes. A disk is assumed to corrupt or lose slots independently of each other.
 pub const SLOT_LEN: usize = 4096;
-/// Slots of a file.
+/// The number of slots in a file.
 pub const SLOT_COUNT: usize = 4;
-/// Bytes of a slot file.
+/// The length of a slot file, in bytes.
 pub const SLOT_FILE_LEN: usize = SLOT_LEN * SLOT_COUNT;
-/// The longest payload, in bytes.
+/// The maximum payload length, in bytes.
 pub const SLOT_PAYLOAD_MAX: usize = SLOT_LEN - HEADER_LEN;
-/// The newest format version that this build reads; it writes this one.
+/// The format version that this build writes, and the newest that it reads.
 pub const SLOT_VERSION: u16 = 1;
 
 const HEADER_LEN: usize = 32;
 const MAGIC: [u8; 8] = *b"d-eng\0sl";
 
-/// What a slot file holds.
+/// The contents of a slot file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Slot {
-    /// Counts the writes of the file, from 1.
+    /// The number of times the file has been written, starting at 1.
     pub generation: u64,
     /// The state.
     pub payload: Bytes,
 }
 
-/// The byte offsets at which the slot of `generation` is to be written, under one sync.
+/// Returns the two byte offsets at which to write the slot for `generation`. Write both, then fsync once.
 pub const fn offsets(generation: u64) -> [u64; 2] {
     let first = (generation % 2) * SLOT_LEN as u64;
     [first, first + 2 * SLOT_LEN as u64]
 }
 
-/// One slot. `tag` says what the file is for, so that swapped files are noticed.
+/// Encodes one slot. `tag` identifies the file's purpose, so that swapped files are detected.
 ///
 /// # Errors
-/// `Invalid` for a payload longer than [`SLOT_PAYLOAD_MAX`].
+/// Returns `Invalid` if the payload is longer than [`SLOT_PAYLOAD_MAX`].
 pub fn encode(tag: [u8; 4], generation: u64, payload: &[u8]) -> Result<Vec<u8>> {
     if payload.len() > SLOT_PAYLOAD_MAX {
         return Err(Error::invalid(format!(
-            "{} bytes do not fit into a slot of the file '{}': at most {SLOT_PAYLOAD_MAX}",
+            "a payload of {} bytes does not fit in slot file '{}'; the maximum is {SLOT_PAYLOAD_MAX}",
             payload.len(),
             tag.escape_ascii()
         )));
@@ -77,11 +77,11 @@ pub fn encode(tag: [u8; 4], generation: u64, payload: &[u8]) -> Result<Vec<u8>> 
     Ok(slot)
 }
 
-/// A whole new file of generation 1. It has no older generation to fall back to: write it under another name, sync,
-/// rename, sync the directory.
+/// Encodes a complete new file at generation 1. There is no older generation to fall back on, so write it under a temporary name,
+/// fsync it, rename it, and fsync the directory.
 ///
 /// # Errors
-/// `Invalid` for a payload longer than [`SLOT_PAYLOAD_MAX`].
+/// Returns `Invalid` if the payload is longer than [`SLOT_PAYLOAD_MAX`].
 pub fn new_file(tag: [u8; 4], payload: &[u8]) -> Result<Vec<u8>> {
     let slot = encode(tag, 1, payload)?;
     let mut file = vec![0u8; SLOT_FILE_LEN];
@@ -91,23 +91,23 @@ pub fn new_file(tag: [u8; 4], payload: &[u8]) -> Result<Vec<u8>> {
     Ok(file)
 }
 
-/// Refuses a file of any other length than [`SLOT_FILE_LEN`]: it was made whole before it got its name, so what is missing
-/// was lost later, perhaps with the newest state.
+/// Checks that the file is [`SLOT_FILE_LEN`] bytes long. A slot file is complete before it is renamed into place, so a shorter
+/// file has lost data since then, possibly including the newest state.
 ///
 /// # Errors
-/// `Corrupt`, without the file's path.
+/// Returns `Corrupt` for any other length. The error does not include the file's path.
 pub fn check_len(tag: [u8; 4], len: u64) -> Result<()> {
     if len == SLOT_FILE_LEN as u64 {
         return Ok(());
     }
-    Err(Error::corrupt(format!("slot file '{}' has {len} bytes, not {SLOT_FILE_LEN}", tag.escape_ascii())))
+    Err(Error::corrupt(format!("slot file '{}' is {len} bytes long, expected {SLOT_FILE_LEN}", tag.escape_ascii())))
 }
 
-/// The highest valid generation of a whole file.
+/// Returns the highest valid generation in a complete slot file.
 ///
 /// # Errors
-/// `Corrupt` if the length is another one, no slot is valid or the newest carries another tag; `Unsupported` if a newer version wrote the newest.
-/// The errors do not name the file: the caller adds its path.
+/// Returns `Corrupt` if the length is wrong, no slot is valid, or the newest slot has a different tag. Returns `Unsupported` if a
+/// newer version wrote the newest slot. The errors do not name the file, so the caller should add its path.
 pub fn load(tag: [u8; 4], file: &[u8]) -> Result<Slot> {
     check_len(tag, file.len() as u64)?;
     let mut newest: Option<(u64, &[u8])> = None;

@@ -1,7 +1,7 @@
-//! The portable snapshot: sorted records in checksummed blocks, the same bytes on every backend for the same state.
+//! The portable snapshot format: sorted records in checksummed blocks. The same state produces the same bytes on every backend.
 //!
-//! This file is about bytes only. It reads and writes through `std::io` traits that the caller provides and opens
-//! and renames nothing, nor does it sync, except for a caller that writes through [`Steady`]; what the records mean is the state machine's business.
+//! This module reads and writes through `std::io` traits that the caller provides. It does not open or rename files, and syncs
+//! only when the caller writes through [`Steady`]. The state machine defines what the records mean.
 //!
 //! # Format, version 1 (little-endian)
 //!
@@ -15,12 +15,14 @@
 //! trailer  offset of the footer u64 | crc32 | magic "dengsend"
 //! ```
 //!
-//! A checksum covers everything of its part but itself. A block with its header is at most 1 MiB, or holds one larger
-//! record alone; a new one begins only when the next record does not fit, so that equal records give equal files. Bit
-//! 0 of a block's flags says that the body is one LZ4 block of the raw length; only a body that gets smaller is stored so,
-//! and the limit of 1 MiB holds before compression. The footer is never compressed.
-//! Position and size of magic, version and checksum in the header never change, so that a newer version differs from
-//! damage.
+//! Each checksum covers the rest of its section. A block is at most 1 MiB including its header, unless it holds a single larger
+//! record. A new block starts only when the next record does not fit, so the same records always produce the same file.
+//!
+//! If bit 0 of a block's flags is set, the body is one LZ4 block that decompresses to the raw length. A body is stored compressed
+//! only if that makes it smaller, and the 1 MiB limit applies before compression. The footer is never compressed.
+//!
+//! The position and size of the magic bytes, version and checksum in the header never change, so a reader can distinguish a newer
+//! version from corruption.
 
 mod reader;
 mod section;
@@ -37,7 +39,7 @@ use crate::codec::{Reader, checksum};
 use crate::{Error, LogId, Result, SnapshotChecksum};
 use section::{KIND_FOOTER, Section};
 
-/// Most bytes of a block with its header, unless it holds a single record.
+/// The maximum length of a block including its header, in bytes. A block with a single record may be longer.
 pub const BLOCK_LEN_MAX: usize = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"dengsnap";
@@ -47,19 +49,19 @@ const HEADER_LEN: usize = 40;
 const TRAILER_LEN: usize = 20;
 const RECORD_HEADER_LEN: usize = 8;
 
-/// How the blocks of a snapshot are stored. Readers need no setting: each block says how it is stored, and the digest is of the
-/// uncompressed records.
+/// The compression used for snapshot blocks. Readers need no setting, because each block records how it is stored. The digest
+/// covers the uncompressed records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum SnapshotCompression {
-    /// As they are: the fastest to write.
+    /// No compression. This is the fastest to write.
     #[default]
     None,
-    /// By LZ4, those that it makes smaller: less to keep and to send, for more processor time.
+    /// LZ4, for each block that it makes smaller. This uses more CPU time to save disk space and network traffic.
     Lz4,
 }
 
-/// Which state a snapshot holds.
+/// Identifies the state that a snapshot contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SnapshotHeader {
@@ -70,7 +72,7 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// A header.
+    /// Creates a header.
     pub const fn new(last_included: LogId, revision: u64) -> Self {
         Self { last_included, revision }
     }
@@ -89,7 +91,9 @@ impl SnapshotHeader {
 
     fn decode(bytes: &[u8; HEADER_LEN]) -> Result<Self> {
         if bytes[..8] != MAGIC {
-            return Err(Error::corrupt("snapshot header: this is not a snapshot of d-engine, the magic bytes differ"));
+            return Err(Error::corrupt(
+                "snapshot header: wrong magic bytes; this is not a snapshot in d-engine's format",
+            ));
         }
         let mut reader = Reader::new(&bytes[8..], "snapshot header");
         let (version, flags) = (reader.u16()?, reader.u16()?);
@@ -104,7 +108,7 @@ impl SnapshotHeader {
     }
 }
 
-/// Where one block lies.
+/// The location of one block in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotBlock {
@@ -118,31 +122,33 @@ pub struct SnapshotBlock {
     pub checksum: u32,
 }
 
-/// What stands at the end of a snapshot: totals, and where the blocks are.
+/// The last section of a snapshot, with totals and the locations of the blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SnapshotFooter {
     /// Number of records.
     pub records: u64,
-    /// Their bytes, uncompressed.
+    /// The total uncompressed size of the records, in bytes.
     pub bytes: u64,
-    /// SHA-256 of the uncompressed records. Equal states give equal digests on every backend; the header and any
-    /// compression do not enter.
+    /// The SHA-256 of the uncompressed records. The same state has the same digest on every backend, regardless of the header and
+    /// compression.
     pub digest: SnapshotChecksum,
     /// The blocks in file order.
     pub blocks: Vec<SnapshotBlock>,
 }
 
 impl SnapshotFooter {
-    /// Reads and verifies the footer of a complete snapshot, from its end; the blocks are not looked at.
+    /// Reads and verifies the footer at the end of a complete snapshot. The blocks are not verified.
     ///
     /// # Errors
-    /// `Corrupt` for damage or a file cut short, `Unsupported` for a newer format, `Io`.
+    /// Returns `Corrupt` for a corrupt or truncated file, `Unsupported` for a newer format, and `Io` if reading fails.
     pub fn read(input: &mut (impl Read + Seek)) -> Result<Self> {
-        let seeking = |source| Error::io("seeking the footer of a snapshot", source);
+        let seeking = |source| Error::io("seeking to the snapshot footer", source);
         let len = input.seek(SeekFrom::End(0)).map_err(seeking)?;
         let Some(trailer_at) = len.checked_sub(TRAILER_LEN as u64) else {
-            return Err(Error::corrupt(format!("snapshot: {len} bytes are too few for its trailer")));
+            return Err(Error::corrupt(format!(
+                "snapshot: the file is only {len} bytes long, too short to contain a trailer"
+            )));
         };
         input.seek(SeekFrom::Start(trailer_at)).map_err(seeking)?;
         let footer_at = decode_trailer(&read_array(input, trailer_at)?, trailer_at)?;
@@ -150,7 +156,7 @@ impl SnapshotFooter {
         let section = Section::read(input, footer_at)?;
         if section.kind != KIND_FOOTER || footer_at + u64::from(section.len()) != trailer_at {
             return Err(Error::corrupt(format!(
-                "snapshot, byte {footer_at}: the trailer points here, but not to a footer"
+                "snapshot, byte {footer_at}: no footer at the offset given in the trailer"
             )));
         }
         Self::decode(&section.body)
@@ -197,7 +203,7 @@ fn encode_trailer(footer_at: u64) -> [u8; TRAILER_LEN] {
 /// Where the footer is.
 fn decode_trailer(bytes: &[u8; TRAILER_LEN], position: u64) -> Result<u64> {
     if bytes[12..] != END_MAGIC {
-        return Err(Error::corrupt(format!("snapshot, byte {position}: no trailer; the file is cut short or damaged")));
+        return Err(Error::corrupt(format!("snapshot, byte {position}: no trailer; the file is truncated or damaged")));
     }
     let mut reader = Reader::new(bytes, "snapshot trailer");
     let footer_at = reader.u64()?;
@@ -243,7 +249,7 @@ fn reading(source: std::io::Error) -> Error {
 }
 
 fn cut_short(position: u64) -> Error {
-    Error::corrupt(format!("snapshot: the input ends within the part that begins at byte {position}"))
+    Error::corrupt(format!("snapshot: truncated in the section that starts at byte {position}"))
 }
 
 #[cfg(test)]

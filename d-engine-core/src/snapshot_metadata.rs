@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use crate::codec::{seal, unseal};
 use crate::{LogId, Membership, Result};
 
-/// What the engine knows about a snapshot, kept in a file next to it.
+/// The engine's metadata for a snapshot, stored in a file next to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SnapshotMetadata {
@@ -22,20 +22,20 @@ pub struct SnapshotMetadata {
     pub size: u64,
     /// Cluster the snapshot belongs to.
     pub cluster: u128,
-    /// Raft group within the cluster; 0 for now.
+    /// The Raft group within the cluster. Currently always 0.
     pub group: u64,
 }
 
 const VERSION: u8 = 1;
 
 impl SnapshotMetadata {
-    /// Metadata of a snapshot file.
+    /// Creates the metadata for a snapshot file.
     pub fn new(last_included: LogId, membership: Membership, checksum: SnapshotChecksum, size: u64) -> Self {
         let cluster = membership.cluster;
         Self { last_included, membership, checksum, size, cluster, group: 0 }
     }
 
-    /// Versioned, checksummed bytes.
+    /// Encodes the value with a version and a checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![0u8; 4];
         out.push(VERSION);
@@ -51,10 +51,10 @@ impl SnapshotMetadata {
         seal(out)
     }
 
-    /// Reads and verifies what [`SnapshotMetadata::encode`] wrote.
+    /// Decodes and verifies the output of [`SnapshotMetadata::encode`].
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported`.
+    /// Returns `Corrupt` for malformed bytes and `Unsupported` for a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let mut reader = unseal(bytes, "snapshot metadata", VERSION)?;
         let term = reader.u64()?;
@@ -68,22 +68,22 @@ impl SnapshotMetadata {
     }
 }
 
-/// SHA-256 over every byte of a snapshot. Never zero for a real one.
+/// The SHA-256 of an entire snapshot. It is never zero for a real snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SnapshotChecksum([u8; 32]);
 
 impl SnapshotChecksum {
-    /// A checksum from its bytes.
+    /// Creates a checksum from its bytes.
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// The checksum of a snapshot that is in memory; [`ChecksumWriter`](crate::ChecksumWriter) computes it while one is written.
+    /// Computes the checksum of a snapshot in memory. Use [`ChecksumWriter`](crate::ChecksumWriter) to compute it while writing.
     pub fn of(snapshot: &[u8]) -> Self {
         Self(Sha256::digest(snapshot).into())
     }
 
-    /// Whether no checksum was ever computed.
+    /// Returns whether the checksum is zero, which means that it was never computed.
     pub fn is_zero(&self) -> bool {
         self.0 == [0; 32]
     }

@@ -11,17 +11,19 @@ use bytes::Bytes;
 use crate::command::AccessControl;
 use crate::{Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata};
 
-/// The application's state: every replica applies the same entries in the same order and reaches the same state.
+/// The application's replicated state. Every replica applies the same entries in the same order and reaches the same state.
 ///
-/// The log is the machine's write-ahead log: applying need not sync. The same entries, in whatever chunks, give the same
-/// state and results on every replica: no clock, randomness, iteration order or environment may enter.
+/// The Raft log serves as the state machine's write-ahead log, so applying does not need to fsync. The same entries must produce
+/// the same state and results on every replica, however they are split into chunks. Nothing may depend on clocks, randomness,
+/// hash iteration order or the environment.
 ///
-/// `Err` means that this replica's storage failed, and stops this replica; but after [`Error::NoSpace`] and [`Error::Shortage`],
-/// which say that nothing has changed, the engine waits and makes the same call again. What a *command* does wrong is a result, equal
-/// on every replica, and costs no other entry of the chunk. A command version newer than the code is `Unsupported`.
+/// Returning `Err` means that this replica's storage has failed, and stops the replica. The exceptions are [`Error::NoSpace`] and
+/// [`Error::Shortage`], which mean that nothing changed: the engine waits and retries the same call. When a *command* fails,
+/// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
+/// `Unsupported` for a command whose version is newer than the code.
 ///
-/// Where the state fits in memory, implement [`InMemoryState`](crate::InMemoryState) instead, which takes a few lines. A machine of
-/// another kind needs four methods. This one counts commands, and each caller learns the count:
+/// If the state fits in memory, implement [`InMemoryState`](crate::InMemoryState) instead, which needs only a few lines.
+/// Otherwise, implement four methods. This example counts commands and returns the count to each caller:
 ///
 /// ```
 /// use std::{fs, path::PathBuf, sync::Mutex};
@@ -63,128 +65,139 @@ use crate::{Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotC
 /// ```
 #[async_trait]
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies commands in order and gives one answer per entry, in order. Effects **and**
-    /// [`last_applied`](StateMachine::last_applied) become visible in one step and durable in one step. Entries at or below
-    /// `last_applied` are skipped; indexes that do not increase are an error and nothing happens. Indexes may skip: no-ops
-    /// and membership entries stay with the engine. The data of an entry is a slice of memory that many share: what the
-    /// machine keeps of it, it copies ([`compact_bytes`](crate::compact_bytes)).
+    /// Applies commands in order and returns one result per entry, in the same order.
     ///
-    /// Without an implementation it calls [`apply_chunk`](StateMachine::apply_chunk) and answers with no bytes.
+    /// * The effects **and** [`last_applied`](StateMachine::last_applied) must become visible atomically, and become durable
+    ///   atomically.
+    /// * Entries at or below `last_applied` must be skipped.
+    /// * If the indexes do not increase, return an error and change nothing.
+    /// * Indexes may have gaps, because the engine does not pass on no-op and membership entries.
+    /// * An entry's data is a slice of a shared buffer. Copy whatever you keep, for example with
+    ///   [`compact_bytes`](crate::compact_bytes).
+    ///
+    /// The default implementation calls [`apply_chunk`](StateMachine::apply_chunk) and returns empty responses.
     async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
         let results = chunk.iter().map(|entry| ApplyResult::new(entry.index, Bytes::new())).collect();
         self.apply_chunk(chunk).await?;
         Ok(results)
     }
 
-    /// [`apply`](StateMachine::apply) of a machine that answers nothing. A machine implements one of the two; the engine calls
-    /// `apply`.
+    /// Like [`apply`](StateMachine::apply), for a state machine that returns no responses. Implement one of the two methods; the
+    /// engine calls `apply`.
     async fn apply_chunk(&self, _chunk: Vec<Entry>) -> Result<(), Error> {
         Err(Error::unsupported(
-            "StateMachine::apply_chunk is not implemented; a machine needs it or StateMachine::apply",
+            "StateMachine::apply_chunk is not implemented; implement either it or StateMachine::apply",
         ))
     }
 
-    /// The last applied entry; the default id at first. After a crash the state is exactly the one after this entry.
+    /// Returns the id of the last applied entry, or the default id if there is none. After a crash, the state must reflect
+    /// exactly the entries up to this one.
     fn last_applied(&self) -> LogId;
 
-    /// Writes a snapshot of the present state into `dir`. `last_included` must be [`last_applied`]; another id is
-    /// refused. The checksum covers every byte and is never zero.
+    /// Writes a snapshot of the current state into `dir` and returns its checksum, which covers every byte and is never zero.
+    /// Must return an error if `last_included` is not [`last_applied`].
     ///
-    /// A snapshot is one file of any name. Files next to it whose names begin with `local-` stay on this node: they are not sent to
-    /// others, and are found next to the snapshot if this node itself starts from it.
+    /// A snapshot is a single file with any name. Additional files in `dir` whose names start with `local-` are not sent to other
+    /// nodes. They are available next to the snapshot when this node starts from it.
     ///
     /// [`last_applied`]: StateMachine::last_applied
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum, Error>;
 
-    /// Verifies length, format and checksum of the snapshot, then replaces the whole state atomically and durably. A bad
-    /// file leaves the old state.
+    /// Verifies the snapshot's length, format and checksum, then replaces the whole state atomically and durably. An invalid file
+    /// must leave the old state intact.
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error>;
 
-    /// Begins service. Called once, before anything else.
+    /// Starts the state machine. Called once, before any other method.
     fn start(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Ends service; the state stays readable after a restart.
+    /// Stops the state machine. The state remains readable after a restart.
     fn stop(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Makes the state durable. May cost O(state): called at shutdown and by policy, never per chunk. The default is for a
-    /// machine in memory, or one whose state is durable when [`apply`](StateMachine::apply) returns.
+    /// Makes the state durable. This may cost O(state), because it is called at shutdown and by policy, never per chunk. The
+    /// default does nothing, which suits a state machine that is in memory or is durable when [`apply`](StateMachine::apply)
+    /// returns.
     fn flush(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// The value of a key; callable from any thread while entries are applied, never sees half a chunk.
+    /// Returns the value of a key. It may be called from any thread while entries are being applied, and must never see a partly
+    /// applied chunk.
     fn get(&self, _key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Err(Error::unsupported("this state machine has no keys (StateMachine::get)"))
+        Err(Error::unsupported("this state machine cannot read by key (StateMachine::get)"))
     }
 
-    /// [`get`](StateMachine::get) without the copy.
+    /// Like [`get`](StateMachine::get), but without copying the value.
     fn get_bytes(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(self.get(key)?.map(Bytes::from))
     }
 
-    /// Answers any question at one point in time, which the id names. May block for one disk read.
+    /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
+    /// for one disk read.
     fn read_at(&self, _query: Bytes) -> Result<(Bytes, LogId), Error> {
-        Err(Error::unsupported("this state machine answers no queries (StateMachine::read_at)"))
+        Err(Error::unsupported("this state machine does not handle queries (StateMachine::read_at)"))
     }
 
-    /// [`read_at`](StateMachine::read_at) of the built-in key-value machine's questions, without encoding question and answer:
-    /// what calls in the same process ask. `None`: this machine answers encoded questions only.
+    /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.
+    /// In-process callers use it. Returns `None` if the state machine handles only encoded queries.
     fn answer(&self, _query: &KvQuery) -> Result<Option<(KvAnswer, LogId)>, Error> {
         Ok(None)
     }
 
-    /// Whether this machine understands a command, asked before it is proposed: bytes that no replica can read must not
-    /// get into the log, where they would stop every one of them. Must not depend on the state.
+    /// Checks that this state machine understands a command, before the command is proposed. A command that no replica can decode
+    /// would stop all of them if it reached the log. The check must not depend on the state.
     fn check_command(&self, _command: &[u8]) -> Result<(), Error> {
         Ok(())
     }
 
-    /// A promise that [`apply`](StateMachine::apply) waits for no device, nor for other threads longer than they take to copy
-    /// what they read. The engine then applies a few entries on the thread that has committed them, a caller's or a
-    /// socket's, as long as that has shown to take microseconds, instead of waking the apply thread.
+    /// Return true to promise that [`apply`](StateMachine::apply) never waits for a device, and waits for other threads only
+    /// while those copy the data they read. Instead of waking the apply thread, the engine then applies small chunks on the
+    /// thread that committed them (a caller's or a socket's), provided that applying has been measured to take microseconds.
     fn never_waits(&self) -> bool {
         false
     }
 
-    /// A view of the present state, to be written out while further entries are applied; O(1). `None`: the engine applies
-    /// nothing until [`generate_snapshot_data`](StateMachine::generate_snapshot_data) returns.
+    /// Returns, in O(1), a view of the current state that can be written out while more entries are applied. With `None`, the
+    /// engine stops applying entries until [`generate_snapshot_data`](StateMachine::generate_snapshot_data) returns.
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>, Error> {
         Ok(None)
     }
 
-    /// Tells whether this node leads, by its own monotonic clock; true once the leader's own first entry has applied.
+    /// Notifies the state machine whether this node is the leader, with the time on the node's monotonic clock. The flag becomes
+    /// true once the leader's own first entry has been applied.
     fn leadership(&self, _leads: bool, _now: Duration) {}
 
-    /// On the leader: commands to propose now (expiry, checkpoints).
+    /// Returns the commands that the leader should propose now, such as lease expiries and checkpoints. Called only on the
+    /// leader.
     fn due(&self, _now: Duration) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Registers a watcher. Events are bounded and never block apply.
+    /// Registers a watcher. Event buffering must be bounded and must never block apply.
     fn watch(&self, _request: Bytes, _sink: Box<dyn WatchSink>) -> Result<(), Error> {
-        Err(Error::unsupported("this state machine has no watches (StateMachine::watch)"))
+        Err(Error::unsupported("this state machine does not implement watches (StateMachine::watch)"))
     }
 
-    /// This node has stopped serving, for a while or for good: ends every watch with a reason. Others may begin later.
+    /// Cancels every watch with a reason, because this node has stopped serving, temporarily or permanently. New watches may be
+    /// registered later.
     fn end_watches(&self) {}
 
-    /// Whether the machine has been started and not stopped. Asked by the test suite only.
+    /// Returns whether the state machine has been started and not stopped. Only the test suite calls this.
     fn is_running(&self) -> bool {
         true
     }
 
-    /// How many items the machine holds. Asked by the test suite only.
+    /// Returns the number of items in the state. Only the test suite calls this.
     fn len(&self) -> usize {
         0
     }
 
-    /// Back to the initial state, durably. Called by the test suite only.
+    /// Durably resets the state machine to its initial state. Only the test suite calls this.
     async fn reset(&self) -> Result<(), Error> {
-        Err(Error::unsupported("this state machine cannot be emptied (StateMachine::reset)"))
+        Err(Error::unsupported("this state machine cannot be reset (StateMachine::reset)"))
     }
 
     /// Whether this is the built-in key-value machine. Then calls need not ask whether it reads their commands.
@@ -193,14 +206,14 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Who may do what, as applied here; `None`: this machine has no users, and everybody may do everything. Asked once, at the
-    /// start. A machine that wraps the built-in one passes it on.
+    /// Returns the access control settings applied on this replica. `None` means that the state machine has no users, and every
+    /// caller has full access. Called once, at startup. A wrapper around the built-in state machine should forward this call.
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         None
     }
 
-    /// How much the built-in key-value machine holds, for metrics; `None`: this is another one. Must not wait. A machine that wraps
-    /// the built-in one passes it on.
+    /// Returns the counts of the built-in key-value state machine for metrics, or `None` for other state machines. Must not
+    /// block. A wrapper around the built-in state machine should forward this call.
     fn key_value_counts(&self) -> Option<KeyValueCounts> {
         None
     }
@@ -252,72 +265,74 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 }
 
-/// How much the built-in key-value machine holds.
+/// Statistics of the built-in key-value state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KeyValueCounts {
-    /// Keys of users.
+    /// The number of user keys.
     pub keys: u64,
-    /// Commands that have changed a key.
+    /// The store's revision: the number of commands that have changed a key.
     pub revision: u64,
-    /// Leases that have not ended.
+    /// The number of active leases.
     pub leases: u64,
-    /// Sessions in which repeated writes are recognized.
+    /// The number of open sessions, which deduplicate retried writes.
     pub sessions: u64,
-    /// Watches on this node. One whose watcher has gone counts for a few seconds more.
+    /// The number of watches on this node. A watch is still counted for a few seconds after its watcher disconnects.
     pub watchers: u64,
 }
 
-/// What applying one command produced, for the caller that proposed it.
+/// The result of applying one command, returned to the caller that proposed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ApplyResult {
     /// Index of the command's entry.
     pub index: u64,
-    /// The state machine's answer.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
 impl ApplyResult {
-    /// The answer to the command at `index`.
+    /// Creates the result for the command at `index`.
     pub fn new(index: u64, response: impl Into<Bytes>) -> Self {
         Self { index, response: response.into() }
     }
 }
 
-/// A state to be written out as a snapshot while the machine goes on.
+/// A point-in-time view of the state, written out as a snapshot while the state machine continues to apply entries.
 pub trait SnapshotView: Send {
-    /// The last entry whose effects the view holds.
+    /// Returns the id of the last entry that the view reflects.
     fn last_applied(&self) -> LogId;
 
-    /// Writes the snapshot into `dir`, synced, and returns its checksum.
+    /// Writes the snapshot into `dir`, syncs it, and returns its checksum.
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error>;
 }
 
-/// Where a watcher's events go. Implementations are bounded. Called from a thread of the machine's own, one call at a time.
+/// The destination for a watcher's events. Implementations must be bounded. The state machine calls a sink from one of its own
+/// threads, one call at a time.
 pub trait WatchSink: Send {
-    /// Offers one event; false: the sink is full or closed, and the watcher is ended.
+    /// Offers one event. Returns false if the sink is full or closed, which cancels the watch.
     fn offer(&mut self, event: Bytes) -> bool;
 
-    /// Whether the next [`offer`](WatchSink::offer) would be taken. While it would not, the machine keeps the watcher's place
-    /// as long as its history reaches back so far. A sink that always says yes has its watcher ended when it is full.
+    /// Returns whether the next [`offer`](WatchSink::offer) would be accepted. While it returns false, the state machine keeps
+    /// the watcher's position for as long as its history covers it. If a sink always returns true, its watch is cancelled when it
+    /// fills up.
     fn is_ready(&self) -> bool {
         true
     }
 
-    /// Whether nobody takes its events any more. The machine then forgets the watcher, also if none of its keys ever changes.
+    /// Returns whether the receiver is gone. The state machine then drops the watcher, even if none of its keys ever changes.
     fn is_closed(&self) -> bool {
         false
     }
 
-    /// Whom to wake when a sink that was not ready is ready again, or closed. Given once, before the first event.
+    /// Sets the waker to notify when a sink that was not ready becomes ready or is closed. Called once, before the first event.
     fn set_waker(&mut self, _waker: Waker) {}
 
-    /// What to wake for a progress message: it follows all changes that were applied by then. Given once, before the first event, by
-    /// machines that have such messages.
+    /// Sets the waker that requests a progress message. That message follows all changes applied before the request. Called once,
+    /// before the first event, by state machines that support progress messages.
     fn set_progress_waker(&mut self, _waker: Waker) {}
 
-    /// The last event, which says why the watch has ended. To be kept even by a sink that is full.
+    /// Delivers the final event, which says why the watch was cancelled. A sink should accept it even when full.
     fn end(mut self: Box<Self>, event: Bytes) {
         // One that has no room for it learns from its own refusal that the watch has ended.
         self.offer(event);

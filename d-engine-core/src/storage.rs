@@ -9,32 +9,34 @@ use crate::{Entry, EntryKind, Error, HardState, LogId, Membership};
 
 /// A backend for the Raft log and the hard state.
 pub trait StorageEngine: Send + Sync + 'static {
-    /// The log.
+    /// The type that stores the log.
     type LogStore: LogStore;
-    /// The hard state.
+    /// The type that stores the hard state.
     type MetaStore: MetaStore;
 
-    /// The log.
+    /// Returns the log store.
     fn log_store(&self) -> Arc<Self::LogStore>;
 
-    /// The hard state.
+    /// Returns the hard state store.
     fn meta_store(&self) -> Arc<Self::MetaStore>;
 
-    /// True if a restart of the process forgets everything. The node then takes a new incarnation at each start.
+    /// Returns true if all data is lost when the process restarts. The node then gets a new incarnation at each start.
     fn is_volatile(&self) -> bool {
         false
     }
 
-    /// Whether flushed data survives a power cut. A store that answers false is refused as a voter of a cluster of more
-    /// than one node, unless the configuration has `allow_unsafe_voters = true`.
+    /// Returns whether flushed data survives power loss. If it does not, the node cannot be a voter in a multi-node cluster
+    /// unless the configuration sets `allow_unsafe_voters = true`.
     fn survives_power_loss(&self) -> bool {
         !self.is_volatile()
     }
 
-    /// A promise that no write to log and hard state waits: not for a device, nor for other threads longer than they
-    /// take to copy what they read; its futures are ready when they are polled first. The engine then writes on the
-    /// thread that runs its event loop, a caller's or a socket's, instead of waking the disk thread; nor does it wait for space: an
-    /// [`Error::NoSpace`] ends the node's part. Law: `who_never_waits_is_ready_at_once`.
+    /// Return true to promise that writes to the log and the hard state never wait for a device, wait for other threads only
+    /// while those copy the data they read, and complete on the first poll.
+    ///
+    /// Instead of waking the disk thread, the engine then writes on the thread that runs its event loop (a caller's or a
+    /// socket's). It also does not wait for free space: an [`Error::NoSpace`] stops the node from participating. Law:
+    /// `who_never_waits_is_ready_at_once`.
     fn never_waits(&self) -> bool {
         false
     }
@@ -42,75 +44,82 @@ pub trait StorageEngine: Send + Sync + 'static {
 
 /// The Raft log of one node.
 ///
-/// **Crash law.** After a crash the store is in the state after some prefix of its write calls (persist, truncate,
-/// replace, purge, reset), each whole, and that prefix holds every call that had returned before the last successful
-/// [`flush`](LogStore::flush) began. What a store shows after opening is durable: open syncs what it recovered.
+/// **Crash law.** After a crash, the store reflects a prefix of its write calls (persist, truncate, replace, purge and reset),
+/// each applied in full. That prefix includes every call that returned before the last successful [`flush`](LogStore::flush)
+/// began. Everything visible after opening must be durable, so opening must fsync whatever it recovers.
 ///
-/// A failed write or sync poisons the store: every later write fails until it is reopened, and a failed sync is never
-/// retried. [`Error::NoSpace`] and [`Error::Shortage`] before the first byte of a batch are clean and may be retried: the
-/// engine waits and repeats the call.
+/// A failed write or fsync poisons the store: every later write fails until the store is reopened, and a failed fsync is never
+/// retried. The exceptions are [`Error::NoSpace`] and [`Error::Shortage`] before any of a batch is written. They leave the store
+/// unchanged, and the engine waits and retries the call.
 ///
-/// The engine makes write calls and flushes one after the other, as a rule from one thread; reads run concurrently with them and
-/// never see half a batch. All methods may block.
+/// The engine issues writes and flushes sequentially, usually from one thread. Reads run concurrently with them and must never
+/// see a partial batch. All methods may block.
 #[async_trait]
 pub trait LogStore: Send + Sync + 'static {
-    /// Appends entries. The first index is [`last_index`](LogStore::last_index)` + 1`. On return they are readable;
-    /// durable only after [`flush`](LogStore::flush), unless [`is_write_durable`](LogStore::is_write_durable).
+    /// Appends entries, starting at index [`last_index`](LogStore::last_index)` + 1`. They are readable on return. They are
+    /// durable only after [`flush`](LogStore::flush), unless [`is_write_durable`](LogStore::is_write_durable) returns true.
     ///
     /// # Errors
-    /// `NotContiguous` for a hole or an overlap, and nothing changes. Law: `persist_is_contiguous`.
+    /// Returns `NotContiguous`, and changes nothing, for a gap or an overlap. Law: `persist_is_contiguous`.
     async fn persist_entries(&self, entries: Vec<Entry>) -> Result<(), Error>;
 
-    /// The entry at `index`; `None` beyond the end.
+    /// Returns the entry at `index`, or `None` if the index is past the end of the log.
     ///
     /// # Errors
-    /// `Compacted` for a purged index, `Corrupt` for damage; never a hole. Law: `entry_answers_for_every_index`.
+    /// Returns `Compacted` for a purged index and `Corrupt` for a corrupt entry. Neither may be reported as a gap in the log.
+    /// Law: `entry_answers_for_every_index`.
     async fn entry(&self, index: u64) -> Result<Option<Entry>, Error>;
 
-    /// The entries of the range, in order; a shorter list where it reaches beyond the end.
+    /// Returns the entries in the range, in order. The list is shorter if the range extends past the end of the log.
     ///
     /// # Errors
-    /// `Compacted` if the range begins at a purged index, `Corrupt` for damage. Law: `get_entries_is_a_slice`.
+    /// Returns `Compacted` if the range starts at a purged index, and `Corrupt` for a corrupt entry. Law:
+    /// `get_entries_is_a_slice`.
     async fn get_entries(&self, range: RangeInclusive<u64>) -> Result<Vec<Entry>, Error>;
 
-    /// Drops the entries up to and including `up_to`, durably on return. What follows is kept only if the log holds
-    /// `up_to.index` with `up_to.term`; otherwise the whole log goes, in one crash-atomic step, and begins after
-    /// `up_to`. Below the present boundary it does nothing. Laws: `purge_*`.
+    /// Removes the entries up to and including `up_to`. The purge is durable on return.
+    ///
+    /// Later entries are kept only if the log contains an entry at `up_to.index` with term `up_to.term`. Otherwise the whole log
+    /// is discarded in one crash-atomic step, and restarts after `up_to`. A purge at or below the current boundary does nothing.
+    /// Laws: `purge_*`.
     async fn purge(&self, up_to: LogId) -> Result<(), Error>;
 
-    /// Removes the entries from `from_index` on; beyond the end it does nothing. Durable after
-    /// [`flush`](LogStore::flush). Laws: `truncate_*`.
+    /// Removes the entry at `from_index` and all later ones. Does nothing if the index is past the end of the log. The change is
+    /// durable after [`flush`](LogStore::flush). Laws: `truncate_*`.
     ///
     /// # Errors
-    /// `Compacted` if `from_index` is at or below the purge boundary.
+    /// Returns `Compacted` if `from_index` is at or below the purge boundary.
     async fn truncate(&self, from_index: u64) -> Result<(), Error>;
 
-    /// Makes every write that has returned durable against loss of power.
+    /// Makes every completed write durable, so that it survives power loss.
     async fn flush(&self) -> Result<(), Error>;
 
-    /// Empties the log, purge boundary included, durably on return.
+    /// Empties the log and clears the purge boundary. The reset is durable on return.
     async fn reset(&self) -> Result<(), Error>;
 
-    /// Index of the last entry; of the purge boundary if the log is empty; 0 at first. A load from memory.
+    /// Returns the index of the last entry, the index of the purge boundary if the log is empty, or 0 for a new log. Must be
+    /// served from memory.
     fn last_index(&self) -> u64;
 
-    /// The last purged id; the default id if nothing was ever purged. Survives a restart. A load from memory.
+    /// Returns the id of the last purged entry, or the default id if nothing has been purged. The value survives a restart. Must
+    /// be served from memory.
     fn purged(&self) -> LogId;
 
-    /// True if persist, replace and truncate are durable when they return: the engine then skips the flush.
+    /// Returns true if persist, replace and truncate are durable on return. The engine then skips the flush.
     fn is_write_durable(&self) -> bool {
         false
     }
 
-    /// Replaces everything from `from` on with `entries`, whose first index is `from`. This default makes two calls,
-    /// and a crash between them leaves the truncated log, which is safe: nothing new was acknowledged.
+    /// Replaces the entries at and after `from` with `entries`, whose first index is `from`. The default implementation truncates
+    /// and then appends. A crash between the two calls leaves the truncated log, which is safe because none of the new entries
+    /// has been acknowledged.
     async fn replace_from(&self, from: u64, entries: Vec<Entry>) -> Result<(), Error> {
         self.truncate(from).await?;
         self.persist_entries(entries).await
     }
 
-    /// Like [`get_entries`](LogStore::get_entries), ending early once `max_bytes` of encoded entries are reached. The
-    /// first entry is returned whatever its size.
+    /// Like [`get_entries`](LogStore::get_entries), but stops once the encoded entries reach `max_bytes`. The first entry is
+    /// returned regardless of its size.
     async fn read_limited(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
         let mut out = Vec::new();
         let mut bytes = 0;
@@ -127,7 +136,8 @@ pub trait LogStore: Send + Sync + 'static {
         Ok(out)
     }
 
-    /// What the engine needs to know of the log at start, without its payload. This default reads every entry.
+    /// Returns the log metadata that the engine needs at startup, without command payloads. The default implementation reads
+    /// every entry.
     async fn summary(&self) -> Result<LogSummary, Error> {
         const CHUNK: u64 = 1024;
         let mut summary = LogSummary::new(self.purged());
@@ -137,7 +147,7 @@ pub trait LogStore: Send + Sync + 'static {
             let entries = self.get_entries(next..=last.min(next + CHUNK - 1)).await?;
             if entries.is_empty() {
                 return Err(Error::Corrupt {
-                    place: "log: an entry before its last index is missing".into(),
+                    place: "log: an entry before the last index is missing".into(),
                     indexes: Some(next..=last),
                 });
             }
@@ -150,22 +160,22 @@ pub trait LogStore: Send + Sync + 'static {
     }
 }
 
-/// The shape of a log: which terms its indexes have, and which entries are memberships.
+/// A summary of a log: the term at each index, and the membership entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct LogSummary {
     /// The purge boundary.
     pub purged: LogId,
-    /// The last entry; the purge boundary if there is none.
+    /// The id of the last entry, or the purge boundary if the log is empty.
     pub last: LogId,
-    /// Runs of equal terms: the id of the first entry of each, in order.
+    /// The id of the first entry in each run of entries with the same term, in order.
     pub runs: Vec<LogId>,
     /// Indexes of the membership entries with their content, in order.
     pub memberships: Vec<(u64, Membership)>,
 }
 
 impl LogSummary {
-    /// The summary of an empty log that begins after `purged`.
+    /// Creates the summary of an empty log that starts after `purged`.
     pub fn new(purged: LogId) -> Self {
         Self { purged, last: purged, runs: Vec::new(), memberships: Vec::new() }
     }
@@ -173,7 +183,8 @@ impl LogSummary {
     /// Adds the next entry.
     ///
     /// # Errors
-    /// `NotContiguous` for a wrong index; `Corrupt` for a term that goes back or an unreadable membership.
+    /// Returns `NotContiguous` for an unexpected index, and `Corrupt` if the term decreases or a membership entry cannot be
+    /// decoded.
     pub fn push(&mut self, entry: &Entry) -> Result<(), Error> {
         if entry.index != self.last.index + 1 {
             return Err(Error::NotContiguous { expected: self.last.index + 1, found: entry.index });
@@ -197,16 +208,16 @@ impl LogSummary {
 
 /// The hard state of one node: term, vote and identity.
 pub trait MetaStore: Send + Sync + 'static {
-    /// Saves the state atomically; durable on return. Law: `hard_state_is_durable_on_return`.
+    /// Saves the state atomically. It is durable on return. Law: `hard_state_is_durable_on_return`.
     fn save_hard_state(&self, state: &HardState) -> Result<(), Error>;
 
-    /// The state saved last; `None` only if none was ever saved.
+    /// Returns the most recently saved state, or `None` only if no state has ever been saved.
     ///
     /// # Errors
-    /// A state that is there and cannot be read is an error, never `None`. Law: `unreadable_hard_state_is_an_error`.
+    /// A saved state that cannot be read must be reported as an error, never as `None`. Law: `unreadable_hard_state_is_an_error`.
     fn load_hard_state(&self) -> Result<Option<HardState>, Error>;
 
-    /// Makes everything saved durable; nothing to do where saving already is.
+    /// Makes all saved state durable. There is nothing to do if saving is already durable.
     fn flush(&self) -> Result<(), Error> {
         Ok(())
     }

@@ -22,43 +22,43 @@ pub use needs::AccessNeed;
 pub use permissions::Permissions;
 pub use role::{ADMIN_ROLE, AccessRole, MAX_ROLES, MAX_USER_ROLES, RoleChange};
 
-/// The longest name of a user, in bytes.
+/// The maximum length of a user name, in bytes.
 pub const MAX_USER_LEN: usize = 128;
-/// The most grants of a user.
+/// The maximum number of grants per user.
 pub const MAX_GRANTS: usize = 1_024;
-/// The most users.
+/// The maximum number of users.
 pub const MAX_USERS: usize = 10_000;
 /// The most secrets of a user.
 const MAX_SECRETS: usize = 8;
 
-/// A change of the access settings.
+/// A change to the access control settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessChange {
-    /// Turns access control on, and makes `user` an admin with these secrets in the same step. All sessions end: their
-    /// ids could be guessed.
+    /// Turns access control on and atomically makes `user` an admin with the given secrets. All sessions are closed, because
+    /// their ids could be guessed.
     On {
-        /// The admin, who may exist already.
+        /// The admin's name. The user may already exist.
         user: String,
-        /// What proves that a caller is this user; replaces what did so before.
+        /// The user's credentials, which replace any existing ones.
         secrets: Vec<AccessSecret>,
     },
-    /// Turns access control off. The users stay.
+    /// Turns access control off. Users are kept.
     Off,
-    /// Adds rights to a user. One that does not exist is made, with these secrets; one that does keeps its own.
+    /// Grants permissions to a user. A new user is created with the given secrets; an existing user's secrets are unchanged.
     Grant {
         /// The user.
         user: String,
-        /// What is added.
+        /// The permissions to grant.
         rights: AccessRights,
-        /// The secrets of a new user.
+        /// The secrets to use if the user is new.
         secrets: Vec<AccessSecret>,
     },
-    /// Takes rights from a user: each must have been granted for exactly these keys.
+    /// Revokes permissions from a user. Each key range must match an existing grant exactly.
     Revoke {
         /// The user.
         user: String,
-        /// What is taken away.
+        /// The permissions to revoke.
         rights: AccessRights,
     },
     /// Removes a user.
@@ -66,28 +66,28 @@ pub enum AccessChange {
         /// The user.
         user: String,
     },
-    /// Replaces the secrets of a user: the old ones stop to work.
+    /// Replaces a user's secrets. The old ones stop working.
     SetSecrets {
         /// The user.
         user: String,
-        /// The new ones.
+        /// The new secrets.
         secrets: Vec<AccessSecret>,
     },
-    /// Makes a user without rights; the name must be free.
+    /// Creates a user with no permissions. The name must be unused.
     Add {
         /// The user.
         user: String,
-        /// What proves that a caller is this user; none: only a certificate does.
+        /// The user's credentials. If empty, the user can authenticate only with a certificate.
         secrets: Vec<AccessSecret>,
     },
-    /// Turns access control on, as [`On`](AccessChange::On) does, for the users as they are.
+    /// Turns access control on, like [`On`](AccessChange::On), without changing any user.
     Enable {
         /// A user who must have the role [`ADMIN_ROLE`].
         user: String,
     },
     /// Changes a role.
     Role {
-        /// Its name.
+        /// The role's name.
         role: String,
         /// The change.
         change: RoleChange,
@@ -132,11 +132,11 @@ impl AccessChange {
     }
 }
 
-/// Whether a user can have this name: letters, digits and `-_.@` of ASCII, so that it can stand in a token, on a command
-/// line and in a log as it is.
+/// Checks that `name` is a valid user name. Only ASCII letters, digits and `-_.@` are allowed, so that names need no escaping in
+/// tokens, command lines or logs.
 ///
 /// # Errors
-/// `InvalidName`.
+/// Returns `InvalidName` if the name is not valid.
 pub fn check_user_name(name: &str) -> Result<(), AccessError> {
     let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"-_.@".contains(&c);
     // One that begins with a hyphen would be taken for a flag.
@@ -146,32 +146,32 @@ pub fn check_user_name(name: &str) -> Result<(), AccessError> {
     Err(AccessError::InvalidName { limit: MAX_USER_LEN as u64 })
 }
 
-/// What a user may do.
+/// The permissions granted to a user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct AccessRights {
-    /// Everything: every key, membership, leadership, snapshots, and the access settings.
+    /// Whether the user has full access: all keys, membership, leadership, snapshots and the access control settings.
     pub admin: bool,
-    /// Rights on keys.
+    /// Permissions on key ranges.
     pub grants: Vec<KeyGrant>,
 }
 
 codec! { struct AccessRights { grants, [admin] } }
 
-/// Rights on the keys of a range.
+/// Permissions on a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyGrant {
-    /// Which keys.
+    /// The range of keys.
     pub span: KeySpan,
-    /// Whether they may be read and watched.
+    /// Whether the keys may be read and watched.
     pub read: bool,
-    /// Whether they may be set and removed.
+    /// Whether the keys may be set and deleted.
     pub write: bool,
 }
 
 impl KeyGrant {
-    /// These rights on the keys of `span`.
+    /// Creates a grant for the keys in `span`.
     pub const fn new(span: KeySpan, read: bool, write: bool) -> Self {
         Self { span, read, write }
     }
@@ -184,26 +184,26 @@ impl Item for KeyGrant {
 }
 
 impl AccessRights {
-    /// No right at all; a user without one may still ask for the status, and have leases and sessions.
+    /// Creates an empty set of permissions. Such a user can still request the status and use leases and sessions.
     pub const fn none() -> Self {
         Self { admin: false, grants: Vec::new() }
     }
 
-    /// Also reads the keys of `span`.
+    /// Adds read permission for the keys in `span`.
     #[must_use]
     pub fn read(mut self, span: KeySpan) -> Self {
         self.grants.push(KeyGrant { span, read: true, write: false });
         self
     }
 
-    /// Also reads and writes the keys of `span`.
+    /// Adds read and write permission for the keys in `span`.
     #[must_use]
     pub fn write(mut self, span: KeySpan) -> Self {
         self.grants.push(KeyGrant { span, read: true, write: true });
         self
     }
 
-    /// Everything.
+    /// Adds admin permission.
     #[must_use]
     pub fn admin(mut self) -> Self {
         self.admin = true;
@@ -217,10 +217,10 @@ impl AccessRights {
         self.grants.iter().try_for_each(|grant| grant.span.check())
     }
 
-    /// Adds what `other` has. Grants for the same keys become one.
+    /// Adds the permissions in `other`. Grants for the same key range are merged.
     ///
     /// # Errors
-    /// `TooMany`: nothing was added.
+    /// Returns `TooMany` if there would be too many grants. Nothing is added in that case.
     pub fn add(&mut self, other: &Self) -> Result<(), AccessError> {
         let mut grants = self.grants.clone();
         for new in &other.grants {
@@ -237,10 +237,10 @@ impl AccessRights {
         Ok(())
     }
 
-    /// Takes away what `other` has.
+    /// Removes the permissions in `other`.
     ///
     /// # Errors
-    /// The first grant of `other` for keys that no grant here is for: nothing was taken away.
+    /// Returns the first key range in `other` that has no matching grant. Nothing is removed in that case.
     pub fn remove(&mut self, other: &Self) -> Result<(), KeySpan> {
         let mut grants = self.grants.clone();
         for taken in &other.grants {
@@ -256,21 +256,22 @@ impl AccessRights {
     }
 }
 
-/// What proves that a caller is a user, as the replicas keep it: never what the caller says.
+/// A user's credential in the hashed form that replicas store. The token or password itself is never stored.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessSecret {
     /// A token of 256 random bits.
     Token {
-        /// SHA-256 of the whole token. It cannot be searched for, as a password could, so a slow hash would only cost time.
+        /// The SHA-256 of the whole token. Unlike a password, a random token cannot be brute-forced, so a slow hash is
+        /// unnecessary.
         sha256: [u8; 32],
     },
-    /// A password. The user's token is derived from it by PBKDF2-HMAC-SHA256, so a login writes nothing to the log, and what is stored
-    /// yields neither password nor token.
+    /// A password. The user's token is derived from it with PBKDF2-HMAC-SHA256, so logging in writes nothing to the log. Neither
+    /// the password nor the token can be recovered from the stored data.
     Password {
-        /// Random for each password.
+        /// The salt, chosen at random for each password.
         salt: [u8; 32],
-        /// Iterations of PBKDF2.
+        /// The number of PBKDF2 iterations.
         rounds: u32,
         /// SHA-256 of the derived token.
         sha256: [u8; 32],
@@ -288,13 +289,13 @@ impl Item for AccessSecret {
 }
 
 impl AccessSecret {
-    /// The hash of the token that it accepts.
+    /// Returns the hash of the token that this secret accepts.
     pub const fn sha256(&self) -> &[u8; 32] {
         let (Self::Token { sha256 } | Self::Password { sha256, .. }) = self;
         sha256
     }
 
-    /// What is stored for a token.
+    /// Creates the stored form of a token.
     pub fn of_token(token: &str) -> Self {
         Self::Token { sha256: Sha256::digest(token.as_bytes()).into() }
     }
@@ -309,17 +310,17 @@ impl fmt::Debug for AccessSecret {
     }
 }
 
-/// A user.
+/// A user, with permissions, credentials and roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessUser {
     /// The name.
     pub name: String,
-    /// What it may do.
+    /// The user's permissions.
     pub rights: AccessRights,
-    /// What proves that a caller is this user; empty in answers.
+    /// The user's credentials. Always empty in query responses.
     pub secrets: Vec<AccessSecret>,
-    /// Its roles, sorted. In answers, `rights` include theirs.
+    /// The user's roles, sorted by name. In query responses, `rights` includes the permissions of these roles.
     pub roles: Vec<String>,
 }
 
@@ -342,22 +343,22 @@ codec! { enum StoredUser "{} of kind" {
 } }
 
 impl AccessUser {
-    /// A user.
+    /// Creates a user with no roles.
     pub const fn new(name: String, rights: AccessRights, secrets: Vec<AccessSecret>) -> Self {
         Self { name, rights, secrets, roles: Vec::new() }
     }
 
-    /// Versioned bytes, as a store keeps them: the envelope of a command with tag 1 and `name grants options u8 secrets roles`; option
-    /// bit 0: admin. A grant is `start end? options u8`, option bit 0: read, bit 1: write. A secret is a byte for its kind and
-    /// its fields (1: a token, SHA-256; 2: a password, `salt rounds u32 SHA-256`).
+    /// Encodes the user for storage: the command envelope with tag 1, then `name grants options u8 secrets roles`, where option
+    /// bit 0 means admin. A grant is `start end? options u8`, where bit 0 means read and bit 1 means write. A secret is a kind
+    /// byte followed by its fields (1: token, `SHA-256`; 2: password, `salt rounds u32 SHA-256`).
     pub fn encode(&self) -> Bytes {
         codec::encode(&StoredUser::User(self.clone()))
     }
 
-    /// Reads what [`encode`](AccessUser::encode) wrote.
+    /// Decodes the output of [`encode`](AccessUser::encode).
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         // Copied, because users are kept long, and slices would keep all that the bytes are part of.
         let StoredUser::User(user) = codec::decode(&Bytes::copy_from_slice(bytes), USER)?;

@@ -140,7 +140,7 @@ impl<'a> Source<'a> {
     /// The error for a tag that this version does not know; see [`codec!`] for `what`.
     pub(super) fn unknown(&self, what: &str, tag: u8) -> Error {
         let what = what.replace("{}", self.reader.subject());
-        Error::unsupported(format!("{what} {tag}; a newer version wrote it"))
+        Error::unsupported(format!("unknown {what} {tag}; a newer version wrote it"))
     }
 }
 

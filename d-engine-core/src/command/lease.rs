@@ -4,13 +4,12 @@ use bytes::Bytes;
 
 use super::codec::{Item, codec};
 
-/// A lease as it stood at one moment.
+/// Identifies a lease and its most recent grant or renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseMark {
     /// The lease.
     pub id: u64,
-    /// Index of the entry that had begun its time last: that granted it, or kept it alive. A lease of the same id that was
-    /// granted again has another one.
+    /// The index of the entry that last granted or renewed the lease. A new lease that reuses the id has a different index.
     pub began: u64,
 }
 
@@ -20,10 +19,10 @@ impl Item for LeaseMark {
     const LEN_MIN: usize = 16;
 }
 
-/// How much of its time a lease had left at one moment.
+/// The remaining time of a lease at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseTime {
-    /// The lease at that moment.
+    /// The lease and its most recent grant or renewal.
     pub mark: LeaseMark,
     /// Milliseconds left.
     pub remaining_ms: u64,
@@ -35,27 +34,27 @@ impl Item for LeaseTime {
     const LEN_MIN: usize = 24;
 }
 
-/// What is known of a lease.
+/// The state of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvLease {
-    /// Its id.
+    /// The lease id.
     pub id: u64,
-    /// How long it lasts without a keep-alive.
+    /// The time to live without a keep-alive, in milliseconds.
     pub ttl_ms: u64,
-    /// How much of that is left: on the leader by its clock, elsewhere as last written down in the log, hence too much
-    /// rather than too little.
+    /// The remaining time, in milliseconds. The leader measures it with its own clock. Other nodes report the last value recorded
+    /// in the log, which may be too high.
     pub remaining_ms: u64,
-    /// How often it was kept alive.
+    /// The number of times the lease was renewed.
     pub renewals: u64,
-    /// Its keys, if they were asked for; as many as fit an answer.
+    /// The attached keys, if requested, up to the size limit of a response.
     pub keys: Vec<Bytes>,
-    /// How many keys it has.
+    /// The number of attached keys.
     pub key_count: u64,
 }
 
 impl KvLease {
-    /// A lease of which nothing is known but its times.
+    /// Creates a lease description with no keys.
     pub const fn new(id: u64, ttl_ms: u64, remaining_ms: u64, renewals: u64) -> Self {
         Self { id, ttl_ms, remaining_ms, renewals, keys: Vec::new(), key_count: 0 }
     }

@@ -6,55 +6,55 @@ use super::codec::{Field, Item, Options, Source, codec};
 use super::{KeySpan, KvReject, KvTxn, check_key, check_ttl, check_value};
 use crate::{Error, Result};
 
-/// Sets a key, with every choice there is.
+/// A put with all available options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvPut {
     /// The key.
     pub key: Bytes,
-    /// Its new value; `None` keeps the value it has, and the key must exist.
+    /// The new value. `None` keeps the current value and requires the key to exist.
     pub value: Option<Bytes>,
-    /// The lease that the key belongs to afterwards.
+    /// The lease that the key is attached to after the put.
     pub lease: LeaseChoice,
-    /// Whether the outcome carries the record before.
+    /// Whether the outcome includes the previous record.
     pub prev: bool,
 }
 
-/// Which lease a key belongs to after a put.
+/// The lease that a key is attached to after a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum LeaseChoice {
-    /// None: the key is detached from the lease it had.
+    /// No lease. The key is detached from its current lease, if any.
     #[default]
     None,
-    /// The one it has; the key must exist.
+    /// Keeps the current lease. The key must exist.
     Keep,
-    /// This one, which must exist before the command.
+    /// Attaches the key to this lease, which must exist before the command runs.
     Attach(u64),
-    /// A new one of this many milliseconds that the key has to itself: it ends with the key, or when the key is put
-    /// without it.
+    /// Creates a lease for this key alone, with this time to live in milliseconds. The lease is removed when the key is deleted
+    /// or is put without it.
     Ttl(u64),
 }
 
 impl KvPut {
-    /// Sets `key` to `value`, without a lease and without the record before.
+    /// Creates a put that sets `key` to `value`, with no lease and without returning the previous record.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self { key: key.into(), value: Some(value.into()), lease: LeaseChoice::None, prev: false }
     }
 
-    /// Leaves the value as it is, for a change of the lease.
+    /// Creates a put that keeps the current value, in order to change only the lease.
     pub fn keep_value(key: impl Into<Bytes>) -> Self {
         Self { key: key.into(), value: None, lease: LeaseChoice::None, prev: false }
     }
 
-    /// With this lease.
+    /// Sets the lease.
     #[must_use]
     pub fn lease(mut self, lease: LeaseChoice) -> Self {
         self.lease = lease;
         self
     }
 
-    /// With the record before in the outcome.
+    /// Requests the previous record in the outcome.
     #[must_use]
     pub fn prev(mut self) -> Self {
         self.prev = true;
@@ -109,26 +109,26 @@ impl Field for KvPut {
     }
 }
 
-/// Removes the keys of a range.
+/// Deletes the keys in a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvDelete {
-    /// Which keys.
+    /// The range of keys.
     pub span: KeySpan,
-    /// Whether the outcome carries the records that were removed.
+    /// Whether the outcome includes the deleted records.
     pub prev: bool,
-    /// Whether other deletes of the same transaction that say so too may name the same keys; the first one removes them.
-    /// Members of versions before this option stop at it.
+    /// Whether this delete may overlap other deletes in the same transaction that also set this option. The first of them deletes
+    /// the shared keys. Requires a [feature level](super::KvCommand::feature_level) that includes this option.
     pub may_overlap: bool,
 }
 
 impl KvDelete {
-    /// Removes the keys of `span`; `prev` asks for the records that were there.
+    /// Creates a delete for the keys in `span`. `prev` requests the deleted records.
     pub const fn new(span: KeySpan, prev: bool) -> Self {
         Self { span, prev, may_overlap: false }
     }
 
-    /// Lets other such deletes of the same transaction name the same keys.
+    /// Allows this delete to overlap other deletes in the same transaction that also allow it.
     #[must_use]
     pub const fn may_overlap(mut self) -> Self {
         self.may_overlap = true;
@@ -138,34 +138,36 @@ impl KvDelete {
 
 codec! { struct KvDelete { span, [prev, may_overlap] } }
 
-/// Asks for the records of a range, a page at a time.
+/// A paginated read of the records in a range.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KvRange {
-    /// Which keys.
+    /// The range of keys.
     pub span: KeySpan,
-    /// The last key of the page before: this one begins behind it, in the order asked for.
+    /// The last key of the previous page. This page starts after it, in the requested order.
     pub after: Option<Bytes>,
-    /// The most records of a page; 0: the server's page of 1,000. A page also ends, with `more` set, once its records
+    /// The maximum number of records per page, or 0 for the default of 1,000. A page also ends, with `more` set, when its records
     /// reach 1 MiB.
     pub limit: u32,
-    /// From the last key down.
+    /// Returns the keys in descending order.
     pub reverse: bool,
-    /// Leaves the values empty.
+    /// Returns records with empty values.
     pub keys_only: bool,
-    /// Only counts the keys, all of them: there are no pages.
+    /// Returns only the total number of keys in the range, without pagination.
     pub count_only: bool,
-    /// The revision to read at, as far as history is kept; 0: now. Not in a transaction.
+    /// The revision to read at, which must be within the retained history, or 0 for the current one. Must be 0 in a transaction.
     pub revision: u64,
-    /// Also counts all keys of the range, at the same point in time as the records.
+    /// Also returns the total number of keys in the range, counted at the same point in time as the records.
     pub with_count: bool,
-    /// Ends no page by the bytes of its records. For callers in the same process: a message cannot carry any number of bytes. In a
-    /// transaction, such pages and all nested ones end once they together reach [`MAX_PREV_BYTES`](super::MAX_PREV_BYTES).
+    /// Disables the 1 MiB limit on a page. This is meant for in-process callers, because network messages have a size limit. In a
+    /// transaction, these pages and all nested ones end when their combined size reaches
+    /// [`MAX_PREV_BYTES`](super::MAX_PREV_BYTES).
     pub whole: bool,
 }
 
 impl KvRange {
-    /// The first page of `span`, ascending, of the server's size; set the fields for anything else.
+    /// Creates a read of the first page of `span`, in ascending order and with the default page size. Set the fields for other
+    /// options.
     pub fn new(span: KeySpan) -> Self {
         Self { span, ..Self::default() }
     }
@@ -214,18 +216,18 @@ impl Field for KvRange {
     }
 }
 
-/// One step of a transaction.
+/// One operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvOp {
     /// Sets a key.
     Put(KvPut),
-    /// Removes keys.
+    /// Deletes keys.
     Delete(KvDelete),
-    /// Reads records as the steps before it have left them.
+    /// Reads records, including the effects of earlier operations in the transaction.
     Range(KvRange),
-    /// A transaction in this one. The comparisons of all of them are decided before anything is written. Members of versions
-    /// before this kind stop at it.
+    /// A nested transaction. The comparisons at all levels are evaluated before anything is written. Requires a
+    /// [feature level](super::KvCommand::feature_level) that includes nested transactions.
     Txn(KvTxn),
 }
 

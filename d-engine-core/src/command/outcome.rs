@@ -6,174 +6,175 @@ use super::codec::{self, Item, codec};
 use super::{KvRecord, KvReject};
 use crate::Result;
 
-/// The result of one applied command, equal on every replica. `revision` is the store's revision after the command; a
-/// command that changed nothing leaves it as it was.
+/// The result of one applied command, which is identical on every replica. `revision` is the store's revision after the command.
+/// A command that changes nothing does not advance it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvOutcome {
     /// The key was set.
     Put {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
     },
-    /// The key does not exist any more.
+    /// The key was deleted, or did not exist.
     Deleted {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// Whether it existed before.
+        /// Whether the key existed.
         existed: bool,
     },
-    /// A compare-and-swap was decided.
+    /// The result of a compare-and-swap.
     Cas {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
         /// Whether the key had the expected value, and was changed.
         succeeded: bool,
-        /// On failure the value that the key has instead, `None` if it does not exist; always `None` on success.
+        /// On failure, the key's current value, or `None` if it does not exist. Always `None` on success.
         current: Option<Bytes>,
     },
-    /// The command was refused and changed nothing.
+    /// The command was rejected and changed nothing.
     Rejected(KvReject),
-    /// What one command with choices did: the answer to `PutWith` and `DeleteRange`.
+    /// The result of a `PutWith` or `DeleteRange` command.
     Done {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// What it did.
+        /// The result of the operation.
         result: KvOpResult,
     },
-    /// A transaction was decided and carried out.
+    /// The result of a transaction.
     Txn {
-        /// The store's revision afterwards; all changes of the transaction have it.
+        /// The store's revision after the transaction. All of its changes share this revision.
         revision: u64,
-        /// Whether every comparison held, so that `then` was carried out.
+        /// Whether all comparisons succeeded, in which case `then` was executed.
         succeeded: bool,
-        /// What the operations did, in their order.
+        /// The results of the executed operations, in order.
         results: Vec<KvOpResult>,
     },
-    /// A lease has begun.
+    /// A lease was created.
     LeaseGranted {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// Its id.
+        /// The lease id.
         id: u64,
-        /// How long it lasts, in milliseconds.
+        /// The time to live, in milliseconds.
         ttl_ms: u64,
     },
-    /// Leases have ended: the answer to `LeaseRevoke` and `LeaseExpire`.
+    /// The result of a `LeaseRevoke` or `LeaseExpire` command.
     LeasesEnded {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// How many leases have ended.
+        /// The number of leases removed.
         leases: u64,
-        /// How many keys went with them.
+        /// The number of keys deleted with them.
         keys: u64,
     },
     /// Leases were renewed.
     LeasesKept {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// For each lease named, in order, how long it lasts from now on, in milliseconds; 0: it does not exist any more.
+        /// The new time to live of each requested lease, in milliseconds and in request order. 0 means that the lease no longer
+        /// exists.
         ttls_ms: Vec<u64>,
     },
-    /// The times left of leases were written down.
+    /// The remaining times of leases were recorded.
     LeasesNoted {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// How many of those named were as the leader had seen them.
+        /// The number of listed leases that were unchanged since the leader observed them.
         leases: u64,
     },
-    /// A session is open.
+    /// A session was opened.
     SessionOpened {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// Its id.
+        /// The session id.
         session: u64,
-        /// How many numbers, from the lowest unanswered on, may be in use at once.
+        /// How many sequence numbers may be in use at once, starting from the lowest unacknowledged one.
         window: u64,
     },
-    /// The session does not exist any more.
+    /// The session was closed, or did not exist.
     SessionClosed {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
-        /// Whether it existed before.
+        /// Whether the session existed.
         existed: bool,
     },
-    /// The limit of sessions was set.
+    /// The session limit was set.
     SessionLimitSet {
-        /// The store's revision afterwards.
+        /// The store's revision after the command.
         revision: u64,
         /// The limit.
         limit: u32,
-        /// How many sessions had to go for it.
+        /// The number of sessions evicted to meet the limit.
         evicted: u64,
     },
-    /// The access settings are as asked for.
+    /// The access control settings were updated.
     AccessChanged {
-        /// The store's revision, which such a change leaves as it was.
+        /// The store's revision, which this command does not advance.
         revision: u64,
-        /// Whether the command has made its user, with the secrets in it.
+        /// Whether the command created the user, with the secrets that it carried.
         created: bool,
     },
-    /// The URLs of a member are recorded.
+    /// A member's URLs were recorded.
     Advertised {
         /// The store's revision.
         revision: u64,
     },
-    /// History is kept as asked for: the answer to `HistoryLimit` and `Compact`.
+    /// The result of a `HistoryLimit` or `Compact` command.
     HistoryKept {
-        /// The store's revision, which such a change leaves as it was.
+        /// The store's revision, which this command does not advance.
         revision: u64,
-        /// For how long, in milliseconds; 0: until it is compacted; `None`: none is kept.
+        /// The retention time in milliseconds. 0 means until compacted, and `None` means that history is off.
         keep_ms: Option<u64>,
-        /// The first revision that can be read; 0: no history is kept.
+        /// The oldest readable revision, or 0 if history is off.
         first_revision: u64,
     },
 }
 
-/// What one operation did.
+/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvOpResult {
     /// The key was set.
     Put {
-        /// The lease that the key belongs to now; 0: none.
+        /// The lease that the key is now attached to, or 0 for none.
         lease: u64,
-        /// The record before, if it was asked for and there was one.
+        /// The previous record, if it was requested and the key existed.
         prev: Option<KvRecord>,
     },
-    /// The keys were removed.
+    /// The keys were deleted.
     Deleted {
-        /// How many there were.
+        /// The number of keys deleted.
         deleted: u64,
-        /// Their records, if they were asked for, in key order.
+        /// The deleted records in key order, if they were requested.
         prev: Vec<KvRecord>,
     },
     /// Records were read.
     Range {
-        /// The records in the order asked for.
+        /// The records, in the requested order.
         records: Vec<KvRecord>,
-        /// Whether the range has further records behind the last one.
+        /// Whether the range has more records after this page.
         more: bool,
     },
     /// Keys were counted.
     Count {
-        /// How many there are.
+        /// The number of keys in the range.
         count: u64,
     },
-    /// Records were read, and all keys of the range counted.
+    /// Records were read, and all keys in the range were counted.
     Counted {
-        /// The records in the order asked for.
+        /// The records, in the requested order.
         records: Vec<KvRecord>,
-        /// Whether the range has further records behind the last one.
+        /// Whether the range has more records after this page.
         more: bool,
-        /// How many keys the range has.
+        /// The number of keys in the range.
         count: u64,
     },
-    /// A transaction in the transaction was decided and carried out.
+    /// The result of a nested transaction.
     Txn {
-        /// Whether every comparison held, so that `then` was carried out.
+        /// Whether all comparisons succeeded, in which case `then` was executed.
         succeeded: bool,
-        /// What the operations did, in their order.
+        /// The results of the executed operations, in order.
         results: Vec<KvOpResult>,
     },
 }
@@ -200,30 +201,30 @@ codec! { enum KvOutcome "{} of kind" {
 } }
 
 impl KvOutcome {
-    /// Versioned bytes: the envelope of a command (see [`KvCommand::encode`](super::KvCommand::encode)) with the fields in
-    /// the order of their declaration; a rejection has a code byte in front of its fields, a result of an operation one for
-    /// its kind (1 put, 2 deleted, 3 range, 4 count, 5 counted range, 6 transaction).
+    /// Encodes the outcome: the command envelope (see [`KvCommand::encode`](super::KvCommand::encode)), then the fields in
+    /// declaration order. A rejection starts with a code byte. An operation result starts with a kind byte (1 put, 2 deleted, 3
+    /// range, 4 count, 5 counted range, 6 transaction).
     pub fn encode(&self) -> Bytes {
         codec::encode(self)
     }
 
-    /// Appends the bytes of [`encode`](KvOutcome::encode).
+    /// Appends the output of [`encode`](KvOutcome::encode) to `out`.
     pub fn append_to(&self, out: &mut Vec<u8>) {
         codec::append(self, out);
     }
 
-    /// Reads what [`encode`](KvOutcome::encode) wrote; copies `bytes` once.
+    /// Decodes the output of [`encode`](KvOutcome::encode), copying `bytes` once.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         Self::decode_bytes(Bytes::copy_from_slice(bytes))
     }
 
-    /// [`decode`](KvOutcome::decode), with values that are slices of `bytes`.
+    /// Like [`decode`](KvOutcome::decode), but values are slices of `bytes`.
     ///
     /// # Errors
-    /// As [`decode`](KvOutcome::decode).
+    /// The same as for [`decode`](KvOutcome::decode).
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         codec::decode(&bytes, SUBJECT)
     }

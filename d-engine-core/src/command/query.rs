@@ -6,135 +6,136 @@ use super::codec::{self, ENVELOPE_LEN, Tagged as _, codec};
 use super::{AccessRole, AccessUser, KvLease, KvRange, KvRecord, KvReject};
 use crate::Result;
 
-/// A question, answered at one point in time by `StateMachine::read_at`.
+/// A read-only query, which `StateMachine::read_at` evaluates at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvQuery {
-    /// One record.
+    /// Reads one record.
     Get {
         /// Its key.
         key: Bytes,
     },
-    /// The records of a range of keys, a page at a time, or their number.
+    /// Reads a page of the records in a range, or counts them.
     Range(KvRange),
-    /// The digest of the whole state.
+    /// Computes the digest of the whole state.
     Digest,
-    /// One lease.
+    /// Reads one lease.
     Lease {
-        /// Its id.
+        /// The lease id.
         id: u64,
-        /// Whether its keys are asked for.
+        /// Whether to return the lease's keys.
         keys: bool,
     },
-    /// The ids of leases in ascending order, a page at a time.
+    /// Lists a page of lease ids in ascending order.
     Leases {
-        /// The last id of the page before; 0 at first.
+        /// The last id of the previous page, or 0 for the first page.
         after: u64,
-        /// The most ids of a page; 0: the server's page of 1,000.
+        /// The maximum number of ids per page, or 0 for the default of 1,000.
         limit: u32,
     },
-    /// Who may do what.
+    /// Reads the access control settings.
     Access,
-    /// How long history is kept, and from where on.
+    /// Reads the history retention time and the oldest readable revision.
     History,
-    /// Where a member serves the etcd API.
+    /// Reads the URLs at which a member serves the etcd API.
     Advertised {
         /// The member.
         node: u64,
     },
 }
 
-/// The answer to a [`KvQuery`]; `revision` is the store's at the point in time of the answer.
+/// The response to a [`KvQuery`]. `revision` is the store's revision when the query was evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvAnswer {
-    /// To [`KvQuery::Get`].
+    /// The response to [`KvQuery::Get`].
     Get {
         /// The record, if the key exists.
         record: Option<KvRecord>,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Range`].
+    /// The response to [`KvQuery::Range`].
     Range {
-        /// The records in the order asked for.
+        /// The records, in the requested order.
         records: Vec<KvRecord>,
-        /// Whether the range has further records behind the last one.
+        /// Whether the range has more records after this page.
         more: bool,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Digest`].
+    /// The response to [`KvQuery::Digest`].
     Digest {
-        /// SHA-256 over the user-visible state, equal on every backend and replica for the same state.
+        /// The SHA-256 of the user-visible state. The same state has the same digest on every backend and replica.
         digest: [u8; 32],
-        /// How many keys there are.
+        /// The number of keys.
         keys: u64,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Range`] with `count_only`.
+    /// The response to [`KvQuery::Range`] with `count_only`.
     Count {
-        /// How many keys there are in the range.
+        /// The number of keys in the range.
         count: u64,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Lease`].
+    /// The response to [`KvQuery::Lease`].
     Lease {
         /// The lease, if it exists.
         lease: Option<KvLease>,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Leases`].
+    /// The response to [`KvQuery::Leases`].
     Leases {
         /// The ids.
         ids: Vec<u64>,
-        /// Whether there are further ones behind the last.
+        /// Whether there are more leases after this page.
         more: bool,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Access`].
+    /// The response to [`KvQuery::Access`].
     Access {
         /// Whether access control is on.
         is_on: bool,
-        /// All users by name, without their secrets.
+        /// All users, sorted by name and without their secrets.
         users: Vec<AccessUser>,
-        /// All roles by name.
+        /// All roles, sorted by name.
         roles: Vec<AccessRole>,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Range`] with `with_count`.
+    /// The response to [`KvQuery::Range`] with `with_count`.
     Counted {
-        /// The records in the order asked for.
+        /// The records, in the requested order.
         records: Vec<KvRecord>,
-        /// Whether the range has further records behind the last one.
+        /// Whether the range has more records after this page.
         more: bool,
-        /// How many keys the range has.
+        /// The number of keys in the range.
         count: u64,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::History`].
+    /// The response to [`KvQuery::History`].
     History {
-        /// How long it is kept, in milliseconds; 0: until a command removes it; `None`: it is not kept.
+        /// The retention time in milliseconds. 0 means until compacted, and `None` means that history is off.
         keep_ms: Option<u64>,
-        /// The first revision that can be read; 0: no history is kept.
+        /// The oldest readable revision, or 0 if history is off.
         first_revision: u64,
-        /// The changes of later revisions are kept; 0: all since the store was empty, or no history is kept.
+        /// The revision after which all changes are retained. 0 if all changes since the store was empty are retained, or if
+        /// history is off.
         compacted: u64,
         /// The store's revision.
         revision: u64,
     },
-    /// To [`KvQuery::Advertised`].
+    /// The response to [`KvQuery::Advertised`].
     Advertised {
-        /// URLs, separated by commas; empty: none.
+        /// Comma-separated URLs, or empty if there are none.
         urls: Bytes,
     },
-    /// To a query that asks for what cannot be.
+    /// The query was rejected.
     Rejected(KvReject),
 }
 
@@ -167,60 +168,79 @@ codec! { enum KvAnswer "{} of kind" {
 } }
 
 impl KvQuery {
-    /// Versioned bytes: the envelope of a command (see [`KvCommand::encode`](super::KvCommand::encode)) with the fields
-    /// `key` (get, tag 1), `start end? limit u32 options u8 after revision` (range, tag 2; option bit 0 is reverse, bit 1 keys
-    /// only, bit 2 count only, bit 3 says that `after` is there, bit 4 that `revision` is, bit 5 is with count, bit 6 whole),
-    /// none (digest, tag 3), `id u64 keys u8` (lease, tag 4), `after u64 limit u32` (leases, tag 5) or none (access, tag 6;
-    /// history, tag 7); `node u64` (advertised, tag 8).
+    /// Encodes the query: the command envelope (see [`KvCommand::encode`](super::KvCommand::encode)), then these fields:
+    ///
+    /// | Tag | Query | Fields |
+    /// |---|---|---|
+    /// | 1 | get | `key` |
+    /// | 2 | range | `start end? limit u32 options u8 after revision` |
+    /// | 3 | digest | none |
+    /// | 4 | lease | `id u64 keys u8` |
+    /// | 5 | leases | `after u64 limit u32` |
+    /// | 6 | access | none |
+    /// | 7 | history | none |
+    /// | 8 | advertised | `node u64` |
+    ///
+    /// The option bits of a range are: 0 reverse, 1 keys only, 2 count only, 3 `after` is present, 4 `revision` is present, 5
+    /// with count, 6 whole.
     pub fn encode(&self) -> Bytes {
         codec::encode(self)
     }
 
-    /// Bytes that [`encode`](KvQuery::encode) gives.
+    /// Returns the length of the output of [`encode`](KvQuery::encode), in bytes.
     pub fn encoded_len(&self) -> usize {
         ENVELOPE_LEN + self.fields_len()
     }
 
-    /// Reads what [`encode`](KvQuery::encode) wrote; copies `bytes` once.
+    /// Decodes the output of [`encode`](KvQuery::encode), copying `bytes` once.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind, flag or option; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version or an unknown kind, flag or option, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         Self::decode_bytes(Bytes::copy_from_slice(bytes))
     }
 
-    /// [`decode`](KvQuery::decode), with keys that are slices of `bytes`.
+    /// Like [`decode`](KvQuery::decode), but keys are slices of `bytes`.
     ///
     /// # Errors
-    /// As [`decode`](KvQuery::decode).
+    /// The same as for [`decode`](KvQuery::decode).
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         codec::decode(&bytes, QUERY)
     }
 }
 
 impl KvAnswer {
-    /// Versioned bytes: the envelope of a command (see [`KvCommand::encode`](super::KvCommand::encode)) with `revision u64
-    /// present u8 record?` (get, tag 1), `revision u64 more u8 count u32 records` (range, tag 2), `revision u64 keys u64
-    /// digest` (digest, tag 3), `revision u64 present u8 lease?` (lease, tag 4), `revision u64 more u8 count u32 ids` (leases,
-    /// tag 5), `revision u64 count u64` (count, tag 6) or `revision u64 on u8 count u32 users count u32 roles` (access, tag 7; a user as in
-    /// [`AccessUser::encode`]); tags 8 to 11 have their fields in the order of `codec!` above. A record is `key value create u64 mod u64 version u64 lease u64`, a
-    /// lease `id u64 ttl u64 remaining u64 renewals u64 keys u64 count u32 keys`.
+    /// Encodes the response: the command envelope (see [`KvCommand::encode`](super::KvCommand::encode)), then these fields:
+    ///
+    /// | Tag | Response | Fields |
+    /// |---|---|---|
+    /// | 1 | get | `revision u64 present u8 record?` |
+    /// | 2 | range | `revision u64 more u8 count u32 records` |
+    /// | 3 | digest | `revision u64 keys u64 digest` |
+    /// | 4 | lease | `revision u64 present u8 lease?` |
+    /// | 5 | leases | `revision u64 more u8 count u32 ids` |
+    /// | 6 | count | `revision u64 count u64` |
+    /// | 7 | access | `revision u64 on u8 count u32 users count u32 roles` |
+    ///
+    /// Tags 8 to 11 encode their fields in the order given by the `codec!` invocation in the source. A record is
+    /// `key value create u64 mod u64 version u64 lease u64`. A lease is
+    /// `id u64 ttl u64 remaining u64 renewals u64 keys u64 count u32 keys`. Users are encoded as in [`AccessUser::encode`].
     pub fn encode(&self) -> Bytes {
         codec::encode(self)
     }
 
-    /// Reads what [`encode`](KvAnswer::encode) wrote; copies `bytes` once.
+    /// Decodes the output of [`encode`](KvAnswer::encode), copying `bytes` once.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         Self::decode_bytes(Bytes::copy_from_slice(bytes))
     }
 
-    /// [`decode`](KvAnswer::decode), with keys and values that are slices of `bytes`.
+    /// Like [`decode`](KvAnswer::decode), but keys and values are slices of `bytes`.
     ///
     /// # Errors
-    /// As [`decode`](KvAnswer::decode).
+    /// The same as for [`decode`](KvAnswer::decode).
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         codec::decode(&bytes, ANSWER)
     }

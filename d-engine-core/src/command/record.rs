@@ -1,29 +1,29 @@
-//! One key with its value and history.
+//! A key with its value and metadata.
 
 use bytes::Bytes;
 
 use super::codec::{Item, codec};
 
-/// One key with its value and history.
+/// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KvRecord {
     /// The key.
     pub key: Bytes,
-    /// Its value; empty in an answer with `keys_only`.
+    /// The value. Empty in the response to a `keys_only` read.
     pub value: Bytes,
     /// The store's revision when the key was created.
     pub create_revision: u64,
     /// The store's revision when the key was last changed.
     pub mod_revision: u64,
-    /// How often the key was set since it was created; the first time is 1.
+    /// The number of times the key has been set since it was created, starting at 1.
     pub version: u64,
-    /// The lease that the key belongs to; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     pub lease: u64,
 }
 
 impl KvRecord {
-    /// A record without a lease; set the field for one.
+    /// Creates a record with no lease. Set the `lease` field to attach one.
     pub fn new(
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,

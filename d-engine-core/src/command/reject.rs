@@ -5,129 +5,131 @@ use bytes::Bytes;
 use super::AccessError;
 use super::codec::codec;
 
-/// Why a command was refused. It has changed nothing; the same command would be refused again while the state is the same.
+/// The reason why a command was rejected. A rejected command changes nothing, and would be rejected again in the same state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvReject {
-    /// The bytes are no command.
-    #[error("the bytes are no key-value command: {why}")]
+    /// The command is malformed.
+    #[error("malformed key-value command: {why}")]
     Malformed {
-        /// What does not fit.
+        /// What is wrong with the command.
         why: String,
     },
-    /// A key has at least one byte.
-    #[error("the key is empty; a key has at least one byte")]
+    /// The key is empty.
+    #[error("the key is empty; a key must be at least one byte long")]
     EmptyKey,
     /// The key is longer than [`MAX_KEY_LEN`](super::MAX_KEY_LEN).
-    #[error("the key has {len} bytes; a key has at most {limit}")]
+    #[error("the key is {len} bytes long; the maximum is {limit}")]
     KeyTooLarge {
         /// Its length in bytes.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length allowed.
         limit: u64,
     },
     /// A value is longer than the server accepts.
-    #[error("the value has {len} bytes; this server accepts at most {limit}")]
+    #[error("the value is {len} bytes long; the maximum on this server is {limit}")]
     ValueTooLarge {
         /// Its length in bytes.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length allowed.
         limit: u64,
     },
-    /// A list of a transaction is longer than [`MAX_TXN_OPS`](super::MAX_TXN_OPS).
-    #[error("the transaction has a list of {len} items; a list has at most {limit}")]
+    /// A transaction has more than [`MAX_TXN_OPS`](super::MAX_TXN_OPS) comparisons, or more than that many operations in one
+    /// branch.
+    #[error("the transaction has {len} comparisons or operations in one list; the maximum is {limit}")]
     TxnTooLarge {
         /// Its length.
         len: u64,
-        /// The longest that is allowed.
+        /// The maximum length allowed.
         limit: u64,
     },
     /// A transaction would write a key twice.
-    #[error("the transaction writes a key twice: {}; put the writes into two transactions", .key.escape_ascii())]
+    #[error("the transaction writes a key twice: {}; use a separate transaction for each write", .key.escape_ascii())]
     DuplicateKey {
         /// The key.
         key: Bytes,
     },
-    /// Value or lease of a key were to be kept, and there is no such key.
-    #[error("the key {} does not exist, so nothing of it can be kept", .key.escape_ascii())]
+    /// A put asked to keep the value or lease of a key that does not exist.
+    #[error("cannot keep the value or lease of key {}: the key does not exist", .key.escape_ascii())]
     KeyNotFound {
         /// The key.
         key: Bytes,
     },
-    /// The lease does not exist: it was never granted, has ended, or was revoked.
-    #[error("lease {id} does not exist; it has ended, or never began")]
+    /// The lease does not exist: it expired, was revoked, or was never granted.
+    #[error("lease {id} does not exist; it expired, was revoked, or was never granted")]
     LeaseNotFound {
         /// The lease.
         id: u64,
     },
-    /// The id asked for is in use.
-    #[error("lease {id} exists already; choose another id, or 0 to have one chosen")]
+    /// The requested lease id is already in use.
+    #[error("lease {id} already exists; choose another id, or pass 0 to have one assigned")]
     LeaseExists {
         /// The lease.
         id: u64,
     },
-    /// A lease cannot have this time to live.
-    #[error("a lease of {ttl_ms} ms is not possible; it lasts from 1 to {limit_ms} ms")]
+    /// The time to live is out of range.
+    #[error("invalid lease TTL of {ttl_ms} ms; it must be between 1 and {limit_ms} ms")]
     InvalidTtl {
-        /// Milliseconds asked for.
+        /// The requested time to live, in milliseconds.
         ttl_ms: u64,
-        /// The most milliseconds that are allowed.
+        /// The maximum time to live, in milliseconds.
         limit_ms: u64,
     },
-    /// The command names more leases than [`MAX_LEASES`](super::MAX_LEASES).
-    #[error("the command names {len} leases; at most {limit} are allowed")]
+    /// The command lists more than [`MAX_LEASES`](super::MAX_LEASES) leases.
+    #[error("the command lists {len} leases; the maximum is {limit}")]
     TooManyLeases {
-        /// How many it names.
+        /// The number of leases in the command.
         len: u64,
-        /// The most that are allowed.
+        /// The maximum number allowed.
         limit: u64,
     },
-    /// The session was closed, evicted, or never opened; whether earlier commands of it were applied is not known any more.
-    #[error("session {session} does not exist any more; open a new one")]
+    /// The session was closed, evicted or never opened. It is no longer known whether its earlier commands were applied.
+    #[error("session {session} no longer exists; open a new one")]
     SessionExpired {
         /// The session.
         session: u64,
     },
-    /// The command's number is not one that may come now.
+    /// The command's sequence number is outside the session's window.
     #[error(
-        "number {sequence} of the session is outside of its window, which is {lowest} to {highest}; below it the result is \
-         not kept any more, above it earlier results must be acknowledged first"
+        "sequence number {sequence} is outside the session's window of {lowest} to {highest}; results \
+         below the window are no longer stored, and numbers above it require earlier results to be \
+         acknowledged first"
     )]
     OutOfWindow {
-        /// The command's number.
+        /// The command's sequence number.
         sequence: u64,
-        /// The lowest number that may come.
+        /// The lowest acceptable sequence number.
         lowest: u64,
-        /// The highest number that may come.
+        /// The highest acceptable sequence number.
         highest: u64,
     },
-    /// The earlier records that the outcome were to carry are too large together.
-    #[error("the earlier records have more than {limit} bytes; leave them out or name fewer keys")]
+    /// The previous records requested in the outcome exceed the size limit.
+    #[error("the previous records exceed {limit} bytes; do not request them, or select fewer keys")]
     ResultTooLarge {
-        /// The most bytes that are allowed.
+        /// The maximum total size, in bytes.
         limit: u64,
     },
-    /// The access settings cannot be changed like this.
+    /// The change to the access control settings is not allowed.
     #[error(transparent)]
     Access(AccessError),
-    /// The revision cannot be read any more, or is compacted already.
-    #[error("revision {revision} is not kept any more; the first one that can be read is {first_revision}")]
+    /// The revision is no longer readable, or has already been compacted.
+    #[error("revision {revision} has been compacted; the oldest readable revision is {first_revision}")]
     Compacted {
-        /// The revision that was asked for.
+        /// The requested revision.
         revision: u64,
-        /// The first one that can be read.
+        /// The oldest readable revision.
         first_revision: u64,
     },
-    /// The revision is still to come.
-    #[error("revision {revision} is still to come; the store is at revision {current}")]
+    /// The revision is in the future.
+    #[error("revision {revision} is in the future; the store is at revision {current}")]
     FutureRevision {
-        /// The revision that was asked for.
+        /// The requested revision.
         revision: u64,
-        /// The store's.
+        /// The store's current revision.
         current: u64,
     },
-    /// Earlier revisions cannot be read, because no history is kept.
-    #[error("no history is kept, so only the present can be read; turn it on: d-engine history on")]
+    /// Past revisions cannot be read because history is off.
+    #[error("history is off, so only the current revision can be read; to turn it on, run: d-engine history on")]
     NoHistory,
 }
 

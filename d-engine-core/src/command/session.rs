@@ -7,17 +7,17 @@ use super::{KvCommand, SUBJECT};
 use crate::codec::Reader;
 use crate::{Error, Result};
 
-/// Makes a command one that is applied once, however often it is proposed.
+/// Identifies a command within a session, so that it is applied only once even if it is proposed repeatedly.
 ///
-/// The client numbers its commands from 1. A number may be used again only for the same command. The machine keeps results
-/// from `lowest` on, within a window; what it has kept it answers again instead of applying the command again.
+/// The client numbers its commands from 1 and may reuse a number only to retry the same command. The state machine stores a
+/// window of results starting at `lowest`, and returns the stored result for a retry instead of applying the command again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SessionHeader {
-    /// The session: the id that opening it gave.
+    /// The id returned when the session was opened.
     pub session: u64,
-    /// The command's number in the session.
+    /// The command's sequence number within the session.
     pub sequence: u64,
-    /// The lowest number whose result the client does not have yet; at most `sequence`.
+    /// The lowest sequence number whose result the client has not received yet. Must not exceed `sequence`.
     pub lowest: u64,
 }
 
@@ -26,10 +26,10 @@ impl SessionHeader {
     /// The flag that says that a header stands in front of the fields.
     const FLAG: u8 = 1;
 
-    /// Puts this header into an encoded command, in place of the one that it may have.
+    /// Inserts this header into an encoded command, replacing any existing header.
     ///
     /// # Errors
-    /// As [`KvRequest::decode_bytes`], for as much of the bytes as is looked at: version, flags and header.
+    /// The same as for [`KvRequest::decode_bytes`], but only the version, flags and header are checked.
     pub fn attach(self, command: &[u8]) -> Result<Bytes> {
         let (flags, tag, mut reader) = open(command, SUBJECT, Self::FLAG)?;
         if flags & Self::FLAG != 0 {
@@ -56,10 +56,10 @@ impl SessionHeader {
         Ok(header)
     }
 
-    /// Checks the numbers.
+    /// Checks that the sequence numbers are valid.
     ///
     /// # Errors
-    /// `Corrupt`: no state machine reads a command with this header.
+    /// Returns `Corrupt` if they are not. A state machine cannot decode a command with such a header.
     pub fn check(self) -> Result<()> {
         if self.sequence > 0 && (1..=self.sequence).contains(&self.lowest) {
             return Ok(());
@@ -71,24 +71,24 @@ impl SessionHeader {
     }
 }
 
-/// A command and the session that it belongs to, if any: what an entry of the log carries.
+/// A command with an optional session header. This is the payload of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvRequest {
-    /// Its place in a session.
+    /// The session header, if the command belongs to a session.
     pub session: Option<SessionHeader>,
-    /// What it does.
+    /// The command.
     pub command: KvCommand,
 }
 
 impl KvRequest {
-    /// A request; without a session it is applied as often as it is proposed.
+    /// Creates a request. Without a session, the command is applied each time it is proposed.
     pub const fn new(command: KvCommand, session: Option<SessionHeader>) -> Self {
         Self { session, command }
     }
 
-    /// The bytes to propose: those of [`KvCommand::encode`], with flag bit 0 and `session u64 sequence u64 lowest u64` in
-    /// front of the fields if there is a session.
+    /// Encodes the request for proposal, like [`KvCommand::encode`]. With a session, flag bit 0 is set and
+    /// `session u64 sequence u64 lowest u64` precedes the fields.
     pub fn encode(&self) -> Bytes {
         let Some(header) = self.session else {
             return self.command.encode();
@@ -99,10 +99,10 @@ impl KvRequest {
         out.into()
     }
 
-    /// Reads what [`encode`](KvRequest::encode) or [`KvCommand::encode`] wrote; keys and values are slices of `bytes`.
+    /// Decodes the output of [`encode`](KvRequest::encode) or [`KvCommand::encode`]. Keys and values are slices of `bytes`.
     ///
     /// # Errors
-    /// As [`KvCommand::decode_bytes`]; also `Corrupt` for numbers that cannot be.
+    /// The same as for [`KvCommand::decode_bytes`]. Also returns `Corrupt` for invalid sequence numbers.
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         let (flags, tag, mut reader) = open(&bytes, SUBJECT, SessionHeader::FLAG)?;
         let session =
@@ -114,12 +114,11 @@ impl KvRequest {
     }
 }
 
-/// A [`KvCommand::Put`] as it lies in the bytes of its request: what is applied most often, read without a reference to
-/// count.
+/// A borrowed view of an encoded [`KvCommand::Put`]. It lets the most common command be read without reference counting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EncodedPut<'a> {
-    /// Its place in a session.
+    /// The session header, if the command belongs to a session.
     pub session: Option<SessionHeader>,
     /// The key.
     pub key: &'a [u8],
@@ -128,8 +127,8 @@ pub struct EncodedPut<'a> {
 }
 
 impl<'a> EncodedPut<'a> {
-    /// Reads what [`KvRequest::encode`] wrote. `None`: another command, or bytes that are none; [`KvRequest::decode_bytes`]
-    /// tells which.
+    /// Parses the output of [`KvRequest::encode`]. Returns `None` for any other command and for malformed bytes; use
+    /// [`KvRequest::decode_bytes`] to distinguish the two.
     pub fn of(bytes: &'a [u8]) -> Option<Self> {
         const PUT: u8 = 1;
         const PLAIN: [u8; ENVELOPE_LEN] = [VERSION, 0, PUT];

@@ -7,12 +7,12 @@ use super::{KvReject, MAX_KEY_LEN};
 use crate::KeyRange;
 use crate::kv_store::prefix_end;
 
-/// `start` ≤ key < `end` in byte order. One key is the range up to the next possible one, `key` + `0x00`.
+/// The keys with `start` ≤ key < `end`, in byte order. A single key is the range from `key` to `key` + `0x00`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct KeySpan {
-    /// The first key; empty: from the first one of all.
+    /// The inclusive start. An empty start means that there is no lower bound.
     pub start: Bytes,
-    /// The end, exclusive; `None`: to the last key.
+    /// The exclusive end, or `None` for no upper bound.
     pub end: Option<Bytes>,
 }
 
@@ -20,12 +20,12 @@ impl KeySpan {
     /// Every key.
     pub const ALL: Self = Self { start: Bytes::new(), end: None };
 
-    /// `start` ≤ key < `end`; `None`: to the last key.
+    /// Creates the span `start` ≤ key < `end`. With `None`, there is no upper bound.
     pub fn new(start: impl Into<Bytes>, end: Option<Bytes>) -> Self {
         Self { start: start.into(), end }
     }
 
-    /// One key.
+    /// Creates a span that contains exactly one key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         let start = key.into();
         let mut end = Vec::with_capacity(start.len() + 1);
@@ -34,42 +34,42 @@ impl KeySpan {
         Self { start, end: Some(end.into()) }
     }
 
-    /// The keys that begin with `prefix`; an empty one: every key.
+    /// Creates the span of all keys that start with `prefix`. An empty prefix matches every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
         let end = prefix_end(&start).map(Bytes::from);
         Self { start, end }
     }
 
-    /// The key, if the span is one key.
+    /// Returns the key if the span contains exactly one key.
     pub fn single_key(&self) -> Option<&Bytes> {
         let end = self.end.as_ref()?;
         (end.len() == self.start.len() + 1 && end.ends_with(&[0]) && end.starts_with(&self.start))
             .then_some(&self.start)
     }
 
-    /// The prefix, if the span is all keys that begin with one.
+    /// Returns the prefix if the span consists of exactly the keys with that prefix.
     pub fn as_prefix(&self) -> Option<&Bytes> {
         (prefix_end(&self.start).as_deref() == self.end.as_deref()).then_some(&self.start)
     }
 
-    /// Whether `key` lies within.
+    /// Returns whether the span contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         *key >= self.start[..] && self.end.as_ref().is_none_or(|end| *key < end[..])
     }
 
-    /// Whether no key can lie within.
+    /// Returns whether the span cannot contain any key.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| self.start >= *end)
     }
 
-    /// Whether some key lies in both.
+    /// Returns whether the two spans have a key in common.
     pub fn overlaps(&self, other: &Self) -> bool {
         let before = |start: &Bytes, end: &Option<Bytes>| end.as_ref().is_none_or(|end| start < end);
         !self.is_empty() && !other.is_empty() && before(&self.start, &other.end) && before(&other.start, &self.end)
     }
 
-    /// The span as a store's range.
+    /// Converts the span to a [`KeyRange`] for a store.
     pub fn as_range(&self) -> KeyRange<'_> {
         match &self.end {
             Some(end) => KeyRange::new(&self.start, end),
@@ -77,10 +77,10 @@ impl KeySpan {
         }
     }
 
-    /// Whether its ends can be keys; one byte more than a key has is the end of a range of one key.
+    /// Checks the length of both bounds. A bound may be one byte longer than the longest key, to allow for single-key spans.
     ///
     /// # Errors
-    /// `KeyTooLarge`.
+    /// Returns `KeyTooLarge` if a bound is too long.
     pub fn check(&self) -> Result<(), KvReject> {
         for bound in [Some(&self.start), self.end.as_ref()].into_iter().flatten() {
             if bound.len() > MAX_KEY_LEN + 1 {

@@ -116,7 +116,7 @@ fn transactions_with_newer_parts_need_feature_level_2() {
 #[test]
 fn rejections_say_what_is_allowed() {
     let text = KvReject::KeyTooLarge { len: 70_000, limit: 65_536 }.to_string();
-    assert_eq!(text, "the key has 70000 bytes; a key has at most 65536");
+    assert_eq!(text, "the key is 70000 bytes long; the maximum is 65536");
 }
 
 fn survives<T: Debug + PartialEq>(value: &T, bytes: &Bytes, decode: fn(Bytes) -> Result<T>) {

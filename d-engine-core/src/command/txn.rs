@@ -6,19 +6,20 @@ use super::codec::{Field, Item, Source, Tagged as _, codec};
 use super::{KeySpan, KvOp, KvReject, MAX_TXN_DEPTH, MAX_TXN_OPS, check_key, check_value};
 use crate::Result;
 
-/// Compares, and two lists of operations of which one is carried out: whole, at one revision, with nothing in between.
+/// A transaction: a list of comparisons that selects one of two branches. The branch is executed atomically, at a single
+/// revision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KvTxn {
-    /// What must hold, all of it. None: it holds.
+    /// The comparisons, all of which must succeed for `then` to run. An empty list succeeds.
     pub compares: Vec<KvCompare>,
-    /// What to do then.
+    /// The operations to execute if all comparisons succeed.
     pub then: Vec<KvOp>,
-    /// What to do otherwise.
+    /// The operations to execute otherwise.
     pub otherwise: Vec<KvOp>,
 }
 
-/// One comparison of a key's record, or of each record of a range, with a constant.
+/// A comparison of a key's record, or of every record in a range, with a constant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvCompare {
@@ -26,18 +27,18 @@ pub struct KvCompare {
     pub key: Bytes,
     /// What is compared.
     pub test: KvTest,
-    /// The range that begins at `key`, if the test must hold for each existing key of one; a range without keys is compared as a
-    /// key that does not exist. Members of versions before this field stop at it.
+    /// If set, a range starting at `key` in which every existing key must pass the test. A range with no keys is treated like a
+    /// missing key. Requires a [feature level](super::KvCommand::feature_level) that includes range comparisons.
     pub range: Option<Box<KeySpan>>,
 }
 
-/// What a comparison looks at. A key that does not exist has the numbers 0, and no value: no comparison of its value holds.
+/// The part of a record that a comparison tests. For a missing key, all numeric fields are 0 and every value comparison fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvTest {
     /// The value, in byte order.
     Value(Relation, Bytes),
-    /// How often the key was set since it was created.
+    /// The number of times the key has been set since it was created.
     Version(Relation, u64),
     /// The revision at which it was created.
     CreateRevision(Relation, u64),
@@ -49,21 +50,21 @@ pub enum KvTest {
     Exists(bool),
 }
 
-/// How what a key has must stand to the constant.
+/// The required relation between a record's field and the constant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
-    /// It is the same.
+    /// The field equals the constant.
     Equal,
-    /// It is another one.
+    /// The field differs from the constant.
     NotEqual,
-    /// It is less.
+    /// The field is less than the constant.
     Less,
-    /// It is greater.
+    /// The field is greater than the constant.
     Greater,
 }
 
 impl Relation {
-    /// Whether `left` stands in this relation to `right`.
+    /// Returns whether this relation holds between `left` and `right`.
     pub fn holds<T: Ord + ?Sized>(self, left: &T, right: &T) -> bool {
         match self {
             Self::Equal => left == right,
@@ -82,17 +83,17 @@ codec! { enum Relation "relation of a comparison of kind" {
 } }
 
 impl KvCompare {
-    /// A comparison.
+    /// Creates a comparison for one key.
     pub fn new(key: impl Into<Bytes>, test: KvTest) -> Self {
         Self { key: key.into(), test, range: None }
     }
 
-    /// A comparison that must hold for each key of `span`.
+    /// Creates a comparison that must succeed for every key in `span`.
     pub fn each(span: KeySpan, test: KvTest) -> Self {
         Self { key: span.start.clone(), test, range: Some(Box::new(span)) }
     }
 
-    /// The keys that it reads.
+    /// Returns the keys that the comparison reads.
     pub fn span(&self) -> KeySpan {
         match &self.range {
             Some(range) => KeySpan::new(self.key.clone(), range.end.clone()),
@@ -157,7 +158,7 @@ codec! { enum KvTest "comparison of a transaction of kind" {
 } }
 
 impl KvTxn {
-    /// A transaction.
+    /// Creates a transaction.
     pub fn new(compares: Vec<KvCompare>, then: Vec<KvOp>, otherwise: Vec<KvOp>) -> Self {
         Self { compares, then, otherwise }
     }

@@ -6,27 +6,27 @@ use super::codec::{self, Field, Item, Source, begin, codec, open};
 use super::{KeySpan, KvRecord, KvReject};
 use crate::Result;
 
-/// Asks for every change of some keys, each once and in order.
+/// A request to watch a range of keys. Every change is delivered once, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct KvWatch {
-    /// Which keys.
+    /// The range of keys.
     pub span: KeySpan,
-    /// The first revision whose changes are wanted; 0: those after the watch begins.
+    /// The first revision to deliver, or 0 to deliver only changes made after the watch starts.
     pub from_revision: u64,
-    /// Whether changes carry the record before.
+    /// Whether events include the previous record.
     pub prev: bool,
-    /// Whether to get progress messages from time to time while nothing changes.
+    /// Whether to send periodic progress messages while nothing changes.
     pub progress: bool,
 }
 
-/// A message to a watcher. Revisions never go back.
+/// A message to a watcher. Revisions never decrease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchMessage {
-    /// The watch has begun: the first message, unless the watch ends at once.
+    /// The watch has started. This is the first message, unless the watch is cancelled immediately.
     Created {
-        /// The store's revision; changes after it, or from the revision that was asked for, follow.
+        /// The store's revision. Events start after it, or at the requested revision.
         revision: u64,
     },
     /// Changes of one revision, in the order in which they were made.
@@ -35,7 +35,7 @@ pub enum WatchMessage {
         revision: u64,
         /// The changes.
         changes: Vec<KvChange>,
-        /// Whether further changes of this revision follow in the next message.
+        /// Whether the next message has more changes from this revision.
         more: bool,
     },
     /// Every change up to this revision has been sent.
@@ -43,32 +43,35 @@ pub enum WatchMessage {
         /// The revision.
         revision: u64,
     },
-    /// The watch has ended: the last message.
+    /// The watch was cancelled. This is the last message.
     Ended(WatchEnd),
 }
 
-/// Why a watch has ended.
+/// The reason why a watch was cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchEnd {
-    /// The changes asked for, or those that were to come next, are not kept any more.
-    #[error("the changes before revision {first_revision} are not kept any more; read the keys and watch from there")]
+    /// The requested changes, or the next ones to deliver, are no longer retained.
+    #[error(
+        "the changes before revision {first_revision} have been compacted; read the keys again, then \
+         watch from the revision of that read"
+    )]
     Compacted {
-        /// The first revision whose changes may still be there.
+        /// The oldest revision whose changes may still be available.
         first_revision: u64,
     },
-    /// The watcher did not take its messages in time.
-    #[error("the watcher took its changes too slowly; watch again from revision {next_revision}")]
+    /// The watcher did not consume its messages fast enough.
+    #[error("the watcher consumed events too slowly; watch again from revision {next_revision}")]
     Slow {
-        /// The revision to go on with; some of its changes may have been sent.
+        /// The revision to resume from. Some of its changes may already have been delivered.
         next_revision: u64,
     },
-    /// The node has stopped serving: it has stopped or failed, or was removed from its cluster.
-    #[error("the node has stopped serving; watch on another one")]
+    /// The node is no longer serving requests, because it stopped, failed or was removed from the cluster.
+    #[error("the node has stopped serving; watch on another node")]
     Stopped,
 }
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvChange {
@@ -76,14 +79,14 @@ pub enum KvChange {
     Put {
         /// The record after the change.
         record: KvRecord,
-        /// The one before, if it was asked for and there was one.
+        /// The previous record, if it was requested and the key existed.
         prev: Option<KvRecord>,
     },
-    /// The key was removed, by a command or with its lease.
+    /// The key was deleted, either by a command or along with its lease.
     Delete {
         /// The key.
         key: Bytes,
-        /// The record that was removed, if it was asked for.
+        /// The deleted record, if it was requested.
         prev: Option<KvRecord>,
     },
 }
@@ -117,31 +120,31 @@ impl Item for KvChange {
 }
 
 impl KvWatch {
-    /// The changes of `span` after the watch begins; set the fields for anything else.
+    /// Creates a watch for future changes in `span`. Set the fields for other options.
     pub const fn new(span: KeySpan) -> Self {
         Self { span, from_revision: 0, prev: false, progress: false }
     }
 
-    /// Whether the watch may be asked for.
+    /// Checks that the request is within the limits.
     ///
     /// # Errors
-    /// The first limit that is broken.
+    /// Returns the first limit that the request violates.
     pub fn check(&self) -> Result<(), KvReject> {
         self.span.check()
     }
 
-    /// Versioned bytes: the envelope of a command with tag 1 and `start end? from u64 options u8`; option bit 0 asks for the
-    /// records before, bit 1 for progress.
+    /// Encodes the request: the command envelope with tag 1, then `start end? from u64 options u8`. Option bit 0 requests
+    /// previous records, and bit 1 requests progress messages.
     pub fn encode(&self) -> Bytes {
         let mut out = begin(WATCH, self.encoded_len());
         self.encode_into(&mut out);
         out.into()
     }
 
-    /// Reads what [`encode`](KvWatch::encode) wrote; keys are slices of `bytes`.
+    /// Decodes the output of [`encode`](KvWatch::encode). Keys are slices of `bytes`.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind, flag or option; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version or an unknown kind, flag or option, and `Corrupt` for malformed bytes.
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         let (_, tag, reader) = open(&bytes, REQUEST, 0)?;
         let mut source = Source::new(&bytes, reader);
@@ -155,16 +158,16 @@ impl KvWatch {
 }
 
 impl WatchMessage {
-    /// Versioned bytes: the envelope of a command with the fields in the order of their declaration; a change has a byte for
-    /// its kind (1 put, 2 delete) and an end one for its cause in front.
+    /// Encodes the message: the command envelope, then the fields in declaration order. A change starts with a kind byte (1 put,
+    /// 2 delete), and a cancellation starts with a byte for its reason.
     pub fn encode(&self) -> Bytes {
         codec::encode(self)
     }
 
-    /// Reads what [`encode`](WatchMessage::encode) wrote; keys and values are slices of `bytes`.
+    /// Decodes the output of [`encode`](WatchMessage::encode). Keys and values are slices of `bytes`.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode_bytes(bytes: Bytes) -> Result<Self> {
         codec::decode(&bytes, MESSAGE)
     }
@@ -179,7 +182,7 @@ impl KvChange {
         }
     }
 
-    /// Bytes of its encoding.
+    /// Returns the encoded length, in bytes.
     pub fn encoded_len(&self) -> usize {
         Field::encoded_len(self)
     }

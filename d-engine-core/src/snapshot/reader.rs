@@ -13,11 +13,11 @@ use super::{
 use crate::codec::Reader;
 use crate::{Error, Result, SnapshotChecksum};
 
-/// Reads a snapshot record by record, as an iterator; holds one block in memory.
+/// An iterator over the records of a snapshot. It keeps one block in memory.
 ///
-/// Each block is verified before its first record is given out; the footer, the digest and the end of the input after
-/// the last record. So the records are the snapshot's only if the iterator ends without an error: what is built from
-/// them must not take effect before. After an error the iterator has ended.
+/// Each block is verified before its first record is returned. The footer, the digest and the end of the input are verified after
+/// the last record. The records are therefore known to be valid only when the iterator finishes without an error, and anything
+/// built from them must not take effect before then. Iteration stops after the first error.
 pub struct SnapshotReader<R> {
     input: R,
     header: SnapshotHeader,
@@ -38,10 +38,10 @@ enum ReaderState {
 }
 
 impl<R: Read> SnapshotReader<R> {
-    /// Reads and verifies the header. The input is read in large pieces and needs no buffer.
+    /// Reads and verifies the header. The input is read in large pieces, so it does not need to be buffered.
     ///
     /// # Errors
-    /// `Corrupt`, `Unsupported` for a newer version, `Io`.
+    /// Returns `Corrupt` for an invalid header, `Unsupported` for a newer version, and `Io` if reading fails.
     pub fn new(mut input: R) -> Result<Self> {
         let header = SnapshotHeader::decode(&read_array(&mut input, 0)?)?;
         Ok(Self {
@@ -57,21 +57,21 @@ impl<R: Read> SnapshotReader<R> {
         })
     }
 
-    /// Which state the snapshot holds.
+    /// Returns the header, which identifies the state in the snapshot.
     pub fn header(&self) -> SnapshotHeader {
         self.header
     }
 
-    /// The verified footer; `None` before the iterator has ended, and after an error.
+    /// Returns the verified footer, or `None` if iteration is unfinished or has failed.
     pub fn footer(&self) -> Option<&SnapshotFooter> {
         (self.state == ReaderState::Complete).then_some(&self.seen)
     }
 
-    /// The next record; `None` once everything has been read and verified. Both slices share the memory of their
-    /// block: copy what is to be kept long.
+    /// Returns the next record, or `None` once everything has been read and verified. The key and value share the memory of their
+    /// block, so copy them if you keep them for long.
     ///
     /// # Errors
-    /// `Corrupt` for damage, a wrong order or an input cut short; `Unsupported` for what a newer version wrote; `Io`.
+    /// Returns `Corrupt` for corrupt, unsorted or truncated input, `Unsupported` for a newer version, and `Io` if reading fails.
     pub fn next_record(&mut self) -> Result<Option<(Bytes, Bytes)>> {
         if self.state != ReaderState::Reading {
             return Ok(None);
@@ -89,7 +89,9 @@ impl<R: Read> SnapshotReader<R> {
         if self.body_records == 0 {
             if !self.body.is_empty() {
                 let left = self.body.len();
-                return Err(self.corrupt(format!("{left} bytes follow the last record of the block before")));
+                return Err(
+                    self.corrupt(format!("{left} unexpected bytes follow the last record of the previous block"))
+                );
             }
             let section = Section::read(&mut self.input, self.position)?;
             if section.kind == KIND_FOOTER {
@@ -99,7 +101,7 @@ impl<R: Read> SnapshotReader<R> {
         }
         let record = self.take_record()?;
         if self.seen.records > 0 && record.0 <= self.last_key {
-            return Err(self.corrupt(format!("record {} is not above the record before it", self.seen.records)));
+            return Err(self.corrupt(format!("record {} is out of key order", self.seen.records)));
         }
         self.last_key = record.0.clone();
         self.body_records -= 1;
@@ -109,7 +111,7 @@ impl<R: Read> SnapshotReader<R> {
 
     fn begin_block(&mut self, section: Section) -> Result<()> {
         if section.records == 0 {
-            return Err(self.corrupt("a block without records"));
+            return Err(self.corrupt("the block has no records"));
         }
         self.digest.update(&section.body);
         self.seen.bytes += section.body.len() as u64;
@@ -139,16 +141,16 @@ impl<R: Read> SnapshotReader<R> {
     fn finish(&mut self, section: &Section) -> Result<()> {
         self.seen.digest = SnapshotChecksum::new(std::mem::take(&mut self.digest).finalize().into());
         if SnapshotFooter::decode(&section.body)? != self.seen {
-            return Err(self.corrupt("the footer does not describe the blocks before it"));
+            return Err(self.corrupt("the footer does not match the blocks"));
         }
         let trailer_at = self.position + u64::from(section.len());
         if decode_trailer(&read_array(&mut self.input, trailer_at)?, trailer_at)? != self.position {
-            return Err(self.corrupt("the trailer points to another footer"));
+            return Err(self.corrupt("the trailer does not point to this footer"));
         }
         let mut extra = [0; 1];
         match read_up_to(&mut self.input, &mut extra)? {
             0 => Ok(()),
-            _ => Err(self.corrupt("bytes follow the trailer")),
+            _ => Err(self.corrupt("unexpected bytes follow the trailer")),
         }
     }
 

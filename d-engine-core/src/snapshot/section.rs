@@ -55,7 +55,8 @@ impl Section {
                 .map_err(|what| Error::corrupt(format!("snapshot block at byte {position}: {what}")))?;
         } else if raw_len != stored_len {
             return Err(Error::corrupt(format!(
-                "snapshot block at byte {position}: two lengths that must be equal differ"
+                "snapshot block at byte {position}: the block is uncompressed, but its stored and raw lengths \
+                 differ"
             )));
         }
         Ok(Self { checksum: sum, kind, records, stored_len, body: body.into() })
@@ -71,17 +72,20 @@ impl Section {
 fn decompress(stored: &[u8], raw_len: u32, records: u32) -> Result<Vec<u8>, String> {
     let limit = BLOCK_LEN_MAX - SECTION_HEADER_LEN;
     if raw_len as usize <= stored.len() || raw_len as usize > limit && records != 1 {
-        return Err(format!("{records} records of {raw_len} bytes are compressed to {}", stored.len()));
+        return Err(format!(
+            "invalid compressed block: {records} records, {raw_len} bytes raw, {} bytes stored",
+            stored.len()
+        ));
     }
     // Before so much is allocated.
     if u64::from(raw_len) > (stored.len() as u64).saturating_mul(LZ4_RATIO_MAX) {
-        return Err(format!("{} bytes of LZ4 are never {raw_len}", stored.len()));
+        return Err(format!("{} bytes of LZ4 cannot decompress to {raw_len} bytes", stored.len()));
     }
     let mut raw = vec![0; raw_len as usize];
     match lz4_flex::block::decompress_into(stored, &mut raw) {
         Ok(len) if len == raw.len() => Ok(raw),
-        Ok(len) => Err(format!("{len} bytes were compressed, not {raw_len}")),
-        Err(error) => Err(format!("it is not LZ4 of {raw_len} bytes: {error}")),
+        Ok(len) => Err(format!("decompressed to {len} bytes, expected {raw_len}")),
+        Err(error) => Err(format!("cannot decompress LZ4 data to {raw_len} bytes: {error}")),
     }
 }
 

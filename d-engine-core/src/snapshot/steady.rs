@@ -7,12 +7,12 @@ use std::io::{self, Write};
 /// takes.
 const UNSYNCED_MAX: usize = 2 << 20;
 
-/// What a data sync makes durable.
+/// An output whose data can be synced to disk.
 pub trait SyncData {
-    /// Makes everything that was written durable.
+    /// Makes all written data durable.
     ///
     /// # Errors
-    /// What the system says; what was written may be lost then.
+    /// Returns the operating system's error. The written data may be lost in that case.
     fn sync_data(&self) -> io::Result<()>;
 }
 
@@ -22,7 +22,7 @@ impl SyncData for File {
     }
 }
 
-/// Passes on what is written, and has it synced every 2 MiB instead of all at once at the end. The last sync is the owner's.
+/// A writer that syncs its output every 2 MiB, to avoid one long fsync at the end. The caller is responsible for the final sync.
 #[derive(Debug)]
 pub struct Steady<W> {
     output: W,
@@ -30,12 +30,12 @@ pub struct Steady<W> {
 }
 
 impl<W> Steady<W> {
-    /// Of `output`, to which nothing has been written that is not durable.
+    /// Wraps `output`, which must have no unsynced data.
     pub fn new(output: W) -> Self {
         Self { output, unsynced: 0 }
     }
 
-    /// The output, with up to 2 MiB that are not synced.
+    /// Returns the output, which may have up to 2 MiB of unsynced data.
     pub fn into_inner(self) -> W {
         self.output
     }

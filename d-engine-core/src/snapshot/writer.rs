@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{Error, Result, SnapshotChecksum};
 
-/// Writes a snapshot record by record; holds one block in memory.
+/// Writes a snapshot one record at a time. It keeps one block in memory.
 ///
-/// After an error the output is incomplete and to be thrown away. Nothing is synced.
+/// After an error, the output is incomplete and must be discarded. The writer never syncs its output.
 pub struct SnapshotWriter<W> {
     output: W,
     position: u64,
@@ -32,7 +32,7 @@ impl<W: Write> SnapshotWriter<W> {
     /// Writes the header.
     ///
     /// # Errors
-    /// `Io`.
+    /// Returns `Io` if writing fails.
     pub fn new(mut output: W, header: SnapshotHeader) -> Result<Self> {
         write_all(&mut output, &header.encode())?;
         Ok(Self {
@@ -48,25 +48,26 @@ impl<W: Write> SnapshotWriter<W> {
         })
     }
 
-    /// How the blocks from here on are stored; as they are, if nothing is said.
+    /// Sets the compression for subsequent blocks. The default is no compression.
     pub fn with_compression(mut self, compression: SnapshotCompression) -> Self {
         self.compression = compression;
         self
     }
 
-    /// Adds a record, whose key is above the one before it in byte order.
+    /// Adds a record. Its key must sort after the previous key in byte order.
     ///
     /// # Errors
-    /// `Invalid` for a key out of order or a record near 4 GiB, and nothing is added; `Io`.
+    /// Returns `Invalid`, and adds nothing, if the key is out of order or the record is close to 4 GiB. Returns `Io` if writing
+    /// fails.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.footer.records > 0 && key.cmp(&self.last_key) != Ordering::Greater {
             let number = self.footer.records;
-            return Err(Error::invalid(format!("snapshot record {number} is not above the record before it")));
+            return Err(Error::invalid(format!("snapshot record {number} is out of key order")));
         }
         let record_len = RECORD_HEADER_LEN as u64 + key.len() as u64 + value.len() as u64;
         if record_len + SECTION_HEADER_LEN as u64 > u64::from(u32::MAX) {
             return Err(Error::invalid(format!(
-                "a snapshot record of {record_len} bytes is beyond the format's 4 GiB"
+                "a snapshot record of {record_len} bytes exceeds the format's limit of 4 GiB"
             )));
         }
         if self.body_records > 0 && SECTION_HEADER_LEN + self.body.len() + record_len as usize > BLOCK_LEN_MAX {
@@ -84,10 +85,10 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(())
     }
 
-    /// Writes the last block and the footer, and gives back the output, which the caller syncs.
+    /// Writes the last block and the footer, and returns the output. The caller must sync it.
     ///
     /// # Errors
-    /// `Io`.
+    /// Returns `Io` if writing fails.
     pub fn finish(mut self) -> Result<(W, SnapshotFooter)> {
         if self.body_records > 0 {
             self.finish_block()?;
@@ -131,8 +132,9 @@ impl<W: Write> SnapshotWriter<W> {
 /// What is stored of `body`, and the flags that say so; `packed` is scratch memory.
 fn pack<'a>(body: &'a [u8], packed: &'a mut Vec<u8>) -> Result<(u8, &'a [u8])> {
     packed.resize(lz4_flex::block::get_maximum_output_size(body.len()), 0);
-    let len = lz4_flex::block::compress_into(body, packed)
-        .map_err(|error| Error::backend(format!("a snapshot block of {} bytes, LZ4: {error}", body.len())))?;
+    let len = lz4_flex::block::compress_into(body, packed).map_err(|error| {
+        Error::backend(format!("compressing a snapshot block of {} bytes with LZ4: {error}", body.len()))
+    })?;
     Ok(if len < body.len() { (FLAG_LZ4, &packed[..len]) } else { (0, body) })
 }
 
@@ -142,19 +144,19 @@ impl<W> std::fmt::Debug for SnapshotWriter<W> {
     }
 }
 
-/// Passes writes on and computes the [`SnapshotChecksum`] of every byte.
+/// A writer that computes the [`SnapshotChecksum`] of everything written through it.
 pub struct ChecksumWriter<W> {
     output: W,
     digest: Sha256,
 }
 
 impl<W> ChecksumWriter<W> {
-    /// A writer in front of `output`.
+    /// Wraps `output`.
     pub fn new(output: W) -> Self {
         Self { output, digest: Sha256::new() }
     }
 
-    /// The output, and the checksum of what was written.
+    /// Returns the output and the checksum of the written bytes.
     pub fn finish(self) -> (W, SnapshotChecksum) {
         (self.output, SnapshotChecksum::new(self.digest.finalize().into()))
     }

@@ -9,8 +9,8 @@ use subtle::ConstantTimeEq as _;
 
 use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, check_user_name};
 
-/// The access settings that a replica has applied, as the checks of requests see them. The state machine changes them, the node's
-/// server asks. While access control is off, asking costs one load.
+/// The access control settings that a replica has applied, used to authorize requests. The state machine updates them and the
+/// node's server reads them. While access control is off, a check costs one atomic load.
 #[derive(Default)]
 pub struct AccessControl {
     /// 0: off. Otherwise another number after each change.
@@ -26,17 +26,17 @@ struct State {
 }
 
 impl AccessControl {
-    /// The version of the settings; 0: access control is off.
+    /// Returns the version of the settings, or 0 if access control is off.
     pub fn version(&self) -> u64 {
         // What goes with it is behind the lock.
         self.version.load(Ordering::Relaxed)
     }
 
-    /// Whose token this is, what that user may do, and the version of the settings in which that holds. While access control
-    /// is off, everybody may do everything.
+    /// Authenticates a token. Returns the current version of the settings and the user's permissions in that version. While
+    /// access control is off, every caller has full access.
     ///
     /// # Errors
-    /// `NoToken`, `WrongToken`.
+    /// Returns `NoToken` if the token is missing and `WrongToken` if it is not valid.
     pub fn authenticate(&self, token: Option<&str>) -> Result<(u64, Arc<Permissions>), AccessError> {
         // The hash is made before the lock is taken.
         let secret = token.map(AccessSecret::of_token);
@@ -57,10 +57,10 @@ impl AccessControl {
         }
     }
 
-    /// [`authenticate`](AccessControl::authenticate) for a caller whose name a certificate has proved.
+    /// Like [`authenticate`](AccessControl::authenticate), for a caller already identified by a certificate.
     ///
     /// # Errors
-    /// `Denied` if there is no such user.
+    /// Returns `Denied` if the user does not exist.
     pub fn permissions_of(&self, user: &str) -> Result<(u64, Arc<Permissions>), AccessError> {
         let state = self.lock();
         match (self.version(), state.users.get(user)) {
@@ -70,7 +70,7 @@ impl AccessControl {
         }
     }
 
-    /// Salt and rounds of a user's password, while access control is on.
+    /// Returns the salt and iteration count of a user's password, if access control is on.
     pub fn password_parameters(&self, user: &str) -> Option<([u8; 32], u32)> {
         self.lock().users.get(user)?.0.iter().find_map(|secret| match secret {
             AccessSecret::Password { salt, rounds, .. } => Some((*salt, *rounds)),
@@ -78,7 +78,7 @@ impl AccessControl {
         })
     }
 
-    /// Replaces the settings. Only a state machine calls this, with what it has applied.
+    /// Replaces the settings. Only a state machine should call this, with the settings that it has applied.
     pub fn set<'a>(&self, is_on: bool, users: impl Iterator<Item = &'a AccessUser>) {
         let prepared = |user: &AccessUser| {
             let permissions = Permissions::new(&user.name, user.rights.clone());
@@ -92,7 +92,7 @@ impl AccessControl {
         state.listeners.iter().for_each(|listener| listener());
     }
 
-    /// Calls `listener` after each change, on the thread that applies: it must not wait.
+    /// Registers `listener` to be called after each change. It runs on the thread that applies entries and must not block.
     pub fn on_change(&self, listener: impl Fn() + Send + Sync + 'static) {
         self.lock().listeners.push(Box::new(listener));
     }

@@ -6,38 +6,38 @@ use super::super::codec::codec;
 use super::super::{KeySpan, KvReject};
 use super::permissions::shown;
 
-/// Why a request is refused by access control, or a change of its settings. It holds no secret.
+/// The reason why access control rejected a request or a change to its settings. It never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessError {
     /// Access control is on, and the request has no token.
     NoToken,
-    /// The token is not, or no longer, that of a user.
+    /// The token is not valid for any user, or is no longer valid.
     WrongToken {
-        /// The user that it names; empty if it is no token at all.
+        /// The user named in the token, or empty if the token is malformed.
         user: String,
     },
-    /// The user may not do this.
+    /// The user lacks the required permission.
     Denied {
         /// The user.
         user: String,
-        /// What the request takes.
+        /// The permission that the request requires.
         needed: String,
-        /// What the user has.
+        /// The permissions that the user has.
         has: String,
-        /// The command that grants it.
+        /// The command that grants the missing permission.
         grant: String,
     },
-    /// Only nodes of the cluster may do this.
+    /// Only cluster nodes may make this request.
     NodesOnly,
-    /// Access control is on already.
+    /// Access control is already on.
     AlreadyOn,
     /// There is no such user.
     UserNotFound {
         /// The name.
         user: String,
     },
-    /// Without this user nobody could change the settings any more.
+    /// The change would remove the last admin, leaving nobody able to change the settings.
     LastAdmin {
         /// The user.
         user: String,
@@ -49,24 +49,24 @@ pub enum AccessError {
         /// The keys.
         keys: String,
     },
-    /// A user cannot have this name.
+    /// The user name is not valid.
     InvalidName {
-        /// The longest name, in bytes.
+        /// The maximum name length, in bytes.
         limit: u64,
     },
-    /// There would be too many of something.
+    /// The change would exceed the limit on users, roles, grants or secrets.
     TooMany {
-        /// Of what.
+        /// The kind of item that is limited.
         what: String,
-        /// The most that are allowed.
+        /// The maximum number allowed.
         limit: u64,
     },
-    /// There is a user of this name already.
+    /// A user with this name already exists.
     UserExists {
         /// The name.
         user: String,
     },
-    /// There is a role of this name already.
+    /// A role with this name already exists.
     RoleExists {
         /// The name.
         role: String,
@@ -103,60 +103,62 @@ codec! { enum AccessError "{}: refusal by access control of kind" {
 } }
 
 impl AccessError {
-    /// `user` has no grant for exactly `span`.
+    /// Creates the error for a `user` who has no grant for exactly `span`.
     pub fn grant_not_found(user: &str, span: &KeySpan) -> Self {
         Self::GrantNotFound { user: user.to_owned(), keys: shown(span) }
     }
 
-    /// Whether the caller has not proved who it is: another token may help, more rights do not.
+    /// Returns whether authentication failed. A different token may help; more permissions will not.
     pub fn is_about_token(&self) -> bool {
         matches!(self, Self::NoToken | Self::WrongToken { .. })
     }
 
-    /// Whether the caller may not do this.
+    /// Returns whether the caller lacks permission for the request.
     pub fn is_about_rights(&self) -> bool {
         matches!(self, Self::Denied { .. } | Self::NodesOnly)
     }
 
-    /// What was found, and what was expected.
+    /// Describes the error, without the suggested command.
     pub fn cause(&self) -> String {
         match self {
-            Self::NoToken => "access control is on, and the request has no token; a program gives the token of a user to its \
-                              client: in Rust by Client::with_token, over gRPC in the metadata `authorization: Bearer TOKEN`"
-                .to_owned(),
+            Self::NoToken => {
+                "access control is on, but the request has no token; pass a user's token with Client::with_token \
+                 in Rust, or in the gRPC metadata `authorization: Bearer TOKEN`"
+                    .to_owned()
+            }
             Self::WrongToken { user } if user.is_empty() => {
-                "this is no token of d-engine, which is the name of a user, a dot, and 64 hexadecimal digits; give the line \
-                 that `d-engine access` has printed, whole and alone"
+                "the token is malformed: expected a user name, a dot and 64 hexadecimal digits; use exactly the \
+                 line that `d-engine access` printed"
                     .to_owned()
             }
             Self::WrongToken { user } => format!(
-                "the token is not that of user {user}: it was replaced, the user was removed, or it belongs to another cluster"
+                "the token is not valid for user {user}: it was replaced, the user was removed, or it belongs to \
+                 another cluster"
             ),
             Self::Denied { user, needed, has, .. } => {
-                format!("user {user} may not do this: it takes {needed}, and {user} has {has}")
+                format!("permission denied for user {user}: the request requires {needed}, but {user} has {has}")
             }
-            Self::NodesOnly => {
-                "only the nodes of the cluster may do this, and the request comes from a client".to_owned()
-            }
-            Self::AlreadyOn => "access control is on already, and this is not the token of an admin".to_owned(),
-            Self::UserExists { user } => format!("there is a user {user} already"),
-            Self::RoleExists { role } => format!("there is a role {role} already"),
-            Self::RoleNotFound { role } => format!("there is no role {role}"),
+            Self::NodesOnly => "only cluster nodes may make this request, but it came from a client".to_owned(),
+            Self::AlreadyOn => "access control is already on, and this is not the token of an admin".to_owned(),
+            Self::UserExists { user } => format!("user {user} already exists"),
+            Self::RoleExists { role } => format!("role {role} already exists"),
+            Self::RoleNotFound { role } => format!("role {role} does not exist"),
             Self::RoleNotAssigned { user, role } => format!("user {user} does not have the role {role}"),
-            Self::UserNotFound { user } => format!("there is no user {user}"),
+            Self::UserNotFound { user } => format!("user {user} does not exist"),
             Self::LastAdmin { user } => format!(
-                "{user} is the last admin, and access control is on: nobody could grant anything any more. Make another admin \
-                 first, or turn access control off"
+                "{user} is the last admin and is needed to manage permissions while access control is on; add \
+                 another admin first, or turn access control off"
             ),
             Self::GrantNotFound { user, keys } => format!("user {user} has no grant for exactly {keys}"),
             Self::InvalidName { limit } => format!(
-                "this cannot be the name of a user, which has 1 to {limit} letters, digits, or -_.@ and does not begin with -"
+                "invalid user name: use 1 to {limit} letters, digits or characters from -_.@ and do not start \
+                 with -"
             ),
-            Self::TooMany { what, limit } => format!("these would be too many {what}; at most {limit} are allowed"),
+            Self::TooMany { what, limit } => format!("too many {what}; the maximum is {limit}"),
         }
     }
 
-    /// The command with which an admin mends it.
+    /// Returns the command that an admin can run to fix the error, if there is one.
     pub fn remedy(&self) -> Option<String> {
         let command = |rest: &str| Some(format!("d-engine access {rest}"));
         match self {
@@ -176,7 +178,7 @@ impl AccessError {
 impl fmt::Display for AccessError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.cause())?;
-        self.remedy().map_or(Ok(()), |command| write!(f, "; an admin's next command: {command}"))
+        self.remedy().map_or(Ok(()), |command| write!(f, "; an admin can run: {command}"))
     }
 }
 

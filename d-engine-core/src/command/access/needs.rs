@@ -4,24 +4,24 @@ use super::super::{
     KeySpan, KvCommand, KvDelete, KvOp, KvPut, KvQuery, KvRange, KvTxn, KvWatch, LeaseChoice, RANDOM_LEASE_MIN,
 };
 
-/// What a request takes. A list of them must be met whole; an empty one is met by any user.
+/// A permission that a request requires. A caller must have every permission in a list; any user satisfies an empty list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AccessNeed {
-    /// To read all of these keys.
+    /// Read permission for all of these keys.
     Read(KeySpan),
-    /// To write all of these keys.
+    /// Write permission for all of these keys.
     Write(KeySpan),
-    /// To write all keys of this lease: they live as long as it does.
+    /// Write permission for every key attached to this lease, because the lease controls their lifetime.
     WriteLease(u64),
-    /// To be an admin.
+    /// The caller must be an admin.
     Admin,
-    /// To be a node of the cluster.
+    /// The caller must be a cluster node.
     Node,
 }
 
 impl KvCommand {
-    /// What its caller must be allowed to do.
+    /// Returns the permissions required to run this command.
     pub fn needs(&self) -> Vec<AccessNeed> {
         match self {
             Self::Put { key, .. } | Self::Delete { key } => vec![AccessNeed::Write(KeySpan::key(key.clone()))],
@@ -82,8 +82,8 @@ fn txn_needs(txn: &KvTxn) -> Vec<AccessNeed> {
 }
 
 impl KvQuery {
-    /// What its caller must be allowed to do. The keys of a lease are left out of the answer as far as the caller may not read
-    /// them.
+    /// Returns the permissions required to run this query. The response about a lease omits any keys that the caller may not
+    /// read.
     pub fn needs(&self) -> Vec<AccessNeed> {
         match self {
             Self::Get { key } => vec![AccessNeed::Read(KeySpan::key(key.clone()))],
@@ -99,7 +99,7 @@ impl KvQuery {
 }
 
 impl KvWatch {
-    /// What its caller must be allowed to do, as long as the watch lasts.
+    /// Returns the permissions that the caller must hold for the lifetime of the watch.
     pub fn needs(&self) -> Vec<AccessNeed> {
         vec![AccessNeed::Read(self.span.clone())]
     }

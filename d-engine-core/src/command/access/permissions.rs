@@ -1,4 +1,4 @@
-//! The rights of one user, prepared for quick answers.
+//! One user's permissions, indexed for fast checks.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ const SHOWN_MAX: usize = 4;
 /// Bytes of a key that an error shows at most.
 const SHOWN_KEY_LEN: usize = 64;
 
-/// The rights of one user, prepared for quick answers.
+/// One user's permissions, indexed for fast checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Permissions {
     user: String,
@@ -22,7 +22,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// What `rights` give to `user`.
+    /// Builds the permissions of `user` from `rights`.
     pub fn new(user: impl Into<String>, rights: AccessRights) -> Self {
         let spans = |wanted: fn(&KeyGrant) -> bool| {
             Spans::new(rights.grants.iter().filter(|grant| wanted(grant)).map(|grant| grant.span.clone()))
@@ -35,7 +35,7 @@ impl Permissions {
         &self.user
     }
 
-    /// Whether the user is an admin, who may do everything.
+    /// Returns whether the user is an admin, with full access.
     pub fn is_admin(&self) -> bool {
         self.rights.admin
     }
@@ -50,10 +50,11 @@ impl Permissions {
         self.is_admin() || self.write.contain(key)
     }
 
-    /// Whether all needs are met. Those of a lease's keys are the caller's to look up: only an admin meets them here.
+    /// Checks that the user has every permission in `needs`. Only an admin satisfies [`AccessNeed::WriteLease`] here; for other
+    /// users, the caller must look up the lease's keys.
     ///
     /// # Errors
-    /// `Denied` with the first need that is not met.
+    /// Returns `Denied` for the first missing permission.
     pub fn check(&self, needs: &[AccessNeed]) -> Result<(), AccessError> {
         needs.iter().find(|need| !self.meets(need)).map_or(Ok(()), |need| Err(self.denial(need)))
     }
@@ -68,7 +69,7 @@ impl Permissions {
         }
     }
 
-    /// The error for a need that is not met.
+    /// Returns the error that reports `need` as missing.
     pub fn denial(&self, need: &AccessNeed) -> AccessError {
         let (needed, flags) = match need {
             AccessNeed::Node => return AccessError::NodesOnly,
@@ -88,7 +89,7 @@ impl Permissions {
         if grants.len() > SHOWN_MAX {
             parts.push(format!("{} more grants", grants.len() - SHOWN_MAX));
         }
-        if parts.is_empty() { "no rights".to_owned() } else { parts.join(", ") }
+        if parts.is_empty() { "no permissions".to_owned() } else { parts.join(", ") }
     }
 }
 
@@ -213,7 +214,7 @@ mod tests {
         let user = Permissions::new("app", AccessRights::none().write(KeySpan::prefix("app/")).read(KeySpan::ALL));
         let denied = |need| user.denial(&need).to_string();
         let text = denied(AccessNeed::Write(KeySpan::key("it's")));
-        assert!(text.contains("it takes write on the key \"it\\'s\""), "{text}");
+        assert!(text.contains("requires write on the key \"it\\'s\""), "{text}");
         assert!(text.contains("has write on the keys that begin with \"app/\", read on all keys"), "{text}");
         assert!(text.ends_with(r"d-engine access grant app --write='it'\''s'"), "{text}");
         assert!(denied(AccessNeed::Write(span("a/b", "a/c"))).ends_with("--write=a/b"));

@@ -7,20 +7,20 @@ use super::super::{KeySpan, KvReject};
 use super::KeyGrant;
 use crate::Result;
 
-/// Users with this role are admins. It can be assigned without having been added.
+/// The role that makes its users admins. It can be assigned without being created first.
 pub const ADMIN_ROLE: &str = "root";
-/// The most roles.
+/// The maximum number of roles.
 pub const MAX_ROLES: usize = 10_000;
-/// The most roles of one user.
+/// The maximum number of roles per user.
 pub const MAX_USER_ROLES: usize = 256;
 
-/// Rights on keys, which every user with this role has.
+/// A named set of key permissions, shared by every user who has the role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessRole {
-    /// The name; the rules for names of users hold for it.
+    /// The role's name, which follows the same rules as a user name.
     pub name: String,
-    /// Rights on keys.
+    /// Permissions on key ranges.
     pub grants: Vec<KeyGrant>,
 }
 
@@ -40,20 +40,20 @@ codec! { enum StoredRole "{} of kind" {
 } }
 
 impl AccessRole {
-    /// A role.
+    /// Creates a role.
     pub const fn new(name: String, grants: Vec<KeyGrant>) -> Self {
         Self { name, grants }
     }
 
-    /// Versioned bytes, as a store keeps them: the envelope of a command with tag 1 and `name grants`.
+    /// Encodes the role for storage: the command envelope with tag 1, then `name grants`.
     pub fn encode(&self) -> Bytes {
         codec::encode(&StoredRole::Role(self.clone()))
     }
 
-    /// Reads what [`encode`](AccessRole::encode) wrote; copies `bytes`.
+    /// Decodes the output of [`encode`](AccessRole::encode), copying `bytes`.
     ///
     /// # Errors
-    /// `Unsupported` for a newer version, an unknown kind or an unknown flag; `Corrupt` for bytes of no version.
+    /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let StoredRole::Role(role) =
             codec::decode(&Bytes::copy_from_slice(bytes), "role of the key-value state machine")?;
@@ -61,21 +61,21 @@ impl AccessRole {
     }
 }
 
-/// A change of one role.
+/// A change to one role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RoleChange {
-    /// Makes the role, without rights.
+    /// Creates the role with no permissions.
     Add,
-    /// Removes the role, also from its users.
+    /// Deletes the role and removes it from its users.
     Remove,
-    /// Sets the rights on exactly these keys.
+    /// Sets the permissions for exactly this key range.
     Grant(KeyGrant),
     /// Removes the grant for exactly these keys.
     Revoke(KeySpan),
-    /// Gives the role to this user.
+    /// Assigns the role to this user.
     Assign(String),
-    /// Takes the role from this user.
+    /// Removes the role from this user.
     Unassign(String),
 }
 
