@@ -103,8 +103,8 @@ impl Access {
             AccessChange::Add { user, secrets } => self.add(user, secrets).map(|()| true),
             AccessChange::Enable { user } => self.enable(user).map(|()| false),
             AccessChange::Role { role, change } => self.change_role(role, change).map(|()| false),
-            other => {
-                let what = format!("a change of the access settings that this state machine does not know: {other:?}");
+            _ => {
+                let what = "this state machine does not implement the access control change";
                 Err(Error::unsupported(what).into())
             }
         }
@@ -180,7 +180,10 @@ impl Access {
         let user = AccessUser::decode(record)?;
         if user.name.as_bytes() != name {
             let name = name.escape_ascii();
-            return Err(Error::corrupt(format!("{SUBJECT}: the record of user {name} is that of {}", user.name)));
+            return Err(Error::corrupt(format!(
+                "{SUBJECT}: the record stored for user {name} belongs to {}",
+                user.name
+            )));
         }
         self.users.insert(user.name.clone(), user);
         Ok(())

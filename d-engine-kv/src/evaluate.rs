@@ -99,11 +99,18 @@ fn decode<'a>(chunk: &'a [Entry], last_applied: LogId, overlay: &mut Overlay<'_>
     let mut steps = Vec::with_capacity(chunk.len());
     for entry in chunk {
         if entry.index <= before {
-            return Err(Error::invalid(format!("entry {} stands behind index {before} in a chunk", entry.id())));
+            return Err(Error::invalid(format!(
+                "entry {} follows index {before} in a chunk; indexes must increase",
+                entry.id()
+            )));
         }
         before = entry.index;
         if entry.kind != EntryKind::Command {
-            return Err(Error::invalid(format!("entry {} is a {:?}, not a command", entry.id(), entry.kind)));
+            return Err(Error::invalid(format!(
+                "entry {} is not a command (entry kind {})",
+                entry.id(),
+                entry.kind.to_byte()
+            )));
         }
         steps.push(if entry.index <= last_applied.index { Step::Skip } else { decode_command(entry, overlay)? });
     }
@@ -174,7 +181,7 @@ fn run_in_session(
         Ok(Admission::Known(response)) => Ok(response),
         Ok(Admission::Stored) => store.get(&result_key(header.session, header.sequence))?.ok_or_else(|| {
             let SessionHeader { session, sequence, .. } = header;
-            Error::corrupt(format!("the key-value state: result {sequence} of session {session} is not there"))
+            Error::corrupt(format!("key-value state: result {sequence} of session {session} is missing"))
         }),
         Ok(Admission::Fresh) => {
             let response = outcomes.encode(&run(work, index, overlay, tables)?);

@@ -7,35 +7,36 @@ use d_engine_core::{LogId, Result, SnapshotChecksum};
 
 use crate::snapshot::Content;
 
-/// What is in a portable snapshot of the key-value machine.
+/// A summary of a portable snapshot of the key-value state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotContent {
-    /// The last entry whose effects are in it.
+    /// The id of the last entry that the snapshot reflects.
     pub last_applied: LogId,
     /// The store's revision.
     pub revision: u64,
-    /// Keys.
+    /// The number of keys.
     pub keys: u64,
-    /// Leases that have not ended.
+    /// The number of active leases.
     pub leases: u64,
-    /// Sessions that are open.
+    /// The number of open sessions.
     pub sessions: u64,
-    /// Users of access control.
+    /// The number of access control users.
     pub users: u64,
     /// Whether access control is on.
     pub access_is_on: bool,
-    /// Bytes of all records, uncompressed.
+    /// The total uncompressed size of the records, in bytes.
     pub bytes: u64,
-    /// SHA-256 of the records: equal states have equal digests on every backend.
+    /// The SHA-256 of the records. The same state has the same digest on every backend.
     pub digest: SnapshotChecksum,
 }
 
 impl SnapshotContent {
-    /// Reads a snapshot to its end and checks every block and record, without installing anything.
+    /// Reads a whole snapshot and verifies every block and record, without installing it.
     ///
     /// # Errors
-    /// `Corrupt` for damage and for what is no portable snapshot, `Unsupported` for what a newer version wrote, `Io`.
+    /// Returns `Corrupt` if the input is corrupt or is not a portable snapshot, `Unsupported` if a newer version wrote it, and
+    /// `Io` if reading fails.
     pub fn read(input: impl Read) -> Result<Self> {
         let mut reader = SnapshotReader::new(input)?;
         let mut content = Content::default();

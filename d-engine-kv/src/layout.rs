@@ -85,7 +85,8 @@ impl Bookkeeping {
         let unopened = book == Self::default();
         if unopened && !view.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty() {
             return Err(Error::invalid(
-                "the store holds data, but not the state of a key-value machine; give the machine a store of its own",
+                "the store contains data that does not belong to a key-value state machine; give the state \
+                 machine a store of its own",
             ));
         }
         Ok(book)
@@ -106,7 +107,7 @@ impl Bookkeeping {
         if found == self.keys {
             return Ok(());
         }
-        Err(Error::corrupt(format!("the key-value state: {} keys expected, {found} are there", self.keys)))
+        Err(Error::corrupt(format!("key-value state: expected {} keys, found {found}", self.keys)))
     }
 
     fn decode(bytes: &[u8]) -> Result<Self> {

@@ -203,7 +203,9 @@ impl Leases {
     /// That no key has come without its lease.
     pub(crate) fn loaded(&self) -> Result<()> {
         match self.leases.iter().find(|(_, lease)| lease.ttl_ms == 0) {
-            Some((id, _)) => Err(Error::corrupt(format!("the key-value state: keys of lease {id}, and no such lease"))),
+            Some((id, _)) => {
+                Err(Error::corrupt(format!("key-value state: keys are attached to lease {id}, which does not exist")))
+            }
             None => Ok(()),
         }
     }

@@ -32,13 +32,15 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while much is written, so that a watcher that comes back continues near the end of the history.
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The built-in key-value state machine over a [`KvStore`], which it has to itself.
+/// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
-/// Entries carry encoded [`KvRequest`]s and answer with encoded [`KvOutcome`](d_engine_core::KvOutcome)s; an entry that had
-/// been applied before answers with nothing. [`read_at`](StateMachine::read_at) takes an encoded [`KvQuery`] and gives an
-/// encoded [`KvAnswer`]; [`watch`](StateMachine::watch) takes an encoded [`KvWatch`] and gives encoded
-/// [`WatchMessage`](d_engine_core::command::WatchMessage)s. Each chunk is one batch of the store: records, leases, sessions,
-/// last applied entry, revision and number of keys become visible, and durable, together.
+/// Each entry contains an encoded [`KvRequest`], and its response is an encoded [`KvOutcome`](d_engine_core::KvOutcome). The
+/// response to an entry that was already applied is empty. [`read_at`](StateMachine::read_at) takes an encoded [`KvQuery`] and
+/// returns an encoded [`KvAnswer`]. [`watch`](StateMachine::watch) takes an encoded [`KvWatch`] and delivers encoded
+/// [`WatchMessage`](d_engine_core::command::WatchMessage)s.
+///
+/// Each chunk is written to the store as one batch. Records, leases, sessions, the last applied id, the revision and the key
+/// count therefore become visible together, and become durable together.
 pub struct KvStateMachine {
     store: Arc<dyn KvStore>,
     /// Whether several keys can be read at one point in time without holding `applying`.
@@ -76,19 +78,19 @@ struct Clock {
 }
 
 impl KvStateMachine {
-    /// A machine that continues where the store stands.
+    /// Creates a state machine that resumes from the store's current contents.
     ///
     /// # Errors
-    /// `Invalid` for a store that holds other data, `Unsupported` for one that a newer version wrote, and what the store
-    /// itself says.
+    /// Returns `Invalid` if the store contains other data and `Unsupported` if a newer version wrote it, and propagates errors
+    /// from the store.
     pub fn new(store: impl KvStore) -> Result<Self> {
         Self::from_arc(Arc::new(store))
     }
 
-    /// [`new`](KvStateMachine::new) for a store that is shared already. Nothing else may write to it.
+    /// Like [`new`](KvStateMachine::new), for a store that is already shared. Nothing else may write to it.
     ///
     /// # Errors
-    /// As [`new`](KvStateMachine::new).
+    /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
         let book = Bookkeeping::open(&Present(&*store))?;
         let tables = Tables::load(&Present(&*store))?;
@@ -111,18 +113,19 @@ impl KvStateMachine {
         })
     }
 
-    /// How many bytes of changes are kept for watchers that come back or ask for a past revision; 16 MiB if not set.
+    /// Sets how many bytes of recent changes are kept for watchers that reconnect or start at a past revision. The default is 16
+    /// MiB.
     ///
-    /// The largest revision does not count, so that it does not push out the others. What live watchers have not got yet
-    /// is kept beyond it, up to four times as many bytes.
+    /// The revision with the most data does not count towards the limit, so it cannot evict all the others. Changes that active
+    /// watchers have not received yet are kept beyond the limit, up to four times as many bytes.
     #[must_use]
     pub fn with_watch_history(self, bytes: usize) -> Self {
         self.watches.set_history_bytes(bytes);
         self
     }
 
-    /// How its snapshots are stored; as they are if not set. Those of others are read in any case, and the digest of a
-    /// state is the same either way.
+    /// Sets the compression for snapshots that this state machine writes. The default is no compression. The setting affects
+    /// neither which snapshots can be read nor the digest of the state.
     #[must_use]
     pub fn with_snapshot_compression(mut self, compression: SnapshotCompression) -> Self {
         self.compression = compression;
@@ -250,7 +253,7 @@ impl KvStateMachine {
         // Somebody writes: both in one look.
         let found = self.store.get_many(&[Bytes::from_static(BOOKKEEPING_KEY), store_key(key)])?;
         let Ok([book, record]) = <[_; 2]>::try_from(found) else {
-            return Err(Error::backend("KvStore::get_many did not give one value for each of two keys"));
+            return Err(Error::backend("KvStore::get_many did not return exactly two results for two keys"));
         };
         answer_get(key, record, &Bookkeeping::of(book)?)
     }
@@ -314,7 +317,7 @@ impl StateMachine for KvStateMachine {
     fn read_at(&self, query: Bytes) -> Result<(Bytes, LogId), Error> {
         // A damaged question is the caller's fault; `Corrupt` would tell the engine that this replica's data is damaged.
         let query = KvQuery::decode_bytes(query).map_err(|error| match error {
-            Error::Corrupt { place, .. } => Error::invalid(format!("the bytes are no query: {place}")),
+            Error::Corrupt { place, .. } => Error::invalid(format!("malformed query: {place}")),
             other => other,
         })?;
         let (answer, last_applied) = self.answer_now(&query)?;
@@ -343,7 +346,7 @@ impl StateMachine for KvStateMachine {
             let book = Bookkeeping::load(view)?;
             if book.last_applied != last_included {
                 return Err(Error::invalid(format!(
-                    "a snapshot of {last_included} was asked for, and the state is that of {}",
+                    "a snapshot at entry {last_included} was requested, but the last applied entry is {}",
                     book.last_applied
                 )));
             }
@@ -423,7 +426,7 @@ impl StateMachine for KvStateMachine {
 
     fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<(), Error> {
         let watch = KvWatch::decode_bytes(request).map_err(|error| match error {
-            Error::Corrupt { place, .. } => Error::invalid(format!("the bytes are no watch request: {place}")),
+            Error::Corrupt { place, .. } => Error::invalid(format!("malformed watch request: {place}")),
             other => other,
         })?;
         self.watches.watch(watch, sink)
@@ -457,7 +460,7 @@ fn load_history(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
 }
 
 fn view_not_run() -> Error {
-    Error::backend("KvStore::with_view answered that it had run its closure, and it had not")
+    Error::backend("KvStore::with_view returned true without calling its closure")
 }
 
 /// A store as it is now: one point in time only while nobody writes.

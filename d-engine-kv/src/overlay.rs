@@ -157,7 +157,7 @@ impl<'a> Overlay<'a> {
         let values = self.store.get_many(&self.keys)?;
         if values.len() != self.keys.len() {
             let (found, asked) = (values.len(), self.keys.len());
-            return Err(Error::backend(format!("KvStore::get_many gave {found} values for {asked} keys")));
+            return Err(Error::backend(format!("KvStore::get_many returned {found} values for {asked} keys")));
         }
         for (slot, value) in self.slots.iter_mut().zip(values) {
             slot.stored = value.is_some();
@@ -254,7 +254,7 @@ impl<'a> Overlay<'a> {
         while let Some((key, _)) = scan.next_pair()? {
             let Some(Place::Leased { key, .. }) = Place::of(&key) else {
                 return Err(Error::corrupt(format!(
-                    "the key-value state: {} among the keys of a lease",
+                    "key-value state: unexpected key {} in the index of a lease's keys",
                     key.escape_ascii()
                 )));
             };

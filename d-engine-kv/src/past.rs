@@ -268,7 +268,7 @@ fn revision_of(stored: &[u8]) -> Result<u64> {
 }
 
 fn missing() -> Error {
-    Error::corrupt(format!("{SUBJECT}: a key that is none of its keys"))
+    Error::corrupt(format!("{SUBJECT}: malformed history key"))
 }
 
 /// The keys that a revision has changed.

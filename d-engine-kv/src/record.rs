@@ -108,7 +108,7 @@ impl Record {
 }
 
 fn damaged() -> Error {
-    Error::corrupt("a record of the key-value state: its numbers do not fit")
+    Error::corrupt("key-value state: a record has invalid metadata")
 }
 
 fn write_varint(out: &mut [u8], mut number: u64) -> usize {

@@ -168,10 +168,8 @@ impl Run<'_, '_> {
                 kept.compacted = revision;
                 kept_outcome(current, Some(*kept))
             }
-            other => {
-                return Err(
-                    Error::unsupported(format!("a command that this state machine does not know: {other:?}")).into()
-                );
+            _ => {
+                return Err(Error::unsupported("this state machine does not implement the command").into());
             }
         })
     }
@@ -228,7 +226,7 @@ impl Run<'_, '_> {
 
     fn single(&mut self, operation: KvOp) -> Outcome<KvOutcome> {
         let result = self.operate(vec![operation])?.pop();
-        let result = result.ok_or_else(|| Error::backend("an operation without a result"))?;
+        let result = result.ok_or_else(|| Error::backend("an operation returned no result"))?;
         Ok(KvOutcome::Done { revision: self.revision(), result })
     }
 
@@ -285,8 +283,8 @@ impl Run<'_, '_> {
                 let (succeeded, operations) = self.decide(txn)?;
                 Planned::Txn { succeeded, operations: self.plan_all(operations, prev_bytes)? }
             }
-            other => {
-                let what = format!("an operation that this state machine does not know: {other:?}");
+            _ => {
+                let what = "this state machine does not implement the operation";
                 return Err(Error::unsupported(what).into());
             }
         })
@@ -345,8 +343,8 @@ impl Run<'_, '_> {
                 let Tables { leases, settings, .. } = &mut *self.tables;
                 leases.grant(0, Granted { ttl_ms, owned: true, index: self.index }, &mut settings.next_lease)?
             }
-            other => {
-                let what = format!("a choice of lease that this state machine does not know: {other:?}");
+            _ => {
+                let what = "this state machine does not implement the lease option";
                 return Err(Error::unsupported(what).into());
             }
         };
@@ -402,8 +400,8 @@ fn holds(test: &KvTest, record: Option<&Record>) -> Result<bool> {
         KvTest::ModRevision(relation, revision) => relation.holds(&number(|record| record.mod_revision), revision),
         KvTest::Lease(relation, lease) => relation.holds(&number(|record| record.lease), lease),
         KvTest::Exists(exists) => record.is_some() == *exists,
-        other => {
-            let what = format!("a comparison that this state machine does not know: {other:?}");
+        _ => {
+            let what = "this state machine does not implement the comparison";
             return Err(Error::unsupported(what));
         }
     })

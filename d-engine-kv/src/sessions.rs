@@ -165,7 +165,7 @@ impl Sessions {
         (session.lowest, session.used, session.ordered) = (lowest, used, used);
         for (sequence, response) in short {
             if !session.done.insert(sequence, Kept::of(response)) {
-                return Err(Error::corrupt(format!("{SUBJECT} {id}: two answers to number {sequence}")));
+                return Err(Error::corrupt(format!("{SUBJECT} {id}: two results for sequence number {sequence}")));
             }
         }
         self.by_use.insert((used, id));
@@ -182,7 +182,7 @@ impl Sessions {
         if self.sessions.len() == self.by_use.len() {
             return Ok(());
         }
-        Err(Error::corrupt("the key-value state: results of a session, and no such session"))
+        Err(Error::corrupt("key-value state: results are stored for a session that does not exist"))
     }
 
     /// Adds what has changed to the chunk's batch.
@@ -254,7 +254,9 @@ fn decode(bytes: &[u8]) -> Result<Stored<'_>> {
         let offset = u64::from(reader.u16()?);
         let len = usize::from(reader.u8()?);
         if !(next..WINDOW).contains(&offset) || len > SHORT_BYTES {
-            return Err(Error::corrupt(format!("{SUBJECT}: an answer of {len} bytes to number {lowest} + {offset}")));
+            return Err(Error::corrupt(format!(
+                "{SUBJECT}: invalid result of {len} bytes for sequence number {lowest} + {offset}"
+            )));
         }
         next = offset + 1;
         short.push((lowest.saturating_add(offset), reader.take(len)?));

@@ -112,11 +112,11 @@ impl Verified {
         }
         let ChecksumReader { input: file, digest } = input;
         if digest.finalize()[..] != *metadata.checksum.as_ref() {
-            return Err(Error::corrupt(format!("snapshot {shown}: its checksum is not {}", metadata.checksum)));
+            return Err(Error::corrupt(format!("snapshot {shown}: checksum mismatch, expected {}", metadata.checksum)));
         }
         if header.last_included != metadata.last_included {
             return Err(Error::invalid(format!(
-                "snapshot {shown} holds the state of {}, its metadata says {}",
+                "snapshot {shown} contains the state at entry {}, but its metadata says {}",
                 header.last_included, metadata.last_included
             )));
         }
@@ -127,7 +127,7 @@ impl Verified {
 
     /// Replaces everything in `store`, atomically and durably, and returns the bookkeeping that is now in it.
     pub(crate) fn install(mut self, store: &dyn KvStore) -> Result<Bookkeeping> {
-        self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("reading a snapshot again", source))?;
+        self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
         let reader = SnapshotReader::new(&self.file)?;
         // Copied, because a store may keep them for long, and they share the memory of a whole block.
         let copied = |(key, value): (Bytes, Bytes)| compact_pair(&key, &value);
@@ -193,7 +193,7 @@ impl Content {
         if counted.eq(self.leased.iter().map(|(id, keys)| (*id, *keys))) {
             return Ok(());
         }
-        Err(Error::corrupt("a snapshot of the key-value state: its keys and its leases do not agree"))
+        Err(Error::corrupt("key-value snapshot: its keys and leases are inconsistent"))
     }
 }
 
@@ -243,7 +243,7 @@ pub(crate) fn begin(
     let thread = thread::Builder::new()
         .name("kv-snapshot".into())
         .spawn(hold_view)
-        .map_err(|source| Error::io("starting the thread of a snapshot", source))?;
+        .map_err(|source| Error::io("starting the snapshot thread", source))?;
     match has_opened.recv() {
         Ok(last_applied) => Ok(Some(Box::new(HeldView { last_applied, order: Some(order), thread: Some(thread) }))),
         Err(_) => join(thread).map(|_| None),
@@ -269,7 +269,7 @@ impl SnapshotView for HeldView {
         };
         // A thread that has died answers through join.
         let _ = order.send(dir.to_path_buf());
-        join(thread)?.ok_or_else(|| Error::backend("the snapshot's thread ended without writing it"))
+        join(thread)?.ok_or_else(|| Error::backend("the snapshot thread exited without writing the snapshot"))
     }
 }
 
@@ -284,5 +284,5 @@ impl Drop for HeldView {
 }
 
 fn join(thread: SnapshotThread) -> Result<Option<SnapshotChecksum>> {
-    thread.join().unwrap_or_else(|_| Err(Error::backend("the snapshot's thread panicked")))
+    thread.join().unwrap_or_else(|_| Err(Error::backend("the snapshot thread panicked")))
 }

@@ -139,7 +139,7 @@ impl Tables {
             }
             Some(Place::User | Place::Version | Place::Revision(_)) | None => {
                 let key = key.escape_ascii();
-                return Err(Error::unsupported(format!("the key {key} of the store; a newer version wrote it")));
+                return Err(Error::unsupported(format!("unknown key {key} in the store; a newer version wrote it")));
             }
         }
         Ok(())

@@ -204,7 +204,7 @@ impl Watches {
             }
             let shared = Arc::clone(&self.shared);
             let started = std::thread::Builder::new().name("kv-watch".into()).spawn(move || thread::run(&shared));
-            *thread = Some(started.map_err(|source| Error::io("starting the thread of watches", source))?);
+            *thread = Some(started.map_err(|source| Error::io("starting the watch thread", source))?);
         }
         Ok(())
     }

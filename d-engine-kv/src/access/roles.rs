@@ -29,7 +29,10 @@ impl Access {
         let role = AccessRole::decode(record)?;
         if role.name.as_bytes() != name {
             let name = name.escape_ascii();
-            return Err(Error::corrupt(format!("{SUBJECT}: the record of role {name} is that of {}", role.name)));
+            return Err(Error::corrupt(format!(
+                "{SUBJECT}: the record stored for role {name} belongs to {}",
+                role.name
+            )));
         }
         self.roles.insert(role.name.clone(), role);
         Ok(())
@@ -57,8 +60,8 @@ impl Access {
                 let found = grants.iter().position(|grant| grant.span == span);
                 grants.remove(found.ok_or_else(|| AccessError::grant_not_found(&role, &span))?);
             }
-            other => {
-                let what = format!("a change of a role that this state machine does not know: {other:?}");
+            _ => {
+                let what = "this state machine does not implement the role change";
                 return Err(Error::unsupported(what).into());
             }
         }

@@ -76,7 +76,10 @@ impl History {
                 let change = decode_change(record, &mut reader)?;
                 let last = changes.last().map_or(history.revision(), |last| last.revision);
                 if change.revision < last || change.key.is_empty() {
-                    return Err(Error::corrupt(format!("{SUBJECT}: revision {} behind {last}", change.revision)));
+                    return Err(Error::corrupt(format!(
+                        "{SUBJECT}: invalid change at revision {} after revision {last}",
+                        change.revision
+                    )));
                 }
                 if changes.len() >= BLOCK_LEN && change.revision > last {
                     history.extend(std::mem::take(&mut changes));
