@@ -74,7 +74,7 @@ impl FileKvStore {
     /// As `open`.
     pub fn open_on(disk: Arc<dyn Vfs>, dir: impl AsRef<Path>) -> Result<Self> {
         let dir = dir.as_ref().to_path_buf();
-        disk.create_dir_all(&dir).map_err(|e| Error::io(format!("making the directory {}", dir.display()), e))?;
+        disk.create_dir_all(&dir).map_err(|e| Error::io(format!("creating the directory {}", dir.display()), e))?;
         let lock = disk
             .try_lock(&dir.join(LOCK))
             .map_err(|e| Error::io(format!("locking {}", dir.display()), e))?
@@ -83,7 +83,7 @@ impl FileKvStore {
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         if has(TEMPORARY) {
             let path = dir.join(TEMPORARY);
-            disk.remove(&path).map_err(|e| Error::io(format!("removing the unfinished {}", path.display()), e))?;
+            disk.remove(&path).map_err(|e| Error::io(format!("removing the incomplete file {}", path.display()), e))?;
         }
         if has(CHECKPOINT) {
             // Best effort: only the owner of a directory may change its permissions.
@@ -188,7 +188,7 @@ impl Checkpoint {
             let _ = self.disk.remove(&temporary);
             return Err(error);
         }
-        let doing = || format!("putting the new checkpoint in place as {}", path.display());
+        let doing = || format!("renaming the new checkpoint to {}", path.display());
         let named = self.disk.rename(&temporary, &path).map_err(|source| Error::refused(doing(), source));
         if matches!(&named, Err(error) if error.severity() == Severity::Retryable) {
             let _ = self.disk.remove(&temporary);
@@ -239,7 +239,7 @@ fn name_damage(path: &Path, error: Error) -> Error {
     let path = path.display();
     match error {
         Error::Corrupt { place, indexes } => {
-            let advice = "move the file away, and the node builds its state anew from its log";
+            let advice = "move the file out of the directory, and the node will rebuild its state from its log";
             Error::Corrupt { place: format!("{path}: {place}; {advice}"), indexes }
         }
         Error::Unsupported { what } => Error::unsupported(format!("{path}: {what}")),

@@ -44,9 +44,10 @@ use vfs::{OsDisk, Vfs, VfsLock};
 
 /// The advice in errors about a damaged directory. An older copy of it is no remedy: a node that has forgotten what it
 /// acknowledged or whom it voted for makes the cluster lose writes.
-const RECOVERY: &str = "the files are left as they are, and the cluster goes on without this node while a majority of its \
-                        nodes runs; never put an older copy back: it may lack entries this node has acknowledged or votes \
-                        it has given. Replace the member by one with an empty directory (`d-engine member replace`)";
+const RECOVERY: &str = "no files were changed, and the cluster keeps running without this node as long as it has a \
+    quorum; never put an older copy back, because it may lack entries that this node acknowledged or \
+    votes that it cast. Replace the member with one that has an empty data directory \
+    (`d-engine member replace`)";
 
 const LOCK: &str = "LOCK";
 const HARD_STATE: &str = "hard_state";
@@ -181,7 +182,7 @@ impl Paths {
     fn error(&self, doing: &str, error: std::io::Error) -> Error {
         Error::refused(
             format!(
-                "{doing} the data directory {} (it must be a directory that this user may write)",
+                "{doing} the data directory {} (it must be a directory that this user can write to)",
                 self.dir.display()
             ),
             error,
@@ -189,7 +190,7 @@ impl Paths {
     }
 
     fn lock(&self) -> Result<Arc<dyn VfsLock>> {
-        self.disk.create_dir_all(&self.dir).map_err(|e| self.error("making", e))?;
+        self.disk.create_dir_all(&self.dir).map_err(|e| self.error("creating", e))?;
         match self.disk.try_lock(&self.file(LOCK)).map_err(|e| self.error("locking", e))? {
             Some(lock) => Ok(lock.into()),
             None => Err(Error::Locked { path: self.dir.display().to_string() }),
@@ -219,7 +220,7 @@ impl Paths {
     }
 
     fn create(&self) -> Result<()> {
-        self.disk.create_dir_all(&self.file(WAL)).map_err(|e| self.error("making", e))?;
+        self.disk.create_dir_all(&self.file(WAL)).map_err(|e| self.error("creating", e))?;
         FileMetaStore::create(self.disk.as_ref(), &self.file(HARD_STATE))?;
         let state = LogState::new(random_uuid());
         SlotFile::create(self.disk.as_ref(), &self.file(LOG_STATE), log::state::TAG, &state.encode()).map(|_| ())
@@ -229,8 +230,9 @@ impl Paths {
 /// The error of a file that was removed while the node writes to it.
 fn removed(path: &Path) -> Error {
     let doing = format!(
-        "writing to {}, which somebody has removed under the running node; what it held is lost with the process, so replace \
-         the member by one with an empty directory (`d-engine member replace`)",
+        "writing to {}, which was deleted while the node was running; its contents will be lost when the \
+         process exits, so replace the member with one that has an empty data directory \
+         (`d-engine member replace`)",
         path.display()
     );
     Error::io(doing, std::io::ErrorKind::NotFound.into())

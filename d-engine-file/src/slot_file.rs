@@ -31,7 +31,7 @@ impl SlotFile {
         let file = disk.create(&temporary).map_err(|e| Error::refused(making("creating"), e))?;
         file.write_all_at(&slot::new_file(tag, payload)?, 0).map_err(|e| Error::refused(making("writing"), e))?;
         file.sync_data().map_err(|e| Error::refused(making("syncing"), e))?;
-        disk.rename(&temporary, path).map_err(|e| Error::refused(making("naming"), e))?;
+        disk.rename(&temporary, path).map_err(|e| Error::refused(making("renaming"), e))?;
         let parent = path.parent().unwrap_or_else(|| Path::new("."));
         disk.sync_dir(parent).map_err(|e| Error::io(making("syncing the directory of"), e))?;
         Ok(Self { tag, path: path.to_path_buf(), file, generation: 1, is_in_doubt: false })
@@ -111,7 +111,7 @@ impl SlotFile {
     }
 
     fn write_slot(&self, slot: &[u8], offset: u64) -> Result<()> {
-        let doing = || format!("writing {} at {offset}", self.path.display());
+        let doing = || format!("writing {} at offset {offset}", self.path.display());
         self.file.write_all_at(slot, offset).map_err(|e| Error::refused(doing(), e))
     }
 

@@ -140,7 +140,7 @@ fn thread_number() -> usize {
 }
 
 fn half_a_write() -> Error {
-    Error::Poisoned { why: "a write to the key-value store ended in a panic".into() }
+    Error::Poisoned { why: "a write to the key-value store panicked".into() }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(crate) struct Directory {
 impl Directory {
     /// Makes the directory if needed and locks it.
     pub(crate) fn open(path: &Path, content: Content) -> Result<Self> {
-        make(path).map_err(|error| Error::io(format!("making the directory {}", path.display()), error))?;
+        make(path).map_err(|error| Error::io(format!("creating the directory {}", path.display()), error))?;
         let lock = lock(path)?;
         let is_new = !is_used(path, content)?;
         if !is_new {
@@ -99,9 +99,8 @@ impl Directory {
     }
 
     pub(crate) fn check_free(&self, doing: &str, bytes: u64) -> Result<()> {
-        let found = rustix::fs::statvfs(&self.path).map_err(|error| {
-            Error::io(format!("asking for the space left in {}", self.path.display()), error.into())
-        })?;
+        let found = rustix::fs::statvfs(&self.path)
+            .map_err(|error| Error::io(format!("checking the free space in {}", self.path.display()), error.into()))?;
         if found.f_bavail.saturating_mul(found.f_frsize) >= bytes {
             return Ok(());
         }
@@ -166,7 +165,7 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
         return Ok(true);
     }
     Err(Error::unsupported(format!(
-        "{} says \"{}\"; this build opens \"{}\" here",
+        "{} says \"{}\", but this build expects \"{}\"",
         path.display(),
         String::from_utf8_lossy(&found).trim(),
         expected.trim()

@@ -160,11 +160,11 @@ fn fill(
     sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
     cache: &Cache,
 ) -> Result<Generation> {
-    directory.check_files("writing the new content")?;
+    directory.check_files("writing the replacement data")?;
     let dir = directory.path();
     let path = path(dir, number);
     let place = path.join(SORTED);
-    fs::create_dir_all(&place).map_err(|error| Error::io(format!("making {}", place.display()), error))?;
+    fs::create_dir_all(&place).map_err(|error| Error::io(format!("creating {}", place.display()), error))?;
     let files = write_files(directory, &place, sorted, cache)?;
     let generation = Generation::open(dir, number, true, cache)?;
     if !files.is_empty() {
@@ -173,7 +173,7 @@ fn fill(
         generation
             .db
             .ingest_external_file_opts(&taking, files)
-            .map_err(|error| name_error(&format!("taking in the new content in {}", path.display()), &error))?;
+            .map_err(|error| name_error(&format!("ingesting the replacement data in {}", path.display()), &error))?;
     }
     generation.note_synced();
     remove(&place)?;
@@ -195,7 +195,7 @@ fn write_files(
     let mut last: Option<Bytes> = None;
     while pairs.peek().is_some() {
         let path = place.join(format!("{:08}.sst", files.len()));
-        let doing = |error| name_error(&format!("writing the new content to {}", path.display()), &error);
+        let doing = |error| name_error(&format!("writing the replacement data to {}", path.display()), &error);
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(doing)?;
         let mut checked = 0;
@@ -204,12 +204,12 @@ fn write_files(
         {
             // Installing must not take the last space, which the store in use needs to go on.
             if writer.file_size() >= checked {
-                directory.check_space("writing the new content", SPACE_STEP as usize)?;
+                directory.check_space("writing the replacement data", SPACE_STEP as usize)?;
                 checked += SPACE_STEP;
             }
             let (key, value) = pair?;
             if last.as_ref().is_some_and(|last| *last >= key) {
-                return Err(Error::invalid("the pairs of a new content come in ascending order of their keys"));
+                return Err(Error::invalid("the replacement data must be in ascending key order"));
             }
             writer.put(&key, &value).map_err(doing)?;
             last = Some(key);

@@ -98,8 +98,7 @@ impl RocksKvStore {
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
-        let writer =
-            self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store ended in a panic".into() })?;
+        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
         self.failures.check()?;
         Ok(writer)
     }
@@ -161,9 +160,9 @@ impl KvStore for RocksKvStore {
         let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
         self.failures.check()?;
         let generation = self.current();
-        let doing = "writing what is in memory to files";
+        let doing = "flushing the memtables";
         let size = generation.db().property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES);
-        let size = self.failures.read("asking for the size of what is in memory", size)?.unwrap_or_default();
+        let size = self.failures.read("reading the size of the memtables", size)?.unwrap_or_default();
         self.directory.check_free(doing, size + FLUSH_MARGIN)?;
         self.directory.check_files(doing)?;
         self.failures.accepted(doing, generation.db().flush_opt(&FlushOptions::default()))?;
@@ -196,7 +195,7 @@ fn first_generation(dir: &Path) -> Result<u64> {
 }
 
 fn unlabelled(dir: &Path) -> Error {
-    Error::corrupt(format!("{} holds data, and its file FORMAT is missing; nothing in it was changed", dir.display()))
+    Error::corrupt(format!("{} contains data, but its FORMAT file is missing; no files were changed", dir.display()))
 }
 
 /// The number of the generation that counts.

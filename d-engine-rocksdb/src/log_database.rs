@@ -116,10 +116,8 @@ impl LogDatabase {
 
     /// The right to write, one at a time.
     pub(crate) fn writer(&self) -> Result<Writer<'_>> {
-        let unflushed = self
-            .writer
-            .lock()
-            .map_err(|_| Error::Poisoned { why: "a write to the database of the log ended in a panic".into() })?;
+        let unflushed =
+            self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the log database panicked".into() })?;
         self.failures.check()?;
         let mut writer = Writer::new(self, unflushed);
         if writer.unflushed.bytes >= ROTATE {
@@ -214,17 +212,17 @@ impl<'a> Writer<'a> {
     /// What was synced is durable without it, so a full disk is no failure; any other is found by the next write.
     fn bear_witness(&mut self) {
         let is_known = self.unflushed.witnessed >= self.database.durable.load(Ordering::Relaxed);
-        if is_known || self.check_space("noting what is durable", 0).is_err() {
+        if is_known || self.check_space("recording the durable position", 0).is_err() {
             return;
         }
         let batch = self.batch();
-        let _ = self.write("noting what is durable", batch);
+        let _ = self.write("recording the durable position", batch);
     }
 
     /// Begins to turn what is in memory into files, after which the present file of the write-ahead log is not needed any
     /// more. It is synced before the next one begins: else a loss of power could take its end and leave the next one.
     pub(crate) fn rotate(&mut self) -> Result<()> {
-        self.database.directory.check_files("writing the log in memory to files")?;
+        self.database.directory.check_files("flushing the log's memtables")?;
         self.database.sync()?;
         self.flush(false)?;
         manifest::note_synced(&self.database.own);
@@ -252,6 +250,6 @@ impl<'a> Writer<'a> {
         options.set_wait(wait);
         let families = [database.entries()?, database.meta()?];
         let flushed = database.db.flush_cfs_opt(&[&families[0], &families[1]], &options);
-        database.failures.written("writing the log in memory to files", flushed)
+        database.failures.written("flushing the log's memtables", flushed)
     }
 }

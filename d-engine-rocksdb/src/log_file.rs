@@ -82,13 +82,14 @@ pub(crate) fn cut_torn_tail(dir: &Path) -> Result<()> {
         let is_proven = |evidence: Evidence| evidence.durable >= next.max(evidence.base + 1);
         if proof.any(is_proven) || follows(&files[number + 1..])? {
             let (place, bad) = (path.display(), torn.bad);
-            let what = "a record is damaged or missing that had been durable, as later ones show";
+            let what = "a record is damaged or missing, although later records show that it was durable";
             return Err(Error::corrupt(format!(
-                "{place} offset {bad}: {what}; remove this node, and let it rejoin empty"
+                "{place} offset {bad}: {what}; remove this node and add it again with an empty data directory"
             )));
         }
-        let cutting =
-            |error| Error::io(format!("cutting the torn end of {} at {}", path.display(), torn.record), error);
+        let cutting = |error| {
+            Error::io(format!("truncating the torn tail of {} at offset {}", path.display(), torn.record), error)
+        };
         let file = File::options().write(true).open(path).map_err(cutting)?;
         file.set_len(torn.record as u64).and_then(|()| file.sync_all()).map_err(cutting)?;
     }
@@ -108,7 +109,8 @@ pub(crate) fn check_beginning(dir: &Path, in_files: u64) -> Result<()> {
     let says = Fragment::read(&bytes, 0).and_then(BatchHead::read).and_then(|batch| batch.says);
     match says {
         Some(Evidence { base, .. }) if base > in_files => Err(Error::corrupt(format!(
-            "{} follows write {base}, and the files before it end at {in_files}; remove this node, and let it rejoin empty",
+            "{} follows write {base}, but the earlier files end at write {in_files}; remove this node and add \
+             it again with an empty data directory",
             path.display()
         ))),
         _ => Ok(()),
@@ -119,7 +121,7 @@ pub(crate) fn check_beginning(dir: &Path, in_files: u64) -> Result<()> {
 /// and asks in passing, with a call whose answer it does not need, what the file system can do.
 pub(crate) fn remove_empty(dir: &Path) -> Result<()> {
     for path in log_files(dir)? {
-        let removing = |error| Error::io(format!("removing the empty {}", path.display()), error);
+        let removing = |error| Error::io(format!("removing the empty file {}", path.display()), error);
         if path.metadata().map_err(removing)?.len() == 0 {
             fs::remove_file(&path).map_err(removing)?;
         }

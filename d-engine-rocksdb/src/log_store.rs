@@ -73,7 +73,7 @@ impl State {
         let version = reader.u8()?;
         if version != STATE_VERSION {
             return Err(Error::unsupported(format!(
-                "state of the log of version {version}; this build reads version {STATE_VERSION}"
+                "the log state has version {version}; this build reads version {STATE_VERSION}"
             )));
         }
         let (term, index) = (reader.u64()?, reader.u64()?);
@@ -160,7 +160,7 @@ impl RocksLogStore {
         if !gone.is_empty() {
             batch.delete_range_cf(entries, key(*gone.start()).to_vec(), after(*gone.end()));
         }
-        self.apply(&mut writer, "moving the beginning of the log", batch, next)?;
+        self.apply(&mut writer, "advancing the start of the log", batch, next)?;
         // Before files go: a read that may have missed them begins again.
         self.moves.fetch_add(1, Ordering::SeqCst);
         writer.sync()?;
@@ -168,7 +168,7 @@ impl RocksLogStore {
             return Ok(());
         }
         let dropped = self.database.db().delete_file_in_range_cf(entries, key(*gone.start()), key(*gone.end()));
-        self.database.failures().written("dropping the files of purged entries", dropped)?;
+        self.database.failures().written("deleting the files of purged entries", dropped)?;
         writer.rotate_if_large()
     }
 
@@ -217,7 +217,7 @@ impl RocksLogStore {
             }
             let entry = self.decode(index, here)?;
             if let Some(before) = entries.last().filter(|before| before.term > entry.term) {
-                let place = format!("entry {} follows {}, of a later term", entry.id(), before.id());
+                let place = format!("entry {} follows entry {}, which has a later term", entry.id(), before.id());
                 return Err(self.corrupt(index, &place));
             }
             bytes += entry.encoded_len();
@@ -235,7 +235,7 @@ impl RocksLogStore {
         let bytes = found.ok_or_else(|| self.corrupt(index, &format!("entry {index} is missing")))?;
         let entry = Entry::decode(Bytes::copy_from_slice(bytes)).map_err(|e| self.corrupt(index, &e.to_string()))?;
         if entry.index != index {
-            return Err(self.corrupt(index, &format!("entry {} stands in the place of {index}", entry.id())));
+            return Err(self.corrupt(index, &format!("found entry {} at index {index}", entry.id())));
         }
         Ok(entry)
     }
@@ -306,7 +306,7 @@ impl LogStore for RocksLogStore {
             return Ok(());
         }
         if up_to.index == u64::MAX {
-            return Err(Error::invalid("the log cannot begin after the highest index"));
+            return Err(Error::invalid("cannot purge up to the maximum index, because no entry could follow it"));
         }
         let held = self.read(up_to.index..=up_to.index, usize::MAX)?.pop();
         let first = state.purged.index + 1;

@@ -52,11 +52,11 @@ impl Manifest {
         let synced = synced_length(dir, &path);
         let sound = unsound.map_or(bytes.len(), |unsound| unsound.record) as u64;
         let what = if synced.is_some_and(|synced| sound < synced) {
-            "a record is damaged or missing that had been synced"
+            "a record that was synced is damaged or missing"
         } else if unsound.is_some_and(|unsound| has_changed_length(&bytes, unsound.bad)) {
             "the length of a record is damaged"
         } else if synced.is_none() && unsound.is_some_and(|unsound| goes_on(&bytes, unsound.bad)) {
-            "a record is damaged, and sound ones follow"
+            "a record is damaged, but intact records follow it"
         } else {
             // Without a note a bad last record is left to RocksDB.
             let torn = unsound.and(synced).map(|_| sound);
@@ -68,7 +68,8 @@ impl Manifest {
     /// Cuts the torn end, if there is one.
     pub(crate) fn cut(&self) -> Result<()> {
         let Some(torn) = self.torn else { return Ok(()) };
-        let cutting = |error| Error::io(format!("cutting the torn end of {} at {torn}", self.path.display()), error);
+        let cutting =
+            |error| Error::io(format!("truncating the torn tail of {} at offset {torn}", self.path.display()), error);
         let file = File::options().write(true).open(&self.path).map_err(cutting)?;
         file.set_len(torn).and_then(|()| file.sync_all()).map_err(cutting)
     }

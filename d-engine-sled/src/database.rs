@@ -68,7 +68,7 @@ impl Database {
     /// Opens or makes the directory; what sled shows then is synced. `cache_bytes` of memory are for pages.
     pub(crate) fn open(dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(|error| Error::io(format!("making the directory {}", dir.display()), error))?;
+        made.map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
         let lock = lock(dir)?;
         let is_new = !is_used(dir, content)?;
         if is_new {
@@ -158,7 +158,7 @@ impl Database {
 
     /// Syncs what sled leaves to chance when it opens, the directories included, and notes what a new one is for.
     fn sync_everything(&self, new: Option<Content>) -> Result<()> {
-        let doing = |error| Error::io(format!("syncing what {} holds", self.dir.display()), error);
+        let doing = |error| Error::io(format!("syncing the contents of {}", self.dir.display()), error);
         sync_files(&self.dir.join(SLED)).map_err(doing)?;
         if let Some(content) = new {
             let temporary = self.dir.join("FORMAT.tmp");
@@ -205,7 +205,7 @@ fn close_sled(db: Option<Db>, path: &Path) {
 /// Marks a new store, and removes what a crash left of an earlier attempt: nobody has written to it yet. Without the
 /// mark nothing is removed.
 fn begin_to_make(dir: &Path) -> Result<()> {
-    let doing = |error| Error::io(format!("making the files in {}", dir.display()), error);
+    let doing = |error| Error::io(format!("creating the files in {}", dir.display()), error);
     let mark = dir.join(MAKING);
     if mark.exists() {
         match fs::remove_dir_all(dir.join(SLED)) {
@@ -279,7 +279,7 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
     if found != content.format() {
         let (found, expected) = (found.trim(), content.format());
         return Err(Error::unsupported(format!(
-            "{} says \"{found}\"; this build opens \"{}\" here",
+            "{} says \"{found}\", but this build expects \"{}\"",
             path.display(),
             expected.trim()
         )));
@@ -301,7 +301,7 @@ fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
         Err(panic) => {
             let said = panic.downcast_ref::<String>().map(String::as_str);
             let said = said.or(panic.downcast_ref::<&str>().copied()).unwrap_or("nothing");
-            Err(Error::corrupt(format!("{}: sled panicked while opening it and said: {said}", dir.display())))
+            Err(Error::corrupt(format!("{}: sled panicked while opening it: {said}", dir.display())))
         }
     }
 }
@@ -310,8 +310,8 @@ fn name_error(doing: &str, error: sled::Error) -> Error {
     match error {
         sled::Error::Io(error) => Error::io(doing, error),
         sled::Error::Corruption { at, .. } => {
-            let at = at.map_or(String::new(), |at| format!(" at {at:?}"));
-            Error::corrupt(format!("{doing}: sled found damage{at}"))
+            let at = at.map_or(String::new(), |at| format!(" at {at}"));
+            Error::corrupt(format!("{doing}: sled detected corruption{at}"))
         }
         sled::Error::Unsupported(what) => Error::unsupported(format!("{doing}: {what}")),
         other => Error::backend(other),

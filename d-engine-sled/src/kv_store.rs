@@ -62,7 +62,7 @@ impl SledKvStore {
             Some(bytes) => u64::from_be_bytes(
                 (*bytes)
                     .try_into()
-                    .map_err(|_| Error::corrupt(database.place("the number of the generation is not 8 bytes long")))?,
+                    .map_err(|_| Error::corrupt(database.place("the generation number is not 8 bytes long")))?,
             ),
         };
         let name = tree_name(number);
@@ -87,8 +87,7 @@ impl SledKvStore {
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
-        let writer =
-            self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store ended in a panic".into() })?;
+        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
         self.database.check()?;
         Ok(writer)
     }
@@ -101,7 +100,7 @@ impl SledKvStore {
     fn fill(&self, data: &Tree, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         for pair in sorted {
             let (key, value) = pair?;
-            self.database.written("writing the new content", data.insert(&key[..], &value[..]))?;
+            self.database.written("writing the replacement data", data.insert(&key[..], &value[..]))?;
         }
         Ok(())
     }
@@ -158,7 +157,8 @@ impl KvStore for SledKvStore {
             return Err(error);
         }
         self.database.flush()?;
-        self.database.written("switching the content", self.meta.insert(GENERATION, &(old + 1).to_be_bytes()))?;
+        self.database
+            .written("switching to the replacement data", self.meta.insert(GENERATION, &(old + 1).to_be_bytes()))?;
         self.database.flush()?;
         *self.current_mut() = Generation { number: old + 1, data };
         // Done already; a failure has poisoned the store, and the next open removes the tree.

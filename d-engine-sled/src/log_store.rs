@@ -72,7 +72,7 @@ impl State {
         let version = reader.u8()?;
         if version != STATE_VERSION {
             return Err(Error::unsupported(format!(
-                "state of the log of version {version}; this build reads version {STATE_VERSION}"
+                "the log state has version {version}; this build reads version {STATE_VERSION}"
             )));
         }
         let (epoch, term, index) = (reader.u64()?, reader.u64()?, reader.u64()?);
@@ -112,8 +112,7 @@ impl SledLogStore {
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
-        let writer =
-            self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the log ended in a panic".into() })?;
+        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the log panicked".into() })?;
         self.database.check()?;
         Ok(writer)
     }
@@ -152,7 +151,7 @@ impl SledLogStore {
     fn restate(&self, next: State) -> Result<()> {
         let mut batch = Batch::default();
         batch.insert(&STATE, next.encode());
-        self.apply("moving the beginning of the log", batch, next)?;
+        self.apply("advancing the start of the log", batch, next)?;
         self.database.flush()?;
         self.sweep(&next)
     }
@@ -206,7 +205,7 @@ impl SledLogStore {
         };
         let entry = Entry::decode(Bytes::copy_from_slice(&bytes)).map_err(|error| corrupt(error.to_string()))?;
         if entry.index != index {
-            return Err(corrupt(format!("entry {} stands in the place of {index}", entry.id())));
+            return Err(corrupt(format!("found entry {} at index {index}", entry.id())));
         }
         Ok(entry)
     }
@@ -254,7 +253,7 @@ impl LogStore for SledLogStore {
             return Ok(());
         }
         if up_to.index == u64::MAX {
-            return Err(Error::invalid("the log cannot begin after the highest index"));
+            return Err(Error::invalid("cannot purge up to the maximum index, because no entry could follow it"));
         }
         let held = self.read(up_to.index..=up_to.index, usize::MAX)?.pop();
         if held.is_some_and(|entry| entry.term == up_to.term) {

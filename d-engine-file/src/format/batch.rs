@@ -252,7 +252,7 @@ pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, F
     let batch = segment.slice(offset as usize..(offset + header.length) as usize);
     let table = &batch[HEADER_LEN..data_start as usize];
     if seed.checksum(table) != header.table_sum {
-        return Err(bad("the checksum of the batch's table does not match"));
+        return Err(bad("checksum mismatch in the batch's record table"));
     }
     let stored = batch.slice(data_start as usize..);
     let (data, packed) = if header.flags & FLAG_LZ4 == 0 {
@@ -285,10 +285,12 @@ fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, 
             }
             KIND_TRUNCATE_FROM if change.entries.is_empty() => change.truncate_from = Some(value),
             KIND_SEAL if header.records == 1 && d_engine_core::checksum(&[&data]) == sum => seal = Some(data),
-            KIND_SEAL => return Err(Flaw::Bad("a seal does not match its checksum, or is not alone".into())),
+            KIND_SEAL => {
+                return Err(Flaw::Bad("a seal has a wrong checksum or is not the only record in its batch".into()));
+            }
             other => {
                 return Err(Flaw::Unsupported(Error::unsupported(format!(
-                    "a record of kind {other} at this place; a newer version wrote it"
+                    "unexpected record of kind {other}; a newer version wrote it"
                 ))));
             }
         }
@@ -308,11 +310,11 @@ fn parse_record(record: &[u8]) -> d_engine_core::Result<(u32, u32, u8, u64)> {
 
 fn read_entry(data: Bytes, index: u64, term: u64, sum: u32) -> Result<Entry, Flaw> {
     if data.len() < 4 || own_checksum(&data) != sum {
-        return Err(Flaw::Bad(format!("the bytes of entry {index} are not the ones of its batch")));
+        return Err(Flaw::Bad(format!("entry {index} does not match the checksum recorded in its batch")));
     }
     match Entry::decode(data) {
         Ok(entry) if entry.index == index && entry.term == term => Ok(entry),
-        Ok(entry) => Err(Flaw::Bad(format!("entry {} stands where {term}.{index} belongs", entry.id()))),
+        Ok(entry) => Err(Flaw::Bad(format!("found entry {}, expected {term}.{index}", entry.id()))),
         Err(error @ Error::Unsupported { .. }) => Err(Flaw::Unsupported(error)),
         Err(error) => Err(Flaw::Bad(error.to_string())),
     }

@@ -55,18 +55,25 @@ impl Packer {
 /// The data before compression. With a seed the checksum is verified too; without, the entries' own have to do.
 pub(crate) fn unpack(stored: &[u8], packed: Packed, seed: Option<&Seed>) -> Result<Bytes, String> {
     let Some((sum, block)) = stored.split_first_chunk::<CHECKSUM_LEN>() else {
-        return Err(format!("compressed data of {} bytes", stored.len()));
+        return Err(format!(
+            "the compressed data is only {} bytes long, too short to contain a checksum",
+            stored.len()
+        ));
     };
     if seed.is_some_and(|seed| seed.checksum(block) != u32::from_le_bytes(*sum)) {
         return Err("the checksum of the compressed data does not match".into());
     }
     // LZ4 makes at most 255 bytes of one: what claims more is damaged, and allocates nothing.
     if u64::from(packed.raw_len) > 255 * block.len() as u64 {
-        return Err(format!("{} bytes cannot be {} compressed ones", packed.raw_len, block.len()));
+        return Err(format!(
+            "invalid raw length of {} bytes for {} bytes of compressed data",
+            packed.raw_len,
+            block.len()
+        ));
     }
     match lz4_flex::block::decompress(block, packed.raw_len as usize) {
         Ok(raw) if raw.len() == packed.raw_len as usize => Ok(raw.into()),
         Ok(raw) => Err(format!("{} bytes after decompression, {} expected", raw.len(), packed.raw_len)),
-        Err(error) => Err(format!("decompression: {error}")),
+        Err(error) => Err(format!("decompression failed: {error}")),
     }
 }

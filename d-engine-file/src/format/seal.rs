@@ -140,12 +140,12 @@ impl Seal {
         {
             return Ok(());
         }
-        Err(Error::corrupt(format!("the seal of segment {} contradicts itself", self.sequence)))
+        Err(Error::corrupt(format!("the seal of segment {} is inconsistent", self.sequence)))
     }
 }
 
 fn read_spans(reader: &mut Reader<'_>) -> Result<Vec<Span>> {
-    let wrong = || Error::corrupt("an entry in a seal lies nowhere");
+    let wrong = || Error::corrupt("a seal contains an invalid entry position");
     let count = reader.u32()? as usize;
     // Two bytes at least for each: a damaged count allocates nothing.
     let mut spans = Vec::with_capacity(count.min(reader.rest().len() / 2));
@@ -184,7 +184,7 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u64> {
             return Ok(value);
         }
     }
-    Err(Error::corrupt("a number in a seal has no end"))
+    Err(Error::corrupt("a seal contains an unterminated varint"))
 }
 
 #[cfg(test)]

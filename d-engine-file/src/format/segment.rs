@@ -128,17 +128,17 @@ impl SegmentHeader {
     pub(crate) fn decode(page: &[u8], uuid: u128, sequence: u64) -> Result<Self> {
         let mut reader = Reader::new(page, "segment header");
         if reader.take(8)? != MAGIC {
-            return Err(Error::corrupt("the header page does not begin as one of a log segment"));
+            return Err(Error::corrupt("the file does not start with a log segment header"));
         }
         let sum = reader.u32()?;
         let found = Seed::new(uuid, sequence).checksum(reader.rest());
         if found != sum {
             return Err(Error::corrupt(match owner_of(page) {
                 Some((other, number)) if other != uuid => format!(
-                    "it belongs to another log: its header is the one of segment {number} of log {other:032x}, and this \
-                     is log {uuid:032x}"
+                    "it belongs to another log: its header names segment {number} of log {other:032x}, but this is \
+                     log {uuid:032x}"
                 ),
-                Some((_, number)) => format!("its header is the one of segment {number} of this log"),
+                Some((_, number)) => format!("its header belongs to segment {number} of this log"),
                 None => format!("header checksum {found:08x}, expected {sum:08x}"),
             }));
         }
@@ -165,13 +165,18 @@ impl SegmentHeader {
             seal_length: reader.u64()?,
         };
         if group != 0 {
-            return Err(Error::unsupported(format!("a segment of log group {group}; this build keeps one group")));
+            return Err(Error::unsupported(format!(
+                "the segment belongs to log group {group}; this build supports only one group"
+            )));
         }
         if version == 1 && (header.salt, header.seal_length) != (0, 0) {
-            return Err(Error::corrupt("a header of version 1 with fields of version 2"));
+            return Err(Error::corrupt("the version 1 header contains version 2 fields"));
         }
         if header.seal_length > header.length.saturating_sub(FIRST_BATCH) || !header.seal_length.is_multiple_of(8) {
-            return Err(Error::corrupt(format!("a seal of {} bytes in {}", header.seal_length, header.length)));
+            return Err(Error::corrupt(format!(
+                "invalid seal length of {} bytes in a segment of {} bytes",
+                header.seal_length, header.length
+            )));
         }
         if previous.index.checked_add(1) != Some(base) {
             return Err(Error::corrupt(format!("base index {base} does not follow the previous id {previous}")));

@@ -130,7 +130,7 @@ impl Background {
                 return prepared;
             }
             if state.stop {
-                return Err(Error::Poisoned { why: "the thread that prepares log segments has ended".into() });
+                return Err(Error::Poisoned { why: "the thread that prepares log segments has exited".into() });
             }
             state.wanted = Some(enough(state.wanted.unwrap_or(0)));
             state.urgent = true;

@@ -95,8 +95,7 @@ impl FileLogStore {
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, Writer>> {
-        let writer =
-            self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the log ended in a panic".into() })?;
+        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the log panicked".into() })?;
         self.files.check()?;
         self.files.settle_state()?;
         Ok(writer)
@@ -125,7 +124,7 @@ impl FileLogStore {
         let length = change.encoded_len();
         if length > batch::LENGTH_MAX {
             return Err(Error::invalid(format!(
-                "a batch of {length} bytes; the log takes at most {} in one call",
+                "the batch is {length} bytes long; the log accepts at most {} per call",
                 batch::LENGTH_MAX
             )));
         }
@@ -244,7 +243,7 @@ impl LogStore for FileLogStore {
             return Ok(());
         }
         if up_to.index == u64::MAX {
-            return Err(Error::invalid("the log cannot begin after the highest index"));
+            return Err(Error::invalid("cannot purge up to the maximum index, because no entry could follow it"));
         }
         // With nothing left to keep, a fresh segment frees the space of the one that is being written as well.
         let keeps_some = up_to.index < last && term == Some(up_to.term);

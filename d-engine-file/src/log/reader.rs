@@ -109,7 +109,7 @@ impl Run {
     /// From `first` on as far as one read goes, at most to `last`; empty if the budget is spent.
     fn new(index: &LogIndex, first: u64, last: u64, budget: &mut Budget) -> Result<Self> {
         let Stored { sequence, file, packs, spans } = index.locate(first).ok_or_else(|| Error::Corrupt {
-            place: "the index of the log has no place for an entry".into(),
+            place: "an entry is missing from the log's index".into(),
             indexes: Some(first..=first),
         })?;
         let pack = Pack::of(packs, first).copied();
@@ -159,7 +159,7 @@ impl Run {
             let entry =
                 Entry::decode(bytes.slice(offset..end)).map_err(|error| self.corrupt(wal, at, &error.to_string()))?;
             if entry.index != index || Some(entry.term) != term {
-                let why = format!("entry {} stands in the place of {index}", entry.id());
+                let why = format!("found entry {} at index {index}", entry.id());
                 return Err(self.corrupt(wal, at, &why));
             }
             entries.push(entry);
@@ -172,7 +172,9 @@ impl Run {
         match self.file.read_exact_at(&mut bytes, u64::from(offset)) {
             Ok(()) => Ok(bytes.into()),
             // It was longer when the log was opened.
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(self.corrupt(wal, 0, "the file ends before")),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                Err(self.corrupt(wal, 0, "the file is truncated"))
+            }
             Err(error) => Err(Error::io(format!("reading entry {} at {}", self.first, self.place(wal, 0)), error)),
         }
     }

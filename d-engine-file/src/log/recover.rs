@@ -152,5 +152,5 @@ fn rewrite(
 }
 
 fn writing(wal: &WalDir, header: &SegmentHeader, error: std::io::Error) -> Error {
-    Error::refused(format!("rewriting the end of the log into {}", wal.segment_path(header.sequence).display()), error)
+    Error::refused(format!("rewriting the tail of the log to {}", wal.segment_path(header.sequence).display()), error)
 }

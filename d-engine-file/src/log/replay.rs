@@ -96,7 +96,7 @@ fn check_boundary(wal: &WalDir, state: &LogState, index: &LogIndex) -> Result<()
     }
     Err(Error::Corrupt {
         place: format!(
-            "{}: the segments hold {}..={}, the log begins after {purged}; {}",
+            "{}: the segments contain entries {}..={}, but the log starts after {purged}; {}",
             wal.path().display(),
             index.first_stored(),
             index.last_index(),
@@ -136,7 +136,7 @@ pub(crate) fn read_header(
     })?;
     if length < header.length {
         return Err(Error::corrupt(format!(
-            "{}: the file has {length} bytes, its header says {}; {}",
+            "{}: the file is {length} bytes long, but its header says {}; {}",
             path.display(),
             header.length,
             crate::RECOVERY
@@ -170,7 +170,8 @@ impl Scan<'_> {
         if last == previous && last_term.is_none_or(|last_term| last_term == term) {
             return Ok(());
         }
-        let why = format!("it follows entry {}, but the segments before it end with {last}", self.header.previous);
+        let why =
+            format!("the segment follows entry {}, but the previous segments end at {last}", self.header.previous);
         Err(self.corrupt(0, &why, last + 1, previous))
     }
 
@@ -187,7 +188,7 @@ impl Scan<'_> {
         let corrupt = |why: &str| self.corrupt(FIRST_BATCH, why, first, last);
         let bytes = self.load(file, self.header.first_batch())?;
         let batch = self.next_batch(&bytes, FIRST_BATCH)?.map_err(|(_, why)| corrupt(&why))?;
-        let payload = batch.seal.ok_or_else(|| corrupt("a batch stands where a seal belongs"))?;
+        let payload = batch.seal.ok_or_else(|| corrupt("expected a seal, found a batch of entries"))?;
         let seal = match Seal::decode(&payload) {
             Err(Error::Corrupt { place, .. }) => return Err(corrupt(&place)),
             decoded => decoded?,
@@ -196,7 +197,7 @@ impl Scan<'_> {
         if batch.end != bytes.len() as u64
             || (seal.sequence, seal.end, next) != (sealed, self.header.previous_end, self.header.previous.index + 1)
         {
-            return Err(corrupt("the seal is not the one of the segment before"));
+            return Err(corrupt("the seal does not match the previous segment"));
         }
         Ok(seal)
     }
@@ -204,7 +205,8 @@ impl Scan<'_> {
     /// Takes a segment as its seal describes it; reads its membership entries behind the boundary `purged`.
     fn sealed_segment(&self, index: &mut LogIndex, seal: Seal, purged: LogId) -> Result<()> {
         if seal.first > index.next_index() || seal.end > self.header.length {
-            let why = format!("its seal adds entries from {} on up to byte {}", seal.first, seal.end);
+            let why =
+                format!("the segment's seal has an invalid range: first entry {}, end offset {}", seal.first, seal.end);
             return Err(self.corrupt(0, &why, index.next_index(), seal.first));
         }
         let memberships = seal.memberships.clone();
@@ -226,7 +228,7 @@ impl Scan<'_> {
     ) -> Result<()> {
         let end = next.previous_end;
         if end < FIRST_BATCH || end > self.header.length {
-            let why = format!("the next segment says that this one ends at {end}");
+            let why = format!("the next segment records an invalid end offset of {end} for this one");
             return Err(self.corrupt(end, &why, index.next_index(), next.previous.index));
         }
         self.all_batches(index, file, end, next.previous.index, &mut |_| Ok(()))
@@ -298,7 +300,7 @@ impl Scan<'_> {
             return Err(self.corrupt(place, &why, index.next_index(), last_seen));
         }
         if proven_end != proof {
-            let why = format!("the log was durable up to {proof}, where no batch ends");
+            let why = format!("the log was synced up to offset {proof}, but no batch ends there");
             return Err(self.corrupt(proof, &why, index.next_index(), last_seen));
         }
         Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, torn })
@@ -311,7 +313,7 @@ impl Scan<'_> {
         for offset in [end, page_up(end)] {
             match batch::read(bytes, offset, &self.seed) {
                 Ok(batch) if batch.header.place.previous_end == end => return Ok(Ok(batch)),
-                Ok(_) => why = (end, format!("a batch at {offset} follows another one that is not there")),
+                Ok(_) => why = (end, format!("the batch before the one at offset {offset} is missing")),
                 // Of the two places, the one where a batch was begun.
                 Err(Flaw::Bad(what)) if offset == end || batch::header_at(bytes, offset, &self.seed).is_some() => {
                     why = (offset, what);
@@ -356,15 +358,15 @@ impl Scan<'_> {
 pub(crate) fn check_follows(index: &LogIndex, change: &batch::Change) -> Result<(), String> {
     let next = index.next_index();
     let expected = match change.truncate_from {
-        Some(0) => return Err("a record removes entry 0".into()),
-        Some(from) if from > next => return Err(format!("a record removes the log from {from}, which ends at {next}")),
+        Some(0) => return Err("a record truncates the log at index 0".into()),
+        Some(from) if from > next => {
+            return Err(format!("a record truncates the log at index {from}, but the next index is only {next}"));
+        }
         Some(from) => from,
         None => next,
     };
     match change.entries.first() {
-        Some(entry) if entry.index != expected => {
-            Err(format!("entry {} follows where {expected} belongs", entry.index))
-        }
+        Some(entry) if entry.index != expected => Err(format!("found entry {}, expected {expected}", entry.index)),
         _ => Ok(()),
     }
 }

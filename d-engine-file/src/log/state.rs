@@ -60,7 +60,7 @@ impl LogState {
         let reserved = reader.u64()?;
         reader.finish()?;
         if group != 0 || reserved != 0 {
-            return Err(Error::unsupported("a log state with fields of a newer version"));
+            return Err(Error::unsupported("the log state has unknown fields; a newer version wrote it"));
         }
         Ok(state)
     }

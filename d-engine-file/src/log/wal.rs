@@ -123,7 +123,7 @@ impl WalDir {
     pub(crate) fn name(&self, prepared: &Prepared, sequence: u64) -> Result<()> {
         let path = self.segment_path(sequence);
         let doing = |what: &str| format!("{what} the new segment {}", path.display());
-        self.disk.rename(&prepared.path, &path).map_err(|e| Error::refused(doing("naming"), e))?;
+        self.disk.rename(&prepared.path, &path).map_err(|e| Error::refused(doing("renaming"), e))?;
         self.sync().map_err(|e| Error::io(doing("syncing the directory of"), e))
     }
 
@@ -138,7 +138,7 @@ impl WalDir {
             .map_err(|e| Error::io(format!("reading the length of {}", from.display()), e))?;
         self.disk
             .rename(&from, &path)
-            .map_err(|e| Error::refused(format!("keeping {} as {}", from.display(), path.display()), e))?;
+            .map_err(|e| Error::refused(format!("renaming {} to {} for reuse", from.display(), path.display()), e))?;
         Ok(Prepared { file: Arc::clone(file), length, path })
     }
 

@@ -13,7 +13,7 @@ use super::{Vfs, VfsFile, VfsLock};
 pub struct ReadOnlyDisk;
 
 fn refused<T>() -> io::Result<T> {
-    Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the directory is only looked at"))
+    Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the directory was opened read-only"))
 }
 
 impl Vfs for ReadOnlyDisk {
