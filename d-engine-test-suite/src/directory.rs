@@ -1,4 +1,4 @@
-//! Builders for stores that live in a directory: what they have in common is here, and a backend says only how it opens.
+//! Ready-made builders for stores that keep their data in a directory. A backend only has to specify how to open its stores.
 
 use std::fs;
 use std::io;
@@ -15,18 +15,18 @@ use crate::kv_store_test::KvStoreBuilder;
 use crate::state_machine_test::StateMachineBuilder;
 use crate::storage_engine_test::StorageEngineBuilder;
 
-/// A backend whose stores live in directories, and what it cannot promise.
+/// A backend that keeps its stores in directories. The constants declare any guarantees that it does not provide.
 ///
-/// With [`OpenEngine`], [`OpenKvStore`] or [`OpenMachine`], as far as the backend has them, [`InDirectory`] is the builder of
-/// the suites.
+/// Also implement [`OpenEngine`], [`OpenKvStore`] or [`OpenMachine`] for each kind of store that the backend has, then pass
+/// [`InDirectory`] to the suites as the builder.
 pub trait Backend: Send + Sync + 'static {
-    /// As [`StorageEngineBuilder::known_failures`].
+    /// See [`StorageEngineBuilder::known_failures`].
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = &[];
-    /// As [`StorageEngineBuilder::tells_torn_tail_from_damage`].
+    /// See [`StorageEngineBuilder::tells_torn_tail_from_damage`].
     const TELLS_TORN_TAIL_FROM_DAMAGE: bool = true;
-    /// As [`StorageEngineBuilder::refuses_cleanly_when_full`].
+    /// See [`StorageEngineBuilder::refuses_cleanly_when_full`].
     const REFUSES_CLEANLY_WHEN_FULL: bool = true;
-    /// As [`KvStoreBuilder::survives_power_loss`].
+    /// See [`KvStoreBuilder::survives_power_loss`].
     const SURVIVES_POWER_LOSS: bool = true;
 }
 
@@ -35,13 +35,13 @@ pub trait OpenEngine: Backend {
     /// The engine.
     type Engine: StorageEngine;
 
-    /// Opens the engine in `dir`, which it makes if needed.
+    /// Opens the engine in `dir`, creating the directory if necessary.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Returns the engine's error.
     fn open(dir: &Path) -> Result<Self::Engine, Error>;
 
-    /// As [`StorageEngineBuilder::simulated_disk`].
+    /// See [`StorageEngineBuilder::simulated_disk`].
     fn simulated_disk() -> Option<Box<dyn SimulatedDisk<Self::Engine>>> {
         None
     }
@@ -52,36 +52,36 @@ pub trait OpenKvStore: Backend {
     /// The store.
     type Store: KvStore;
 
-    /// Opens the store in `dir`, which it makes if needed.
+    /// Opens the store in `dir`, creating the directory if necessary.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns the store's error.
     fn open(dir: &Path) -> Result<Self::Store, Error>;
 
-    /// As [`KvStoreBuilder::simulated_disk`].
+    /// See [`KvStoreBuilder::simulated_disk`].
     fn simulated_disk() -> Option<Box<dyn SimulatedDisk<Self::Store>>> {
         None
     }
 }
 
-/// A backend with a state machine of the built-in commands.
+/// A backend with a state machine for the built-in commands.
 pub trait OpenMachine: Backend {
-    /// The machine.
+    /// The state machine.
     type Machine: StateMachine;
 
-    /// Opens the machine in `dir`, which it makes if needed.
+    /// Opens the state machine in `dir`, creating the directory if necessary.
     ///
     /// # Errors
-    /// Those of the machine.
+    /// Returns the state machine's error.
     fn open(dir: &Path) -> Result<Self::Machine, Error>;
 
-    /// As [`StateMachineBuilder::simulated_disk`].
+    /// See [`StateMachineBuilder::simulated_disk`].
     fn simulated_disk() -> Option<Box<dyn SimulatedDisk<dyn StateMachine>>> {
         None
     }
 }
 
-/// The builder of a backend's stores, in a new temporary directory or in one that the suite chooses.
+/// A builder that opens a backend's stores in a new temporary directory, or in a directory chosen by the suite.
 #[derive(Debug)]
 pub struct InDirectory<B> {
     place: PathBuf,
@@ -90,14 +90,14 @@ pub struct InDirectory<B> {
 }
 
 impl<B: Backend> InDirectory<B> {
-    /// A builder in a temporary directory, which goes with it.
+    /// Creates a builder with a temporary directory, which is deleted when the builder is dropped.
     ///
     /// # Panics
-    /// If the system gives no temporary directory.
+    /// Panics if the temporary directory cannot be created.
     #[allow(clippy::new_without_default, reason = "it makes a directory")]
     #[must_use]
     pub fn new() -> Self {
-        let dir = tempfile::tempdir().expect("tests need a temporary directory");
+        let dir = tempfile::tempdir().expect("cannot create a temporary directory for the test");
         Self { place: dir.path().join("store"), _own: Some(dir), _backend: PhantomData }
     }
 
@@ -105,7 +105,7 @@ impl<B: Backend> InDirectory<B> {
         Self { place: dir.join("store"), _own: None, _backend: PhantomData }
     }
 
-    /// The store's own directory, which need not be there yet.
+    /// Returns the store's directory, which may not exist yet.
     #[must_use]
     pub fn place(&self) -> &Path {
         &self.place
@@ -211,12 +211,13 @@ impl<B: OpenMachine> StateMachineBuilder for InDirectory<B> {
     }
 }
 
-/// The builder of an engine as the guides print it: it knows one directory, and `cleanup` leaves everything there.
+/// An engine builder that behaves like the one in the published guides: it supports only one directory, and `cleanup` deletes
+/// nothing.
 #[derive(Debug)]
 pub struct Uncleaned<B>(InDirectory<B>);
 
 impl<B: Backend> Uncleaned<B> {
-    /// A builder in a temporary directory, as [`InDirectory::new`].
+    /// Creates a builder with a temporary directory, like [`InDirectory::new`].
     #[allow(clippy::new_without_default, reason = "it makes a directory")]
     #[must_use]
     pub fn new() -> Self {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d_engine_core::command::KvCommand;
 use d_engine_core::{ClusterSettings, ENTRY_HEADER_LEN, Entry, EntryKind, Member, MemberKind, Membership};
 
-/// A command entry that puts the key of its index, so that applying it to an empty machine makes `len()` 1.
+/// Creates a command entry that puts a key derived from `index`. After it is applied to an empty state machine, `len()` is 1.
 pub fn create_test_entry(index: u64, term: u64) -> Entry {
     Entry::new(index, term, EntryKind::Command, put(index))
 }

@@ -9,17 +9,19 @@ use tempfile::tempfile;
 
 use crate::suite::law::{Violation, Why};
 
-const WHY: Why = Why("a cluster may mix backends: a follower on one installs the snapshot of a leader on another");
+const WHY: Why =
+    Why("a cluster may mix backends, so a follower must be able to install a snapshot from a leader with \
+        another backend");
 /// Pairs read from a view at a time.
 const PAGE: usize = 100;
 
-/// Checks that a snapshot of any of the stores is a snapshot of all: the view of each is written to a file in the
-/// portable format, and each other one, with something else in it, is replaced by that file. The digests are equal.
+/// Checks that snapshots are portable between the stores. It writes each store's contents to a file in the portable format,
+/// installs that file over different data in every other store, and compares the digests.
 ///
-/// The stores come with their names, and are left with the content of one of them.
+/// Each store is passed with a name for error messages. Afterwards, every store holds the contents of one of them.
 ///
 /// # Errors
-/// The pair of stores that does not agree, and what it does not agree on.
+/// Returns a violation that names the two stores and how they differ.
 ///
 /// ```
 /// use d_engine_mem::MemKvStore;
@@ -47,7 +49,7 @@ pub fn snapshot_matrix(stores: &[(&str, &dyn KvStore)]) -> Result<(), Violation>
 /// Random content: several blocks, empty values, keys of every byte.
 fn fill(store: &dyn KvStore, seed: u64) -> Result<(), Violation> {
     let mut random = fastrand::Rng::with_seed(seed);
-    WHY.ok("replace_all() by nothing", store.replace_all(&mut std::iter::empty()))?;
+    WHY.ok("replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for _ in 0..20 {
         let mut batch = WriteBatch::new();
         for _ in 0..50 {
@@ -78,7 +80,7 @@ fn write(name: &str, store: &dyn KvStore) -> Result<(File, SnapshotFooter), Viol
         // No views, and nobody writes meanwhile.
         written = Some(WHY.ok(&doing, write_view(&Now(store)))?);
     }
-    written.ok_or_else(|| WHY.violation("with_view() runs its function, or says that it did not", "neither"))
+    written.ok_or_else(|| WHY.violation("with_view() calls its function or returns false", "neither"))
 }
 
 fn write_view(view: &dyn KvView) -> Result<(File, SnapshotFooter), Error> {
@@ -117,10 +119,10 @@ impl KvView for Now<'_> {
     }
 }
 
-/// The digest of a store's content: equal for equal content, whatever the backend.
+/// Returns the digest of a store's contents. The same contents have the same digest on every backend.
 ///
 /// # Errors
-/// What the store says.
+/// Returns the store's error as a violation.
 pub fn content_digest(store: &dyn KvStore) -> Result<SnapshotChecksum, Violation> {
     write("a store", store).map(|(_, footer)| footer.digest)
 }

@@ -21,7 +21,7 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
     let setup = Setup::new(law).await?;
     let mut random = fastrand::Rng::with_seed(2);
     for process in 0..COPIES / COPIES_PER_PROCESS {
-        let dir = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+        let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
         let Some(subject) = setup.subject.at(dir.path()) else { return held() };
         let state = setup.open_and_read(&subject, "when it is new").await?;
         let seed = random.u64(..);
@@ -31,10 +31,10 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             std::thread::sleep(Duration::from_micros(random.u64(0..1000)));
             why.ok("stopping the writing process", writer.process.stop().map_err(Error::from))?;
             writer.drain()?;
-            let copied = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+            let copied = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
             why.ok("copying the directory", copy_dir(dir.path(), copied.path()).map_err(Error::from))?;
             let possible = writer.possible();
-            why.ok("continuing the writing process", writer.process.go_on().map_err(Error::from))?;
+            why.ok("resuming the writing process", writer.process.go_on().map_err(Error::from))?;
             let Some(copy_of) = setup.subject.at(copied.path()) else { return held() };
             let when = format!("in copy {copy} of stopped process {process} (history with seed {seed})");
             setup.expect_state(&copy_of, &possible, &when).await?;

@@ -46,10 +46,10 @@ struct Truth<State> {
 
 /// The child's part: builds a store, damages copies of it and judges what they show.
 pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
-    let scratch = WHY.ok("making a temporary directory", in_memory().map_err(Error::from))?;
+    let scratch = WHY.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
     let good = scratch.path().join("good");
     let trial = scratch.path().join("trial");
-    WHY.ok("making a directory", fs::create_dir_all(&good).map_err(Error::from))?;
+    WHY.ok("creating a directory", fs::create_dir_all(&good).map_err(Error::from))?;
     let Some(subject) = root.at(&good) else { return held() };
     let truth = build(&subject).await?;
     let Some(damaged) = root.at(&trial) else { return held() };
@@ -67,7 +67,7 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
             continue;
         }
         announce(&format!("opening and reading with {}", damage.describe(&good)));
-        WHY.ok("making a copy", copy_anew(&good, &trial).map_err(Error::from))?;
+        WHY.ok("copying the store", copy_anew(&good, &trial).map_err(Error::from))?;
         let store = if below { Some(WHY.ok("opening an undamaged copy", damaged.open().await)?) } else { None };
         match damage.make(&good, &trial) {
             // The store has removed the file when it opened.
@@ -102,7 +102,7 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
         }
     }
     drop(store);
-    let store = WHY.ok("opening the store again", subject.open().await)?;
+    let store = WHY.ok("reopening the store", subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     WHY.equal("the content after a reopen", subject.describe(&shown), subject.describe(&history.state))?;
     Ok(Truth { exact: history.state, group_earlier, ever })
@@ -133,7 +133,7 @@ fn judge_one<S: Subject>(
         Err(inconsistent) => inconsistent.describe(),
     };
     let expected = format!(
-        "with {} the store refuses (Corrupt), or shows exactly what was there: [{}]",
+        "with {} the store returns Corrupt or exactly its original contents: [{}]",
         damage.describe(good),
         subject.describe(&truth.exact)
     );
@@ -160,9 +160,9 @@ impl Damage {
         let name = self.file.strip_prefix(base).unwrap_or(&self.file).display();
         match self.kind {
             Kind::Flip { bit } => format!("bit {bit} of byte {} of {name} flipped", self.at),
-            Kind::Cut => format!("{name} cut after {} bytes", self.at),
+            Kind::Cut => format!("{name} truncated to {} bytes", self.at),
             Kind::Removed => format!("{name} removed"),
-            Kind::ZeroSector => format!("zeros from byte {} of {name} on, for 512 bytes", self.at),
+            Kind::ZeroSector => format!("512 bytes zeroed at offset {} of {name}", self.at),
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) async fn failed_calls<S: Subject>(law: CrashLaw<'_, S>) -> Result<Out
     expect_strace(setup.why, setup.dir())?;
     let seen = observe(&setup).await?;
     if seen.paths.is_empty() {
-        return not_checked("strace saw the store neither write nor sync a file");
+        return not_checked("strace recorded no file write or fsync by the store");
     }
     // One at a time: strace counts each system call for itself.
     for call in &seen.calls {
@@ -64,14 +64,16 @@ async fn one_failure<S: Subject>(
     let why = setup.why;
     let Some(prepared) = prepare(setup).await? else { return Ok(false) };
     let (mut writer, trace) = start(setup, &prepared, paths, call, Some(place))?;
-    let what = format!("the {place}. {call} of a thread that fails with EIO");
+    let what = format!("an EIO injected into {call} call number {place} of a thread");
     let ended = hear_out(&mut writer, &what)?;
-    let trace = why.ok("reading what strace saw", fs::read_to_string(&trace).map_err(Error::from))?;
+    let trace = why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     let mut failed = trace.lines().filter(|line| line.ends_with("(INJECTED)"));
     let had_before = |line: &str| prepared.files.iter().any(|file| line.contains(&format!("<{}>", file.display())));
     if ended && let Some(line) = failed.clone().find(|line| had_before(line)) {
-        let expected = format!("{what} is an error of the call that needed it, or of a later one");
-        return Err(why.violation(expected, format!("all {CALLS} calls of the process succeeded; strace says: {line}")));
+        let expected = format!("{what} is reported as an error by the affected call or a later one");
+        return Err(
+            why.violation(expected, format!("all {CALLS} calls of the process succeeded; strace recorded: {line}"))
+        );
     }
     setup.expect_state(&prepared.subject, &writer.possible(), &format!("after {what}")).await?;
     Ok(failed.next().is_some())
@@ -91,7 +93,7 @@ async fn observe<S: Subject>(setup: &Setup<'_, S>) -> Result<Seen, Violation> {
     let Some(prepared) = prepare(setup).await? else { return Ok(seen) };
     let (mut writer, trace) = start(setup, &prepared, &seen.paths, CALLS_SEEN, None)?;
     hear_out(&mut writer, "nothing")?;
-    let trace = setup.why.ok("reading what strace saw", fs::read_to_string(&trace).map_err(Error::from))?;
+    let trace = setup.why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     // 4711 fdatasync(7</place/records>) = 0
     for line in trace.lines() {
         let Some((before, rest)) = line.split_once('<') else { continue };
@@ -112,8 +114,8 @@ async fn prepare<S: Subject>(setup: &Setup<'_, S>) -> Result<Option<Prepared<S>>
     if dir.exists() {
         why.ok("emptying a directory", fs::remove_dir_all(&dir).map_err(Error::from))?;
     }
-    why.ok("making a directory", fs::create_dir_all(&dir).map_err(Error::from))?;
-    let dir = why.ok("naming a directory", fs::canonicalize(dir).map_err(Error::from))?;
+    why.ok("creating a directory", fs::create_dir_all(&dir).map_err(Error::from))?;
+    let dir = why.ok("resolving a directory path", fs::canonicalize(dir).map_err(Error::from))?;
     let Some(subject) = setup.subject.at(&dir) else { return Ok(None) };
     let state = setup.open_and_read(&subject, "when it is new").await?;
     let mut history = History::new(&subject, state, SEED + 77, setup.durable_writes);
@@ -177,7 +179,7 @@ fn hear_out<S: Subject>(writer: &mut Writer<'_, S>, what: &str) -> Result<bool, 
 /// The child's part: writes until a call fails, then tries others, which must fail too.
 pub(super) async fn write_until_failure<S: Subject>(root: &S, dir: &Path, seed: u64) {
     let Some(subject) = root.at(dir) else { return };
-    let failed = |calls: u64, error: &Error| say_to_parent(&["failed", &format!("call {calls}: {error} ({error:?})")]);
+    let failed = |calls: u64, error: &Error| say_to_parent(&["failed", &format!("call {calls}: {error}")]);
     let store = match open_patiently(|| subject.open()).await {
         Ok(store) => store,
         Err(error) => return failed(0, &error),

@@ -43,35 +43,35 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     let filler = WHY.ok("filling the disk", filler.map_err(Error::from))?;
     announce("writing to a full disk");
     let Some(refused) = write_until_refused(&subject, &store, &mut history).await? else {
-        return not_checked("the store wrote more than the disk holds, and was never refused");
+        return not_checked("the store accepted more data than the disk holds without returning an error");
     };
     if !subject.refuses_cleanly_when_full() {
         return recovers(&subject, store, filler, &history.possible).await;
     }
     let before = history.state.clone();
     let shown = read(&subject, &store, "on a full disk").await?;
-    let when = "what the store shows after a call was refused for want of space";
+    let when = "the store's contents after a call failed for lack of space";
     WHY.equal(when, subject.describe(&shown), subject.describe(&before))?;
     drop(filler);
-    announce("repeating the refused call with space");
-    WHY.ok("the refused call, repeated with space on the disk,", subject.run(&store, refused.clone()).await)?;
+    announce("retrying the failed call after freeing space");
+    WHY.ok("retrying the failed call after freeing space", subject.run(&store, refused.clone()).await)?;
     if let Some(state) = subject.effects(&before, &refused).pop() {
         history.state = state;
     }
     for style in [Style::Unflushed, Style::Flush] {
         let (call, _) = history.step(style);
-        WHY.ok("writing once there is space again", subject.run(&store, call).await)?;
+        WHY.ok("writing after freeing space", subject.run(&store, call).await)?;
     }
     drop(store);
-    let store = WHY.ok("opening the store again", subject.open().await)?;
+    let store = WHY.ok("reopening the store", subject.open().await)?;
     let shown = read(&subject, &store, "after a reopen").await?;
-    let when = "what the store shows after a full disk, further writes and a reopen";
+    let when = "the store's contents after a full disk, more writes and a reopen";
     WHY.equal(when, subject.describe(&shown), subject.describe(&history.state))?;
     held()
 }
 
 async fn read<S: Subject>(subject: &S, store: &S::Store, when: &str) -> Result<S::State, Violation> {
-    let unreadable = |unreadable: Unreadable| WHY.violation(format!("reads go on {when}"), unreadable.describe());
+    let unreadable = |unreadable: Unreadable| WHY.violation(format!("reads succeed {when}"), unreadable.describe());
     subject.read(store).await.map_err(unreadable)
 }
 
@@ -92,8 +92,8 @@ async fn write_until_refused<S: Subject>(
                 *history = before;
                 history.possible = possible;
                 let clean = matches!(error, Error::NoSpace { .. }) || !subject.refuses_cleanly_when_full();
-                let expected = "a call for which the disk has no space is refused with NoSpace";
-                WHY.holds(expected, clean, format!("{error:?} of call {number}"))?;
+                let expected = "a call that runs out of disk space fails with NoSpace";
+                WHY.holds(expected, clean, format!("call {number} failed with a different error: {error}"))?;
                 return Ok(Some(call));
             }
         }
@@ -105,10 +105,10 @@ async fn write_until_refused<S: Subject>(
 async fn recovers<S: Subject>(subject: &S, store: S::Store, filler: Filler, possible: &[S::State]) -> LawResult {
     drop(store);
     drop(filler);
-    announce("opening the store once there is space again");
-    let store = WHY.ok("opening the store once there is space again", subject.open().await)?;
+    announce("opening the store after freeing space");
+    let store = WHY.ok("opening the store after freeing space", subject.open().await)?;
     let shown = read(subject, &store, "after a full disk and a reopen").await?;
-    let expected = "after a full disk and a reopen the store holds what was flushed and whole calls after it";
+    let expected = "after a full disk and a reopen the store contains all flushed writes and no partial call";
     WHY.holds(expected, possible.contains(&shown), subject.describe(&shown))?;
     WHY.ok("flush() after a full disk and a reopen", subject.run(&store, subject.flush()).await)?;
     held()

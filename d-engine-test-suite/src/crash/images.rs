@@ -10,24 +10,25 @@ use super::{CrashLaw, Setup};
 use crate::crash::subject::{History, Style, Subject};
 use crate::suite::law::{Early, Outcome, Violation, Why, held};
 
-/// A disk that remembers which writes were synced, for a store whose file accesses can be diverted.
+/// A simulated disk that tracks which writes were synced, for stores whose file I/O can be redirected.
 ///
-/// The store runs on it as on a real one. The suite lets the power go at chosen operations and opens the states that a
-/// crash may leave: any part of what was not synced, torn in the middle of a sector or page.
+/// The store uses it like a real disk. The suite cuts the power at chosen operations and opens the states that the crash could
+/// leave. Any part of the unsynced data may be lost, and writes may be torn in the middle of a sector or page.
 pub trait SimulatedDisk<Store: ?Sized>: Send + Sync {
-    /// Opens the store as the disk is now.
+    /// Opens the store on the disk's current contents.
     ///
     /// # Errors
-    /// What the store says.
+    /// Returns the store's error.
     fn open(&self) -> Result<Arc<Store>, Error>;
 
-    /// `operations` more are carried out; the power fails during the next one, and all after it fail.
+    /// Schedules a power failure. The next `operations` operations succeed, the power fails during the following one, and all
+    /// later operations fail.
     fn burn_after(&self, operations: u64);
 
-    /// Whether the power has failed.
+    /// Returns whether the power has failed.
     fn is_dead(&self) -> bool;
 
-    /// Another disk, as a loss of power at this moment may leave this one; the seed chooses among the possibilities.
+    /// Returns a new disk in a state that a power failure at this moment could leave. `seed` selects one of the possible states.
     fn after_power_cut(&self, seed: u64) -> Box<dyn SimulatedDisk<Store>>;
 }
 
@@ -100,7 +101,7 @@ async fn one_history<S: Subject>(
             }
         } else {
             let dead = disk.is_dead();
-            why.holds("the store opens on a disk that works", dead, format!("an error, seed {seed}, life {life}"))?;
+            why.holds("the store opens on a working disk", dead, format!("an error, seed {seed}, life {life}"))?;
         }
         for _ in 0..IMAGES {
             look_at_image(subject, why, &*disk.after_power_cut(random.u64(..)), &possible, seed).await?;
@@ -129,10 +130,10 @@ async fn look_at_image<S: Subject>(
     possible: &[S::State],
     seed: u64,
 ) -> Result<(), Violation> {
-    let store = why.ok(&format!("opening an image of a crash (seed {seed})"), image.open())?;
+    let store = why.ok(&format!("opening a crash image (seed {seed})"), image.open())?;
     match look(subject, why, &store, possible, seed).await? {
         Some(_) => Ok(()),
-        None => Err(why.violation(format!("an image of a crash (seed {seed}) is readable"), "a read failed")),
+        None => Err(why.violation(format!("a crash image (seed {seed}) is readable"), "a read failed")),
     }
 }
 
@@ -150,7 +151,8 @@ async fn look<S: Subject>(
     }
     let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| subject.describe(state));
     let expected = format!(
-        "an image of a crash (seed {seed}) shows what was flushed and whole calls after it: from [{}] to [{}]",
+        "a crash image (seed {seed}) contains all flushed writes and no partial call: a state from [{}] \
+         to [{}]",
         describe(possible.first()),
         describe(possible.last())
     );

@@ -28,12 +28,12 @@ pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
         state = setup.expect_state(&setup.subject, &writer.possible(), &when).await?;
         durable += writer.durable();
         if round % 3 == 0 {
-            let again = setup.open_and_read(&setup.subject, "opened a second time").await?;
+            let again = setup.open_and_read(&setup.subject, "on the second open").await?;
             let shown = setup.subject.describe(&again);
-            why.equal("what a second open after a kill shows", shown, setup.subject.describe(&state))?;
+            why.equal("the store's contents on the second open after a kill", shown, setup.subject.describe(&state))?;
         }
     }
-    why.holds("the writing processes made calls that are durable", durable > 0, "none in any round")?;
+    why.holds("the writing processes complete at least one durable call", durable > 0, "none in any round")?;
     for flushes in 1..=FLUSHED_ROUNDS {
         let seed = random.u64(..);
         state = kill_after_flush(&setup, &state, seed, flushes).await?;
@@ -60,6 +60,6 @@ async fn kill_after_flush<S: Subject>(
         writer.history.step(style);
     }
     writer.history.settle();
-    let when = format!("after kill -9 behind flush {flushes} of a process (history with seed {seed})");
+    let when = format!("after kill -9 following flush {flushes} (history with seed {seed})");
     setup.expect_state(&setup.subject, &writer.history.possible, &when).await
 }

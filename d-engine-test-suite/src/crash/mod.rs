@@ -68,7 +68,7 @@ impl<'a, S: Subject> Setup<'a, S> {
         if !child.is_there() {
             return Err(Early::from(not_checked(NO_CHILD)));
         }
-        let scratch = why.ok("making a temporary directory", TempDir::new().map_err(Into::into))?;
+        let scratch = why.ok("creating a temporary directory", TempDir::new().map_err(Into::into))?;
         let Some(subject) = store.at(scratch.path()) else {
             return Err(Early::from(checked_elsewhere(child, why, S::SUITE, name)));
         };
@@ -87,12 +87,12 @@ impl<'a, S: Subject> Setup<'a, S> {
         if self.survives_power_loss {
             return Ok(());
         }
-        Err(Early::from(not_checked("the store says that it does not survive a loss of power")))
+        Err(Early::from(not_checked("the store declares that it does not survive power loss")))
     }
 
     /// The same kind of store in another directory.
     fn at(&self, dir: &Path) -> Result<S, Violation> {
-        self.subject.at(dir).ok_or_else(|| self.why.violation("at(dir) gives a builder for every directory", "none"))
+        self.subject.at(dir).ok_or_else(|| self.why.violation("at(dir) returns a builder for every directory", "none"))
     }
 
     fn dir(&self) -> &Path {
@@ -115,7 +115,8 @@ impl<'a, S: Subject> Setup<'a, S> {
         }
         let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| self.subject.describe(state));
         let expected = format!(
-            "{when} the store holds what was flushed and whole calls after it: one of {} states from [{}] to [{}]",
+            "{when} the store contains all flushed writes and no partial call: one of {} states from [{}] to \
+             [{}]",
             possible.len(),
             describe(possible.first()),
             describe(possible.last()),
@@ -125,8 +126,8 @@ impl<'a, S: Subject> Setup<'a, S> {
 }
 
 const VOLATILE: &str = "the store is volatile";
-const NO_CHILD: &str = "it runs the test binary once more, and cannot tell which test to run; call `run_all_tests` on the \
-                        thread of a `#[test]`, or use the macros (`storage_engine_tests!` and its like)";
+const NO_CHILD: &str = "this law reruns the test binary and cannot determine which test to run; call `run_all_tests` \
+    on the thread of a `#[test]`, or use a macro such as `storage_engine_tests!`";
 
 /// Has a law checked in another process, where a link can take the place of the builder's temporary directory: for builders
 /// without `at`.
@@ -139,7 +140,7 @@ pub(crate) fn checked_elsewhere(child: &Child, why: Why, suite: &str, law: &str)
         let job = ["law".as_ref(), suite.as_ref(), law.as_ref()];
         return judged_within(child, why, &job, 4 * SILENCE_MAX);
     }
-    not_checked("the builder opens no store in a directory of the suite's choice; give it `at(dir)`")
+    not_checked("the builder cannot open a store in a directory chosen by the suite; implement `at(dir)`")
 }
 
 /// The laws of one suite that are checked over a [`Subject`].

@@ -12,8 +12,8 @@ use crate::reopen::counted;
 
 const IMAGE_BYTES: u64 = 256 << 20;
 
-/// ext4 on a loop device over a file: a disk that can lose power. The file system loses what was not synced, as after a
-/// power cut, and is mounted again.
+/// An ext4 file system on a file-backed loop device, for simulating power loss. After a cut, it loses all unsynced data and can
+/// be mounted again.
 pub struct Ext4 {
     mounted: Option<Mounted>,
     image: PathBuf,
@@ -22,10 +22,10 @@ pub struct Ext4 {
 }
 
 impl Ext4 {
-    /// Makes and mounts one of 256 MiB.
+    /// Creates and mounts a 256 MiB file system.
     ///
     /// # Errors
-    /// In plain words what did not work: it takes root, `mkfs.ext4` and loop devices.
+    /// Returns a description of the failure. This requires root, `mkfs.ext4` and loop devices.
     pub fn make() -> Result<Self, String> {
         be_root()?;
         let scratch = TempDir::new().map_err(|error| error.to_string())?;
@@ -45,44 +45,44 @@ impl Ext4 {
         Ok(())
     }
 
-    /// A directory of it, empty at first.
+    /// Returns a directory on the file system, which is initially empty.
     pub fn dir(&self) -> &Path {
         &self.place
     }
 
-    /// Nothing that is not durable now will ever be; every later write fails.
+    /// Simulates a power cut. Data that is not yet durable is lost, and every later write fails.
     ///
     /// # Errors
-    /// `Io` if the kernel does not do it.
+    /// Returns `Io` if the kernel cannot shut the file system down.
     pub fn cut(&self) -> Result<(), Error> {
         let doing = "shutting the file system down";
         let dir = File::open(self.scratch.path().join("mounted")).map_err(|error| Error::io(doing, error))?;
         shut_down(&dir).map_err(|error| Error::io(doing, error))
     }
 
-    /// The machine starts again. Nobody may have a file open.
+    /// Remounts the file system, as after a reboot. No file on it may be open.
     ///
     /// # Errors
-    /// `Backend` if it cannot be mounted.
+    /// Returns `Backend` if mounting fails.
     pub fn remount(&mut self) -> Result<(), Error> {
         self.mounted = None;
         self.mount().map_err(|what| Error::backend(format!("mounting an image after a power cut: {what}")))
     }
 }
 
-/// Which file system a [`LoopDisk`] has.
+/// The file system of a [`LoopDisk`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FileSystem {
-    /// Overwrites in place.
+    /// ext4, which overwrites data in place.
     Ext4,
-    /// Takes space to overwrite what a file shares with a copy of it.
+    /// XFS, which needs free space to overwrite data that a file shares with a copy.
     Xfs,
-    /// Takes space to overwrite anything.
+    /// Btrfs, which needs free space for every overwrite.
     Btrfs,
 }
 
-/// A file system on a loop device over a file of 320 MiB, to be filled.
+/// A 320 MiB file system on a file-backed loop device, for full-disk tests.
 #[derive(Debug)]
 pub struct LoopDisk {
     // Unmounted before its image is removed.
@@ -92,10 +92,10 @@ pub struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Makes and mounts one.
+    /// Creates and mounts a file system of the given kind.
     ///
     /// # Errors
-    /// In plain words what did not work: it takes root, loop devices and the program that makes the file system.
+    /// Returns a description of the failure. This requires root, loop devices and the file system's `mkfs` program.
     pub fn make(kind: FileSystem) -> Result<Self, String> {
         be_root()?;
         let scratch = TempDir::new().map_err(|error| error.to_string())?;
@@ -110,7 +110,7 @@ impl LoopDisk {
         Ok(Self { _mounted: mounted, place: dir.join("place"), _scratch: scratch })
     }
 
-    /// A directory of it, empty at first.
+    /// Returns a directory on the file system, which is initially empty.
     pub fn dir(&self) -> &Path {
         &self.place
     }
@@ -191,7 +191,7 @@ fn be_root() -> Result<(), String> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err("file systems can be mounted by root only".into())
+    Err("mounting a file system requires root".into())
 }
 
 fn command(name: &str, line: &[&std::ffi::OsStr]) -> Result<(), String> {

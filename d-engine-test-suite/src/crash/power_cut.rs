@@ -27,7 +27,7 @@ pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
         writer.loses_power()?;
         why.ok("cutting the power", disk.cut())?;
         writer.kill()?;
-        why.ok("mounting the file system again", disk.remount())?;
+        why.ok("remounting the file system", disk.remount())?;
         let when = format!("after power cut {cut} (history with seed {seed}, {} calls)", writer.durable());
         state = setup.expect_state(&subject, &writer.possible(), &when).await?;
     }
@@ -56,11 +56,11 @@ pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<
         second.wait_for("end")?;
         why.ok("cutting the power", disk.cut())?;
         second.kill()?;
-        why.ok("mounting the file system again", disk.remount())?;
+        why.ok("remounting the file system", disk.remount())?;
         let when =
-            format!("after power cut {cut}, right after an open, which followed kill -9 of a writer with seed {seed}");
+            format!("after power cut {cut}, immediately after recovery from kill -9 of a writer with seed {seed}");
         state = setup.expect_state(&subject, &writer.history.possible, &when).await?;
-        why.equal(&format!("what the store shows {when}"), setup.subject.describe(&state), shown)?;
+        why.equal(&format!("the store's contents {when}"), setup.subject.describe(&state), shown)?;
     }
     held()
 }

@@ -56,7 +56,7 @@ impl<'b, B> BuilderIn<'b, B> {
         match self {
             Self::OwnDirectory(_) | Self::Directory(_) => Ok(()),
             Self::LinkedDirectory { link, to, .. } => {
-                point(link, to).map_err(|error| Error::io("moving the builder's temporary directory", error))
+                point(link, to).map_err(|error| Error::io("redirecting the builder's temporary directory", error))
             }
         }
     }

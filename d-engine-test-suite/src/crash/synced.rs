@@ -35,7 +35,7 @@ pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             expect_synced(&images, &replay.disk, replay.state(), &call).await?;
         }
     }
-    setup.why.holds("the writing process makes calls that are durable", durable > 0, "none")?;
+    setup.why.holds("the writing process completes at least one durable call", durable > 0, "none")?;
     held()
 }
 
@@ -58,10 +58,10 @@ async fn expect_synced<S: Subject>(
     }
     let guilty = if guilty.is_empty() { others } else { guilty }.join(", ");
     let subject = &images.setup.subject;
-    let shown = shown.map_or_else(|error| error, |shown| format!("it shows [{}]", subject.describe(&shown)));
-    let expected = format!("when {call} returns, everything is synced that the store then relies on");
+    let shown = shown.map_or_else(|error| error, |shown| format!("it contains [{}]", subject.describe(&shown)));
+    let expected = format!("when {call} returns, everything that the store depends on is synced");
     let should = subject.describe(state);
-    let found = format!("changed and not synced: {guilty}. After a loss of power {shown} instead of [{should}]");
+    let found = format!("changed but not synced: {guilty}. After power loss {shown} instead of [{should}]");
     Err(images.setup.why.violation(expected, found))
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outco
                 continue;
             }
             for (what, mut survivors) in crashes(&setup, &mut random) {
-                let when = format!("after {what} right behind {} of its very first open", words(&call));
+                let when = format!("after {what} immediately following {} during the first open", words(&call));
                 expect_usable(&images, &replay.disk, &mut *survivors, &when).await?;
             }
         }
@@ -125,7 +125,7 @@ pub(super) async fn between_calls<S: Subject>(setup: &Setup<'_, S>) -> Result<Ou
                 continue;
             }
             for (what, mut survivors) in crashes(setup, &mut random) {
-                let when = format!("after {what} right behind {}", words(&call));
+                let when = format!("after {what} immediately following {}", words(&call));
                 let subject = images.make(&replay.disk, &mut *survivors)?;
                 setup.expect_state(&subject, &replay.possible, &when).await?;
             }
@@ -142,9 +142,9 @@ fn crashes<'a, S: Subject>(
     let mut crashes: Vec<(&'static str, Box<Survivors<'a>>)> = vec![("kill -9", Box::new(|_, changes| changes))];
     if setup.survives_power_loss {
         let mut random = random.fork();
-        crashes.push(("a power cut that takes all unsynced changes", Box::new(|_, _| 0)));
+        crashes.push(("a power cut that loses all unsynced changes", Box::new(|_, _| 0)));
         let some = move |_: usize, changes: usize| random.usize(..=changes);
-        crashes.push(("a power cut that takes some unsynced changes", Box::new(some)));
+        crashes.push(("a power cut that loses some unsynced changes", Box::new(some)));
     }
     crashes
 }

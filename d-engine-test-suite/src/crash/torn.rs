@@ -29,10 +29,10 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
     let (child, why) = (law.child, law.why);
     let setup = Setup::new(law).await?;
     if setup.durable_writes {
-        return not_checked("every write of the store is durable on return; none is left unflushed");
+        return not_checked("every write is durable on return, so there is no unflushed write to tear");
     }
     for seed in 0..ATTEMPTS {
-        let work = why.ok("making a temporary directory", in_memory().map_err(Error::from))?;
+        let work = why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
         let work = work.path();
         write(&setup, work, seed).await?;
         let changed = why.ok("comparing two copies", changes(work).map_err(Error::from))?;
@@ -48,7 +48,7 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
 async fn write<S: Subject>(setup: &Setup<'_, S>, work: &Path, seed: u64) -> Result<(), Violation> {
     let why = setup.why;
     let place = work.join("place");
-    why.ok("making a directory", fs::create_dir_all(&place).map_err(Error::from))?;
+    why.ok("creating a directory", fs::create_dir_all(&place).map_err(Error::from))?;
     let Some(subject) = setup.subject.at(&place) else { return Ok(()) };
     let state = setup.open_and_read(&subject, "when it is new").await?;
     let mut writer = setup.open_writer(&place, &state, seed, &PHASES)?;
@@ -99,7 +99,7 @@ pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawRe
             if started.elapsed() > TIME || (cut && new.len() <= old.len()) {
                 continue;
             }
-            let end = if cut { "the file ends there" } else { "what follows is as it was before" };
+            let end = if cut { "the file is truncated" } else { "the old contents resume" };
             let what = format!("a write to {} torn at byte {at} of {bytes:?}, where {end}", file.display());
             announce(&format!("opening and reading with {what}"));
             let content = tear(&old, &new, at, cut);
@@ -146,7 +146,7 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
     let (before, after) = expected(&subject, seed);
     if shown != before && shown != after {
         let expected = format!(
-            "with {what} the store shows that write whole or not at all: [{}] or [{}]",
+            "with {what} the store contains all of that write or none of it: [{}] or [{}]",
             subject.describe(&before),
             subject.describe(&after)
         );
@@ -158,9 +158,9 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
         WHY.ok(&format!("writing after {what}"), subject.run(&store, call).await)?;
     }
     drop(store);
-    let store = WHY.ok(&format!("opening again after {what} and a write"), subject.open().await)?;
+    let store = WHY.ok(&format!("reopening after {what} and a write"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    let when = format!("what the store shows after {what}, a flushed write and a reopen");
+    let when = format!("the store's contents after {what}, a flushed write and a reopen");
     WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))
 }
 

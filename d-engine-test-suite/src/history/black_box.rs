@@ -11,16 +11,17 @@ use super::{Action, Key, Operation, Seen, Value};
 /// The result of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Such an order exists.
+    /// A linearization exists.
     Linearizable,
-    /// No such order exists.
+    /// No linearization exists.
     Violated,
-    /// Neither is proven within the allowed number of steps.
+    /// The search reached its step limit without a result.
     Unknown,
 }
 
-/// Whether the operations on `key`, which does not exist at first, can have happened in one order, each between its call and
-/// its answer. Operations on several keys count with what they mean for this one. Follows at most `steps_max` steps.
+/// Searches for a linearization of the operations on `key`: an order in which each takes effect between its request and its
+/// response. The key does not exist initially. For a multi-key operation, only its effect on this key is considered. The search
+/// stops after `steps_max` steps.
 pub fn black_box(operations: &[Operation], key: Key, steps_max: u64) -> Verdict {
     let mut steps: Vec<Step> = operations.iter().filter_map(|operation| Step::of(operation, key)).collect();
     steps.sort_by_key(|step| step.called);

@@ -1,11 +1,11 @@
 //! Checks whether a history of calls to a key-value store is linearizable.
 //!
-//! There are two independent checks. [`witness`] takes the revisions in the answers as the order of the operations, and verifies
-//! in linear time that every answer is right in it. [`black_box`] ignores indexes and revisions: it searches, key by key, for any
-//! order that explains the answers. [`judge`] runs both.
+//! There are two independent checks. [`witness`] orders the operations by the revisions in their responses, and verifies in
+//! linear time that every response is correct in that order. [`black_box`] ignores indexes and revisions, and searches key by key
+//! for any order that explains the responses. [`judge`] runs both.
 //!
-//! Values are numbers, and no two puts of a history write the same one: a value that was read identifies its writer. The caller
-//! maps these numbers to the store's real values.
+//! Values are numbers, and every put in a history writes a different one, so a value that was read identifies its writer. The
+//! caller maps these numbers to the store's real values.
 
 mod black_box;
 mod witness;
@@ -15,8 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use black_box::{Verdict, black_box};
 pub use witness::witness;
 
-/// The violations that either check finds, in words; empty if the history is linearizable. A key for which the search has no
-/// verdict after `steps_max` steps counts as a violation. `changes` are those that watches reported, as for [`witness`].
+/// Runs both checks and returns a description of each violation. The list is empty if the history is linearizable. A key whose
+/// search has no verdict after `steps_max` steps counts as a violation. `changes` are the events that watches reported, as for
+/// [`witness`].
 pub fn judge(operations: &[Operation], changes: &[Change], steps_max: u64) -> Vec<String> {
     let mut wrong = witness(operations, changes);
     let mut of_keys: BTreeMap<Key, Vec<Operation>> = BTreeMap::new();
@@ -28,57 +29,59 @@ pub fn judge(operations: &[Operation], changes: &[Change], steps_max: u64) -> Ve
     for (key, operations) in &of_keys {
         match black_box(operations, *key, steps_max) {
             Verdict::Linearizable => {}
-            Verdict::Violated => wrong.push(format!("key {key}: no order explains what its clients were told")),
+            Verdict::Violated => {
+                wrong.push(format!("key {key}: no order explains the responses that clients received"))
+            }
             Verdict::Unknown => wrong.push(format!("key {key}: no verdict within {steps_max} steps")),
         }
     }
     wrong
 }
 
-/// The keys that operations touch.
+/// Returns the keys that the operations access.
 pub fn keys<'a>(operations: impl IntoIterator<Item = &'a Operation>) -> BTreeSet<Key> {
     operations.into_iter().flat_map(Operation::keys).collect()
 }
 
-/// Number of a key.
+/// The number that identifies a key.
 pub type Key = u32;
-/// Number of a value; no two puts of a history have the same.
+/// The number that identifies a value. It is unique to one put in a history.
 pub type Value = u64;
 
-/// A client's request and its answer. Requests that certainly had no effect are left out.
+/// A client's request and its response. Omit requests that definitely had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// The client, for messages alone.
+    /// The client's number, used only in messages.
     pub client: u32,
-    /// The time of the call, on one clock for the whole history.
+    /// The time of the request. The whole history uses one clock.
     pub called: u64,
-    /// The conditions for `then`: keys and their expected values; `None`: the key must not exist.
+    /// The conditions for `then`, as keys with their expected values. `None` means that the key must not exist.
     pub when: Vec<(Key, Option<Value>)>,
     /// The actions if all conditions hold, at most one for each key.
     pub then: Vec<(Key, Action)>,
     /// The keys that are read otherwise.
     pub otherwise: Vec<Key>,
-    /// `None`: the outcome is unknown, and it may still take effect.
+    /// The response, or `None` if the outcome is unknown and the operation may still take effect.
     pub answer: Option<Answer>,
 }
 
 /// An action on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Its record is read.
+    /// Reads the key's record.
     Read,
-    /// It is set.
+    /// Sets the key.
     Put(Value),
-    /// It is removed.
+    /// Deletes the key.
     Delete,
 }
 
-/// The answer to a client.
+/// The response that a client received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// The time of the answer.
+    /// The time of the response.
     pub answered: u64,
-    /// Index of the log's entry that the answer belongs to, or up to which it includes all.
+    /// The log index of the operation's entry, or of the last entry that the response reflects.
     pub index: u64,
     /// The store's revision after the operation.
     pub revision: u64,
@@ -88,16 +91,16 @@ pub struct Answer {
     pub seen: Vec<Seen>,
 }
 
-/// What an answer says about one key.
+/// The information that a response contains about one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// Nothing.
+    /// No information.
     Nothing,
-    /// Its value and the revision at which that was set; `None`: no such key.
+    /// The value and the revision that set it, or `None` if the key does not exist.
     Record(Option<(Value, u64)>),
-    /// Its value; `None`: no such key.
+    /// The value, or `None` if the key does not exist.
     Value(Option<Value>),
-    /// Whether it existed before.
+    /// Whether the key existed before the operation.
     Existed(bool),
 }
 
@@ -108,7 +111,7 @@ pub struct Change {
     pub revision: u64,
     /// The key.
     pub key: Key,
-    /// The value that it was set to; `None`: it was removed.
+    /// The new value, or `None` if the key was deleted.
     pub value: Option<Value>,
 }
 
@@ -132,20 +135,20 @@ impl Operation {
         Self::new(client, called, key, Action::Delete)
     }
 
-    /// A compare-and-swap; on failure the key's value is seen.
+    /// A compare-and-swap. On failure, the response contains the key's value.
     pub fn cas(client: u32, called: u64, key: Key, expected: Option<Value>, new: Option<Value>) -> Self {
         let action = new.map_or(Action::Delete, Action::Put);
         Self { when: vec![(key, expected)], otherwise: vec![key], ..Self::new(client, called, key, action) }
     }
 
-    /// The same with an answer.
+    /// Attaches the response to this operation.
     #[must_use]
     pub fn answered(mut self, answer: Answer) -> Self {
         self.answer = Some(answer);
         self
     }
 
-    /// The keys that it touches.
+    /// Returns the keys that the operation accesses.
     pub fn keys(&self) -> Vec<Key> {
         let mut keys: Vec<Key> = self.when.iter().map(|(key, _)| *key).collect();
         keys.extend(self.then.iter().map(|(key, _)| *key));
@@ -155,7 +158,7 @@ impl Operation {
         keys
     }
 
-    /// Whether it may change something.
+    /// Returns whether the operation may change the store.
     pub fn is_write(&self) -> bool {
         self.then.iter().any(|(_, action)| *action != Action::Read)
     }

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use super::{Action, Answer, Change, Key, Operation, Seen, Value};
 
-/// The contradictions between answers, changes and time, in words; empty if the history is linearizable. `changes` are those that
-/// watches of all keys reported, complete for each revision that they contain. No key exists at first.
+/// Checks a history in revision order, and describes each contradiction between responses, watch events and real time. The list
+/// is empty if the history is linearizable. `changes` are the events reported by watches on all keys, and must be complete for
+/// each revision that they include. No key exists initially.
 pub fn witness(operations: &[Operation], changes: &[Change]) -> Vec<String> {
     let mut witness = Witness::new(operations);
     witness.acknowledged_writes();
@@ -94,7 +95,7 @@ impl<'a> Witness<'a> {
             changes.sort_unstable();
             let revision = answer.revision;
             if let Some(others) = self.revisions.insert(revision, changes) {
-                self.violation(format!("revision {revision} was given twice: to {operation:?} and to {others:?}"));
+                self.violation(format!("revision {revision} was assigned twice: to {operation:?} and to {others:?}"));
             }
         }
     }
@@ -110,7 +111,9 @@ impl<'a> Witness<'a> {
             match self.revisions.get(&revision) {
                 Some(known) if *known == effects => {}
                 Some(known) => {
-                    let text = format!("revision {revision} is {known:?} to its writer, and {effects:?} to a watch");
+                    let text = format!(
+                        "revision {revision} is {known:?} according to its writer, but {effects:?} according to a watch"
+                    );
                     self.violation(text);
                 }
                 None => self.unacknowledged(revision, effects),
@@ -131,9 +134,8 @@ impl<'a> Witness<'a> {
                     let lost = self.lost_deletes.get_mut(key).and_then(VecDeque::pop_front);
                     match lost {
                         Some(delete) => drop(self.placed.insert(delete, revision)),
-                        None => {
-                            self.violation(format!("revision {revision} removes key {key}, which nobody asked for"))
-                        }
+                        None => self
+                            .violation(format!("revision {revision} deletes key {key}, but no client requested that")),
                     }
                 }
             }
@@ -147,7 +149,7 @@ impl<'a> Witness<'a> {
         let known = match &operation.answer {
             Some(answer) if answer.succeeded => Some(answer.revision),
             Some(_) => {
-                return self.violation(format!("{value} is there, but its put was refused: {operation:?}"));
+                return self.violation(format!("{value} is in the store, but its put was refused: {operation:?}"));
             }
             None => self.placed.get(&writer).copied(),
         };
@@ -166,7 +168,8 @@ impl<'a> Witness<'a> {
                 let mut effects: Effects = operation.then.iter().filter_map(effect).collect();
                 effects.sort_unstable();
                 if let Some(others) = self.revisions.get(&revision).filter(|others| **others != effects) {
-                    let text = format!("revision {revision} sets {value}, but it was given to {others:?}");
+                    let text =
+                        format!("revision {revision} sets {value}, but that revision was assigned to {others:?}");
                     return self.violation(text);
                 }
                 self.revisions.insert(revision, effects);
@@ -223,7 +226,9 @@ impl<'a> Witness<'a> {
             operation.otherwise.iter().zip(&answer.seen).for_each(|(key, seen)| self.sees(&at, *key, *seen));
             let holds = operation.when.iter().all(|(key, expected)| self.state(*key, until).1 == *expected);
             if held && holds {
-                self.violation(format!("a comparison that held was said to fail: {operation:?}"));
+                self.violation(format!(
+                    "a comparison that should have succeeded was reported as failed: {operation:?}"
+                ));
             }
         }
     }
@@ -246,10 +251,10 @@ impl<'a> Witness<'a> {
             return;
         }
         let Operation { called, client, .. } = at.operation;
-        let state = value.map_or("does not exist".to_owned(), |value| format!("is {value} of revision {revision}"));
+        let state = value.map_or("does not exist".to_owned(), |value| format!("is {value} from revision {revision}"));
         self.violation(format!(
-            "key {key} {state} at revision {}, but client {client} was told {seen:?}; called at {called}, answered at {}: \
-             {:?}",
+            "key {key} {state} at revision {}, but client {client} received {seen:?}; request at {called}, \
+             response at {}: {:?}",
             at.until, at.answer.answered, at.operation
         ));
     }
@@ -317,8 +322,8 @@ impl<'a> Witness<'a> {
             };
             if is_old {
                 self.violation(format!(
-                    "index {index} and revision {revision} were told before this was called, and it came before them: \
-                     {operation:?}, placed at {:?}",
+                    "index {index} and revision {revision} were returned before this operation started, but it is \
+                     ordered before them: {operation:?}, placed at {:?}",
                     self.placed.get(&place)
                 ));
             }
@@ -388,18 +393,18 @@ mod tests {
 
     #[test]
     fn a_lost_write_is_found() {
-        assert_violated(&[put(0, 7, 1), read(10, None, 1)], &[], "client 1 was told Record(None)");
+        assert_violated(&[put(0, 7, 1), read(10, None, 1)], &[], "client 1 received Record(None)");
         // The store went back: its revisions are given again.
-        assert_violated(&[put(0, 7, 5), put(10, 8, 5)], &[], "revision 5 was given twice");
-        assert_violated(&[put(0, 7, 5), read(10, None, 3)], &[], "revision 5 were told before");
+        assert_violated(&[put(0, 7, 5), put(10, 8, 5)], &[], "revision 5 was assigned twice");
+        assert_violated(&[put(0, 7, 5), read(10, None, 3)], &[], "revision 5 were returned before");
     }
 
     #[test]
     fn a_stale_read_is_found() {
         let history = [put(0, 7, 1), put(10, 8, 2), read(20, Some((7, 1)), 1)];
-        assert_violated(&history, &[], "came before them");
+        assert_violated(&history, &[], "ordered before them");
         let lies = [put(0, 7, 1), put(10, 8, 2), read(20, Some((7, 1)), 2)];
-        assert_violated(&lies, &[], "is 8 of revision 2 at revision 2");
+        assert_violated(&lies, &[], "is 8 from revision 2 at revision 2");
         // While the second write is under way both are right.
         assert_right(&[put(0, 7, 1), put(10, 8, 2), read(12, Some((7, 1)), 1)], &[]);
     }
@@ -409,7 +414,7 @@ mod tests {
         let lost = || Operation::put(0, 0, 1, 7);
         assert_right(&[lost(), read(10, None, 0)], &[]);
         assert_right(&[lost(), read(10, None, 0), read(20, Some((7, 1)), 1)], &[]);
-        assert_violated(&[lost(), read(10, Some((7, 1)), 1), read(20, None, 1)], &[], "was told Record(None)");
+        assert_violated(&[lost(), read(10, Some((7, 1)), 1), read(20, None, 1)], &[], "received Record(None)");
         let twice = [lost(), read(10, Some((7, 1)), 1), put(20, 8, 2), read(30, Some((7, 3)), 3)];
         assert_violated(&twice, &[], "took effect at revision 1, and again at 3");
         assert_violated(&[lost()], &[set(1, 7), set(2, 7)], "took effect at revision 1, and again at 2");
@@ -419,9 +424,9 @@ mod tests {
     fn a_lost_delete_explains_one_absence_and_needs_a_revision() {
         let lost = || Operation::delete(0, 6, 1);
         assert_right(&[put(0, 7, 1), lost(), read(10, None, 2)], &[]);
-        assert_violated(&[put(0, 7, 1), lost(), read(10, None, 1)], &[], "was told Record(None)");
+        assert_violated(&[put(0, 7, 1), lost(), read(10, None, 1)], &[], "received Record(None)");
         let again = [put(0, 7, 1), lost(), read(10, None, 2), put(20, 8, 3), read(30, None, 4)];
-        assert_violated(&again, &[], "is 8 of revision 3");
+        assert_violated(&again, &[], "is 8 from revision 3");
     }
 
     #[test]
@@ -436,7 +441,7 @@ mod tests {
             assert_right(&history, &[set(1, 7), removed(2), set(3, 8), removed(4)]);
         }
         let history = [put(0, 7, 1), put(20, 8, 3), lost(30)];
-        assert_violated(&history, &[set(1, 7), removed(2), set(3, 8)], "came before them");
+        assert_violated(&history, &[set(1, 7), removed(2), set(3, 8)], "ordered before them");
     }
 
     #[test]
@@ -447,8 +452,8 @@ mod tests {
         };
         assert_right(&cas(Some(7), Some(8), true, Seen::Nothing, 2), &[]);
         assert_right(&cas(Some(6), Some(8), false, Seen::Value(Some(7)), 1), &[]);
-        assert_violated(&cas(Some(6), Some(8), true, Seen::Nothing, 2), &[], "was told Value(Some(6))");
-        assert_violated(&cas(Some(7), Some(8), false, Seen::Value(Some(7)), 1), &[], "was said to fail");
+        assert_violated(&cas(Some(6), Some(8), true, Seen::Nothing, 2), &[], "received Value(Some(6))");
+        assert_violated(&cas(Some(7), Some(8), false, Seen::Value(Some(7)), 1), &[], "was reported as failed");
         assert_violated(&cas(Some(6), Some(8), false, Seen::Value(Some(9)), 1), &[], "which nobody wrote");
     }
 
@@ -458,6 +463,6 @@ mod tests {
         assert_violated(&[put(0, 7, 1)], &[set(1, 7), set(2, 7)], "and again at 2");
         assert_violated(&[put(0, 7, 1)], &[set(2, 9)], "which nobody wrote");
         let removed = Change { revision: 2, key: 1, value: None };
-        assert_violated(&[put(0, 7, 1)], &[removed], "which nobody asked for");
+        assert_violated(&[put(0, 7, 1)], &[removed], "no client requested that");
     }
 }

@@ -21,8 +21,8 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "key-value store";
 
-const FORGETFUL: &str = "the store forgets everything when it is dropped. If it keeps its data in memory, let \
-                         `KvStore::is_volatile` return true; if not, look at what `build()` opens and what `flush()` writes";
+const FORGETFUL: &str = "the store loses all data when it is dropped. If it keeps its data in memory, return true from \
+    `KvStore::is_volatile`; otherwise, check what `build()` opens and what `flush()` writes";
 
 /// Opens the store under test.
 #[async_trait]
@@ -30,22 +30,22 @@ pub trait KvStoreBuilder: Send + Sync {
     /// The store under test.
     type Store: KvStore;
 
-    /// Opens the store. Each call opens the same place; the laws of reopening drop the store before.
+    /// Opens the store. Every call must open the same location. Laws that reopen the store drop it first.
     async fn build(&self) -> Result<Arc<Self::Store>, Error>;
 
-    /// Empties the place. Runs before each law, while nothing is open.
+    /// Deletes the stored data. Runs before each law, while nothing is open.
     async fn cleanup(&self) -> Result<(), Error>;
 
     crate::suite::shared_builder_methods!();
 
-    /// A new, empty disk in memory for which the suite chooses when its power goes, and what is left then: for stores
-    /// whose file accesses can be diverted.
+    /// Returns a new, empty simulated disk on which the suite can inject power failures. Implement this if the store's file I/O
+    /// can be redirected.
     fn simulated_disk(&self) -> Option<Box<dyn SimulatedDisk<Self::Store>>> {
         None
     }
 
-    /// False for a store that does not promise to keep flushed writes over a loss of power: the laws of power cuts are
-    /// then not checked.
+    /// Return false if the store does not guarantee that flushed writes survive power loss. The power loss laws are then not
+    /// checked.
     fn survives_power_loss(&self) -> bool {
         true
     }
@@ -91,16 +91,16 @@ macro_rules! __kv_store_laws {
     };
 }
 
-/// The laws of a [`KvStore`], as one call.
+/// Runs all laws of a [`KvStore`] in one call.
 #[derive(Debug, Clone, Copy)]
 pub struct KvStoreTestSuite;
 
 impl KvStoreTestSuite {
-    /// Checks every law, and prints the totals and what could not be checked. The laws of crashes run the calling test once
-    /// more as other processes: call this on the test's own thread, and do nothing before it but make the builder.
+    /// Checks every law, then prints the totals and the laws that could not be checked. The crash laws rerun the calling test in
+    /// child processes, so call this on the test's own thread, and do nothing before it except create the builder.
     ///
     /// # Errors
-    /// `Backend` with every broken law: what was expected, what was found, why it matters.
+    /// Returns a `Backend` error that lists each broken law, with what was expected, what was found and why it matters.
     pub async fn run_all_tests<B: KvStoreBuilder>(builder: B) -> Result<(), Error> {
         suite::run_all::<Self, B>(builder).await
     }
@@ -111,11 +111,11 @@ impl KvStoreTestSuite {
         suite::run_all_with::<Self, B>(builder, child).await
     }
 
-    /// Checks the published times for batches of one put: 100 in less than a second, 1,000 in at most thirty times that,
-    /// and 10,000 in less than a second. For a quiet machine.
+    /// Checks the published time limits for single-put batches: 100 in under a second, 1,000 in at most 30 times the time for
+    /// 100, and 10,000 in under a second. Run it on an idle machine.
     ///
     /// # Errors
-    /// `Backend` for a time above its limit, and the store's own errors.
+    /// Returns `Backend` if a time limit is exceeded, and propagates errors from the store.
     pub async fn run_performance_tests<B: KvStoreBuilder>(builder: B) -> Result<(), Error> {
         suite::run_performance::<Self, B>(builder).await
     }

@@ -105,11 +105,11 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
         let mut backward = store.scan(KeyRange::ALL, usize::MAX, Direction::Backward)?;
         backward.reverse();
         if pairs != backward || !pairs.is_sorted_by(|one, next| one.0 < next.0) {
-            return Err(Unreadable::Inconsistent("scans in the two directions give different pairs".into()));
+            return Err(Unreadable::Inconsistent("forward and backward scans return different pairs".into()));
         }
         for (key, value) in &pairs {
             if store.get(key)?.as_ref() != Some(value) {
-                return Err(Unreadable::Inconsistent(format!("get({key:?}) and scan() give different values")));
+                return Err(Unreadable::Inconsistent(format!("get({key:?}) and scan() return different values")));
             }
         }
         Ok(pairs.into_iter().collect())

@@ -12,13 +12,14 @@ use crate::reopen::open_again;
 use crate::suite::diagnosis::forgets_everything;
 use crate::suite::law::unwinding;
 
-const OWN_COMMANDS: &str = "the machine does not hold one item more after the built-in put. If it has commands of its own, give \
-                            them to the suite: override `StateMachineBuilder::command` and `key`, and `failing_command`";
-const OWN_KEYS: &str = "`get()` finds nothing under the built-in key of a command. Where `StateMachineBuilder::command` is \
-                        overridden, override `key` as well: the key under which `get()` finds what the command did, or `None`";
-const FORGETFUL: &str = "the machine forgets everything when it is dropped. If it keeps its state in memory, let \
-                         `StateMachineBuilder::is_volatile` return true; if not, look at what `build()` opens and what `flush()` \
-                         writes";
+const OWN_COMMANDS: &str = "len() does not increase by one after the built-in put. If the state machine has its own \
+    commands, override `StateMachineBuilder::command`, `key` and `failing_command`";
+const OWN_KEYS: &str = "`get()` finds no value for a command's built-in key. If you override \
+    `StateMachineBuilder::command`, override `key` as well, to return the key that the command sets \
+    or `None`";
+const FORGETFUL: &str = "the state machine loses its state when it is dropped. If it keeps its state in memory, return \
+    true from `StateMachineBuilder::is_volatile`; otherwise, check what `build()` opens and what \
+    `flush()` writes";
 
 /// What to do about it, if one cause is known.
 pub(super) async fn remedy<B: StateMachineBuilder>(builder: &B) -> Option<&'static str> {

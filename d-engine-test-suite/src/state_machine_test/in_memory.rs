@@ -8,7 +8,7 @@ use d_engine_core::{Error, InMemory, InMemoryState, StateMachine};
 
 use super::StateMachineBuilder;
 
-/// The builder of an [`InMemoryState`]: how the state begins, and what its commands look like.
+/// A builder for an [`InMemoryState`], defined by its initial state and a way to generate commands.
 ///
 /// ```
 /// # use d_engine_core::{Bytes, InMemoryState, Result};
@@ -44,14 +44,14 @@ pub struct InMemoryBuilder<S> {
 }
 
 impl<S: InMemoryState> InMemoryBuilder<S> {
-    /// `begin` makes the initial state, `command` another command for each number, and the answer to `question` tells as much of the
-    /// state as possible.
+    /// Creates a builder. `begin` returns the initial state, and `command` returns a distinct command for each number. `question`
+    /// is a query whose response reflects as much of the state as possible.
     pub fn new(begin: fn() -> S, command: fn(u64) -> Bytes, question: impl Into<Bytes>) -> Self {
         Self { begin, command, key: None, question: question.into() }
     }
 
-    /// The question that has an answer once the command of that number was applied, and an empty one before: with it, more laws
-    /// are checked.
+    /// Enables more laws. `key(n)` must return a query whose response is empty before command `n` is applied, and non-empty
+    /// afterwards.
     #[must_use]
     pub fn with_keys(self, key: fn(u64) -> Bytes) -> Self {
         Self { key: Some(key), ..self }
@@ -76,7 +76,7 @@ impl<S: InMemoryState> StateMachineBuilder for InMemoryBuilder<S> {
         self.key.map(|key| key(n))
     }
 
-    /// What is wrong with a command is an answer, and the command counts as applied like any other.
+    /// Returns `None`: an [`InMemoryState`] reports a failure in its response, and the command counts as applied like any other.
     fn failing_command(&self) -> Option<Bytes> {
         None
     }

@@ -1,4 +1,4 @@
-//! The laws of [`StateMachine`]: what committed entries do.
+//! The laws of [`StateMachine`], which applies committed entries.
 
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -24,61 +24,62 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "state machine";
 
-/// Opens the machine under test, and says what its commands look like.
+/// Opens the state machine under test and generates commands for it.
 #[async_trait]
 pub trait StateMachineBuilder: Send + Sync {
-    /// Opens the machine, not started. Each call opens the same place; the laws of reopening drop the machine before.
+    /// Opens the state machine without starting it. Every call must open the same location. Laws that reopen the state machine
+    /// drop it first.
     async fn build(&self) -> Result<Arc<dyn StateMachine>, Error>;
 
-    /// Empties the place. Runs before each law, while nothing is open.
+    /// Deletes the stored data. Runs before each law, while nothing is open.
     async fn cleanup(&self) -> Result<(), Error>;
 
-    /// A command that makes the machine hold one item more, another one for each `n`. The default is the built-in put
-    /// of [`create_test_entry`].
+    /// Returns a command that adds one item to the state, a different item for each `n`. The default is the built-in put used by
+    /// [`create_test_entry`].
     fn command(&self, n: u64) -> Bytes {
         entries::put(n)
     }
 
-    /// The key under which [`get`](StateMachine::get) finds what [`command`](StateMachineBuilder::command)`(n)` did;
+    /// Returns the key at which [`get`](StateMachine::get) finds the effect of [`command`](StateMachineBuilder::command)`(n)`, or
     /// `None` if there is no such key. Override it together with `command`.
     fn key(&self, n: u64) -> Option<Bytes> {
         Some(entries::key(n))
     }
 
-    /// A command that changes the value under `key(n)`, which `command(n)` has set. The default is the built-in put of another
-    /// value; where `command` is overridden, it is `command(n)` once more.
+    /// Returns a command that changes the value that `command(n)` set at `key(n)`. The default is a built-in put of a different
+    /// value, or `command(n)` again if `command` is overridden.
     fn overwrite(&self, n: u64) -> Bytes {
         let command = self.command(n);
         if command == entries::put(n) { entries::put_another(n) } else { command }
     }
 
-    /// A command that fails as a command and changes nothing; `None` if no command can. The default is a built-in
+    /// Returns a command that fails and changes nothing, or `None` if no command can fail. The default is a built-in
     /// compare-and-swap.
     fn failing_command(&self) -> Option<Bytes> {
         Some(entries::failing())
     }
 
-    /// A question whose answer ([`read_at`](StateMachine::read_at)) tells as much of the state as possible: the laws compare it, for
-    /// example before and after a snapshot. The default asks the built-in machine for a digest of everything.
+    /// Returns a query for [`read_at`](StateMachine::read_at) whose response reflects as much of the state as possible. The laws
+    /// compare responses, for example before and after a snapshot. The default requests a digest of the built-in state machine.
     fn question(&self) -> Bytes {
         KvQuery::Digest.encode()
     }
 
-    /// True if a restart of the process forgets everything: the laws of reopening are then not checked.
+    /// Return true if all state is lost when the process restarts. The reopen laws are then not checked.
     fn is_volatile(&self) -> bool {
         false
     }
 
     crate::suite::shared_builder_methods!();
 
-    /// A new, empty disk in memory for which the suite chooses when its power goes, and what is left then: for stores
-    /// whose file accesses can be diverted.
+    /// Returns a new, empty simulated disk on which the suite can inject power failures. Implement this if the store's file I/O
+    /// can be redirected.
     fn simulated_disk(&self) -> Option<Box<dyn SimulatedDisk<dyn StateMachine>>> {
         None
     }
 
-    /// False for a store that does not promise to keep flushed writes over a loss of power: the laws of power cuts are
-    /// then not checked.
+    /// Return false if the store does not guarantee that flushed writes survive power loss. The power loss laws are then not
+    /// checked.
     fn survives_power_loss(&self) -> bool {
         true
     }
@@ -132,16 +133,16 @@ macro_rules! __state_machine_laws {
     };
 }
 
-/// The laws of a [`StateMachine`], as one call.
+/// Runs all laws of a [`StateMachine`] in one call.
 #[derive(Debug, Clone, Copy)]
 pub struct StateMachineTestSuite;
 
 impl StateMachineTestSuite {
-    /// Checks every law, and prints the totals and what could not be checked. The laws of crashes run the calling test once
-    /// more as other processes: call this on the test's own thread, and do nothing before it but make the builder.
+    /// Checks every law, then prints the totals and the laws that could not be checked. The crash laws rerun the calling test in
+    /// child processes, so call this on the test's own thread, and do nothing before it except create the builder.
     ///
     /// # Errors
-    /// `Backend` with every broken law: what was expected, what was found, why it matters.
+    /// Returns a `Backend` error that lists each broken law, with what was expected, what was found and why it matters.
     pub async fn run_all_tests<B: StateMachineBuilder>(builder: B) -> Result<(), Error> {
         suite::run_all::<Self, B>(builder).await
     }
@@ -152,11 +153,11 @@ impl StateMachineTestSuite {
         suite::run_all_with::<Self, B>(builder, child).await
     }
 
-    /// Checks the published times: 100 entries applied in less than a second, 1,000 in at most thirty times that, and
-    /// 10,000 in less than a second. For a quiet machine.
+    /// Checks the published time limits for applying entries: 100 in under a second, 1,000 in at most 30 times the time for 100,
+    /// and 10,000 in under a second. Run it on an idle machine.
     ///
     /// # Errors
-    /// `Backend` for a time above its limit, and the machine's own errors.
+    /// Returns `Backend` if a time limit is exceeded, and propagates errors from the state machine.
     pub async fn run_performance_tests<B: StateMachineBuilder>(builder: B) -> Result<(), Error> {
         suite::run_performance::<Self, B>(builder).await
     }

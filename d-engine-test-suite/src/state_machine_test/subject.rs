@@ -116,7 +116,10 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             let Some(key) = self.0.key(n) else { break };
             let Some(value) = store.get(&key)? else { continue };
             if is_built_in && value != entries::value(n) {
-                let text = format!("get() of command {n} gives \"{}\", which nobody wrote there", value.escape_ascii());
+                let text = format!(
+                    "get() of command {n} returns \"{}\", which was never written to that key",
+                    value.escape_ascii()
+                );
                 return Err(Unreadable::Inconsistent(text));
             }
             commands.push(n);

@@ -22,8 +22,8 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "storage engine";
 
-const FORGETFUL: &str = "the engine forgets everything when it is dropped. If it keeps its data in memory, let \
-                         `StorageEngine::is_volatile` return true; if not, look at what `build()` opens and what `flush()` writes";
+const FORGETFUL: &str = "the engine loses all data when it is dropped. If it keeps its data in memory, return true \
+    from `StorageEngine::is_volatile`; otherwise, check what `build()` opens and what `flush()` writes";
 
 /// Opens the engine under test.
 #[async_trait]
@@ -31,16 +31,16 @@ pub trait StorageEngineBuilder: Send + Sync {
     /// The engine under test.
     type Engine: StorageEngine;
 
-    /// Opens the engine. Each call opens the same place; the laws of reopening drop the engine before.
+    /// Opens the engine. Every call must open the same location. Laws that reopen the engine drop it first.
     async fn build(&self) -> Result<Arc<Self::Engine>, Error>;
 
-    /// Empties the place. Runs before each law, while nothing is open.
+    /// Deletes the stored data. Runs before each law, while nothing is open.
     async fn cleanup(&self) -> Result<(), Error>;
 
     crate::suite::shared_builder_methods!();
 
-    /// A new, empty disk in memory for which the suite chooses when its power goes, and what is left then: for stores
-    /// whose file accesses can be diverted.
+    /// Returns a new, empty simulated disk on which the suite can inject power failures. Implement this if the store's file I/O
+    /// can be redirected.
     fn simulated_disk(&self) -> Option<Box<dyn SimulatedDisk<Self::Engine>>> {
         None
     }
@@ -107,16 +107,16 @@ macro_rules! __storage_engine_laws {
     };
 }
 
-/// The laws of a [`StorageEngine`], as one call.
+/// Runs all laws of a [`StorageEngine`] in one call.
 #[derive(Debug, Clone, Copy)]
 pub struct StorageEngineTestSuite;
 
 impl StorageEngineTestSuite {
-    /// Checks every law, and prints the totals and what could not be checked. The laws of crashes run the calling test once
-    /// more as other processes: call this on the test's own thread, and do nothing before it but make the builder.
+    /// Checks every law, then prints the totals and the laws that could not be checked. The crash laws rerun the calling test in
+    /// child processes, so call this on the test's own thread, and do nothing before it except create the builder.
     ///
     /// # Errors
-    /// `Backend` with every broken law: what was expected, what was found, why it matters.
+    /// Returns a `Backend` error that lists each broken law, with what was expected, what was found and why it matters.
     pub async fn run_all_tests<B: StorageEngineBuilder>(builder: B) -> Result<(), Error> {
         suite::run_all::<Self, B>(builder).await
     }
@@ -127,11 +127,11 @@ impl StorageEngineTestSuite {
         suite::run_all_with::<Self, B>(builder, child).await
     }
 
-    /// Checks the published times: 100 entries persisted in less than a second, 1,000 in at most thirty times that, and
-    /// 10,000 in less than a second. For a quiet machine.
+    /// Checks the published time limits for persisting entries: 100 in under a second, 1,000 in at most 30 times the time for
+    /// 100, and 10,000 in under a second. Run it on an idle machine.
     ///
     /// # Errors
-    /// `Backend` for a time above its limit, and the store's own errors.
+    /// Returns `Backend` if a time limit is exceeded, and propagates errors from the store.
     pub async fn run_performance_tests<B: StorageEngineBuilder>(builder: B) -> Result<(), Error> {
         suite::run_performance::<Self, B>(builder).await
     }

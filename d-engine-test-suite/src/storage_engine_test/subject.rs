@@ -109,21 +109,21 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         let entries = log.get_entries(first..=u64::MAX).await?;
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
         if indexes.iter().copied().ne(first..first + indexes.len() as u64) {
-            return Err(Unreadable::Inconsistent(format!("a log behind {purged} with the indexes {indexes:?}")));
+            return Err(Unreadable::Inconsistent(format!("the log after {purged} has the indexes {indexes:?}")));
         }
         if last + 1 != first + entries.len() as u64 {
-            let text = format!("last_index() is {last}, and there are {} entries behind {purged}", entries.len());
+            let text = format!("last_index() is {last}, but there are {} entries after {purged}", entries.len());
             return Err(Unreadable::Inconsistent(text));
         }
         for entry in &entries {
             if log.entry(entry.index).await?.as_ref() != Some(entry) {
-                let text = format!("entry({}) and get_entries() give different entries", entry.index);
+                let text = format!("entry({}) and get_entries() return different entries", entry.index);
                 return Err(Unreadable::Inconsistent(text));
             }
         }
         let summary = log.summary().await?;
         if (summary.purged, summary.last.index) != (purged, last) {
-            return Err(Unreadable::Inconsistent(format!("summary() is {summary:?} of a log {purged}..={last}")));
+            return Err(Unreadable::Inconsistent(format!("summary() is {summary:?} for a log {purged}..={last}")));
         }
         Ok(LogState { purged, entries })
     }
@@ -200,7 +200,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
     fn describe(&self, state: &LogState) -> String {
         let all: Vec<u8> = state.entries.iter().flat_map(|entry| entry.encode().to_vec()).collect();
         let (count, last) = (state.entries.len(), state.last());
-        format!("{count} entries behind {}, the last {last}, checksum {:08x}", state.purged, checksum(&[&all]))
+        format!("{count} entries after {}, last entry {last}, checksum {:08x}", state.purged, checksum(&[&all]))
     }
 }
 

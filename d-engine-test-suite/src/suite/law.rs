@@ -10,22 +10,22 @@ use std::task::Poll;
 
 use d_engine_core::Error;
 
-/// What checking a law gave.
+/// The result of checking a law.
 pub type LawResult = Result<Outcome, Violation>;
 
-/// What is known of a law that was not broken.
+/// The outcome of a law that does not fail the test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was checked and holds.
+    /// The law was checked and holds.
     Held,
-    /// It could not be checked; nothing is known.
+    /// The law could not be checked, so it is unknown whether it holds.
     NotChecked {
-        /// Why not.
+        /// The reason why it could not be checked.
         why: String,
     },
-    /// It is broken, and the builder knows it.
+    /// The law is broken, and the builder lists it as a known failure.
     KnownFailure {
-        /// What the builder says about it.
+        /// The builder's explanation of the failure.
         evidence: String,
     },
 }
@@ -39,7 +39,7 @@ impl Outcome {
     }
 }
 
-/// A broken law, in words for the adaptor's author.
+/// A broken law, described for the author of the adaptor.
 #[derive(Clone)]
 pub struct Violation {
     expected: String,
@@ -64,11 +64,11 @@ impl Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\n  expected: {}\n  found:    {}\n  why:      {}", self.expected, self.found, self.why)?;
-        self.remedy.map_or(Ok(()), |remedy| write!(f, "\n  do:       {remedy}"))
+        self.remedy.map_or(Ok(()), |remedy| write!(f, "\n  fix:      {remedy}"))
     }
 }
 
-/// The same as `Display`: tests print errors this way.
+/// Prints the same text as `Display`, because failing tests print errors with `Debug`.
 impl Debug for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -99,8 +99,7 @@ impl Why {
 
     /// The value of a call that must succeed.
     pub(crate) fn ok<T>(self, doing: &str, result: Result<T, Error>) -> Result<T, Violation> {
-        result
-            .map_err(|error| self.violation(format!("{doing} succeeds"), format!("the error \"{error}\" ({error:?})")))
+        result.map_err(|error| self.violation(format!("{doing} succeeds"), format!("the error \"{error}\"")))
     }
 
     /// A call that must fail, in one of the ways that `accepted` names.
@@ -159,7 +158,8 @@ pub(crate) fn not_checked<E>(why: impl Into<String>) -> Result<Outcome, E> {
 pub(crate) fn missing<E: From<Violation>>(why: Why, what: &str, remedy: &str) -> Result<Outcome, E> {
     let ci = std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1");
     if ci && rustix::process::geteuid().is_root() {
-        let expected = format!("this law is checked where CI is set and the tests run as root; {remedy}");
+        let expected =
+            format!("this law can be checked, which is required when CI is set and the tests run as root; {remedy}");
         return Err(why.violation(expected, what).into());
     }
     not_checked(format!("{what}; {remedy}"))
@@ -189,7 +189,7 @@ fn brief(value: &impl Debug) -> String {
 /// Runs one law as the body of a `#[test]`, on a new runtime.
 ///
 /// # Panics
-/// If the law is broken.
+/// Panics if the law is broken.
 pub fn run_as_test(law: &str, check: Pin<Box<dyn Future<Output = LawResult> + '_>>) {
     match on_a_runtime(check) {
         Ok(Outcome::Held) => {}
@@ -212,8 +212,11 @@ pub(crate) async fn unwinding<T>(future: impl Future<Output = T>) -> Result<T, V
 /// What a panic says about the store. Its place was printed when it happened.
 pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Violation {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-    let why = Why("a panic in storage ends the node's part, and says less than an error would");
-    why.violation("a call returns, with an error at worst", format!("a panic: {}", text.unwrap_or("without words")))
+    let why = Why("a panic in storage stops the node, and gives less information than an error");
+    why.violation(
+        "the call returns a result or an error without panicking",
+        format!("a panic: {}", text.unwrap_or("no message")),
+    )
 }
 
 /// Waits for a future on a new runtime. Boxed, so that the runtime is compiled once and not for each law.
@@ -222,7 +225,7 @@ pub(crate) fn on_a_runtime<T>(future: Pin<Box<dyn Future<Output = T> + '_>>) -> 
         .worker_threads(2)
         .enable_all()
         .build()
-        .expect("a test process may start two threads");
+        .expect("cannot start the test's async runtime");
     runtime.block_on(future)
 }
 

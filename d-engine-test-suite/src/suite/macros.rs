@@ -2,8 +2,8 @@
 //!
 //! Each suite has one list of its laws, from which both the tests and [`Suite::laws`](super::Suite::laws) are made.
 
-/// Makes one `#[test]` per law of a [`StorageEngine`](d_engine_core::StorageEngine), in a module `storage_engine_laws`
-/// or the one named first. The builder expression is evaluated anew in each.
+/// Generates one `#[test]` per law of a [`StorageEngine`](d_engine_core::StorageEngine). The tests are in the module
+/// `storage_engine_laws`, unless the first argument names another. Each test evaluates the builder expression separately.
 #[macro_export]
 macro_rules! storage_engine_tests {
     ($builder:expr) => {
@@ -14,8 +14,8 @@ macro_rules! storage_engine_tests {
     };
 }
 
-/// Makes one `#[test]` per law of a [`KvStore`](d_engine_core::KvStore), in a module `kv_store_laws` or the one named
-/// first. The builder expression is evaluated anew in each.
+/// Generates one `#[test]` per law of a [`KvStore`](d_engine_core::KvStore). The tests are in the module `kv_store_laws`, unless
+/// the first argument names another. Each test evaluates the builder expression separately.
 #[macro_export]
 macro_rules! kv_store_tests {
     ($builder:expr) => {
@@ -26,8 +26,8 @@ macro_rules! kv_store_tests {
     };
 }
 
-/// Makes one `#[test]` per law of a [`StateMachine`](d_engine_core::StateMachine), in a module `state_machine_laws` or
-/// the one named first. The builder expression is evaluated anew in each.
+/// Generates one `#[test]` per law of a [`StateMachine`](d_engine_core::StateMachine). The tests are in the module
+/// `state_machine_laws`, unless the first argument names another. Each test evaluates the builder expression separately.
 #[macro_export]
 macro_rules! state_machine_tests {
     ($builder:expr) => {
@@ -119,9 +119,9 @@ pub(crate) use __laws;
 /// The methods that all three builder traits have, with the same meaning and defaults.
 macro_rules! shared_builder_methods {
     () => {
-        /// A builder whose place is `dir`, an empty directory or one in which an earlier builder worked, perhaps in another
-        /// process. It shares nothing with this one. The laws of crashes, damage and full disks need it; without it they are
-        /// printed as not checked.
+        /// Returns an independent builder that uses `dir`. The directory is either empty or was used by an earlier builder,
+        /// possibly in another process. The crash, corruption and full-disk laws require this method, and are reported as not
+        /// checked without it.
         fn at(_dir: &std::path::Path) -> Option<Self>
         where
             Self: Sized,
@@ -129,21 +129,22 @@ macro_rules! shared_builder_methods {
             None
         }
 
-        /// Laws that the store is known to break, by name, with the evidence. They are printed as known failures, never as held,
-        /// and fail no test. The documentation of the store should say the same.
+        /// Returns the names of the laws that the store is known to break, each with an explanation. They are reported as known
+        /// failures, never as held, and do not fail the tests. List them in the store's documentation too.
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {
             &[]
         }
 
-        /// Whether damage to the last writes can never be taken for a write that a crash interrupted. A store that knows the end
-        /// of its log from the bytes alone answers false; the laws of damage then also accept a state that ends earlier,
-        /// after one of the groups of writes, and nothing else.
+        /// Returns whether the store can always distinguish corruption of its latest writes from a write torn by a crash. Return
+        /// false if the store finds the end of its log only by parsing the log itself. The corruption laws then also accept a
+        /// state that ends after an earlier group of writes, but no other difference.
         fn tells_torn_tail_from_damage(&self) -> bool {
             true
         }
 
-        /// Whether a call for which the disk has no space is refused with `NoSpace`, changes nothing and can be repeated. A
-        /// store that cannot promise it answers false: it may then fail in any way, and must be sound after a reopen.
+        /// Returns whether a call that runs out of disk space fails with `NoSpace`, changes nothing and can be retried. Return
+        /// false if the store cannot guarantee this. The call may then fail in any way, but the store must be intact after a
+        /// reopen.
         fn refuses_cleanly_when_full(&self) -> bool {
             true
         }

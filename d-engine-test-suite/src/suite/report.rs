@@ -70,7 +70,7 @@ struct Broken {
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(remedy) = self.remedy {
-            write!(f, "\nfirst of all: {remedy}")?;
+            write!(f, "\nlikely cause: {remedy}")?;
         }
         for Finding { laws, violation } in &self.findings {
             write!(f, "\nthe law `{}` is broken{violation}", laws[0])?;

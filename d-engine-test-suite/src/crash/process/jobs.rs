@@ -26,7 +26,7 @@ pub(crate) async fn run_job<S: Subject>(root: &S, job: &[OsString]) {
         ("torn", [seed]) => answer(torn::judge(root, dir, number(seed)).await),
         ("full disk", []) => answer(full_disk::judge(root, dir).await),
         ("failed calls", [seed]) => failed_calls::write_until_failure(root, dir, number(seed)).await,
-        _ => say_to_parent(&["failed", "a job that this process does not know"]),
+        _ => say_to_parent(&["failed", "the child process received an unknown job"]),
     }
     std::process::exit(0);
 }
@@ -43,7 +43,7 @@ async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
     }
     let store = match open_patiently(|| subject.open()).await {
         Ok(store) => store,
-        Err(error) => return say_to_parent(&["failed", &format!("opening: {error} ({error:?})")]),
+        Err(error) => return say_to_parent(&["failed", &format!("opening: {error}")]),
     };
     let state = match subject.read(&store).await {
         Ok(state) => state,
@@ -57,7 +57,7 @@ async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
         for _ in 0..number(calls) {
             let (call, durable) = history.step(style);
             if let Err(error) = subject.run(&store, call.clone()).await {
-                return say_to_parent(&["failed", &format!("call {}: {error} ({error:?})", history.calls)]);
+                return say_to_parent(&["failed", &format!("call {}: {error}", history.calls)]);
             }
             if durable {
                 history.settle();
@@ -100,9 +100,10 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
     let mut process = child.start(why, job, &[])?;
     let mut doing = String::from("starting");
     loop {
-        let said =
-            process.listen(silence_max).map_err(|error| d_engine_core::Error::io("listening to the judge", error));
-        match why.ok("listening to the judging process", said)? {
+        let said = process
+            .listen(silence_max)
+            .map_err(|error| d_engine_core::Error::io("reading the output of the checking process", error));
+        match why.ok("reading the output of the checking process", said)? {
             Said::Line(line) => {
                 let fields: Vec<&str> = line.split(FIELD).collect();
                 match fields[..] {
@@ -114,8 +115,8 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
                 }
             }
             Said::Nothing => {
-                let found = format!("it said nothing for {} s", silence_max.as_secs());
-                return Err(why.violation(format!("the store answers: {doing}"), found));
+                let found = format!("no output for {} s", silence_max.as_secs());
+                return Err(why.violation(format!("the store does not hang: {doing}"), found));
             }
             Said::End => return Err(unexpected(why, &doing, process.cause_of_death())),
         }
@@ -123,7 +124,7 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
 }
 
 fn unexpected(why: Why, doing: &str, found: String) -> Violation {
-    why.violation(format!("the store answers, with an error at worst: {doing}"), found)
+    why.violation(format!("the store returns a result or an error without crashing: {doing}"), found)
 }
 
 /// Says what comes next, so that the parent knows where the process was if it does not come back.

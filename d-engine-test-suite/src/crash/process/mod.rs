@@ -79,7 +79,7 @@ impl Child {
 
     /// Starts the process. `wrapper` is a command line to put in front, such as that of strace.
     pub(crate) fn start(&self, why: Why, job: &[&OsStr], wrapper: &[OsString]) -> Result<Process, Violation> {
-        let doing = "starting the test binary once more";
+        let doing = "starting the test binary as a child process";
         why.ok(doing, self.spawn(job, wrapper).map_err(|error| Error::io(doing, error)))
     }
 
@@ -214,7 +214,7 @@ impl Process {
         let stderr = std::fs::read_to_string(&self.stderr).unwrap_or_default();
         let lines: Vec<&str> = stderr.lines().filter(|line| !line.trim().is_empty()).collect();
         let last = lines[lines.len().saturating_sub(6)..].join("; ");
-        format!("the process ended by itself, {status}, and said: {last}")
+        format!("the process exited unexpectedly ({status}); its last output was: {last}")
     }
 }
 

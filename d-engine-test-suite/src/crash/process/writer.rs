@@ -56,7 +56,7 @@ impl<S: Subject> Setup<'_, S> {
     ) -> Result<Writer<'_, S>, Violation> {
         let mut writer = self.writer(dir, state, seed, phases, &[])?;
         let shown = writer.wait_for("open")?;
-        self.why.equal("what another process finds on opening", shown, self.subject.describe(state))?;
+        self.why.equal("the state that another process reads on opening", shown, self.subject.describe(state))?;
         Ok(writer)
     }
 }
@@ -87,7 +87,7 @@ impl<'a, S: Subject> Writer<'a, S> {
 
     /// Lets a process that has ended a phase make the calls of the next one.
     pub(crate) fn next_phase(&mut self) -> Result<(), Violation> {
-        self.why.ok("going on", self.process.send_word().map_err(Error::from))?;
+        self.why.ok("resuming the writing process", self.process.send_word().map_err(Error::from))?;
         self.wait_for("end").map(drop)
     }
 
@@ -154,9 +154,11 @@ impl<'a, S: Subject> Writer<'a, S> {
     }
 
     pub(crate) fn hear(&mut self, silence_max: Duration) -> Result<Said, Violation> {
-        let said =
-            self.process.listen(silence_max).map_err(|error| Error::io("listening to the writing process", error));
-        self.why.ok("listening to the writing process", said)
+        let said = self
+            .process
+            .listen(silence_max)
+            .map_err(|error| Error::io("reading the output of the writing process", error));
+        self.why.ok("reading the output of the writing process", said)
     }
 
     fn expect_no_failure(&self) -> Result<(), Violation> {
@@ -168,7 +170,7 @@ impl<'a, S: Subject> Writer<'a, S> {
 
     pub(crate) fn died(&mut self) -> Violation {
         let found = self.failure.clone().unwrap_or_else(|| self.process.cause_of_death());
-        self.why.violation("the writing process goes on until it is killed", found)
+        self.why.violation("the writing process runs until it is killed", found)
     }
 
     pub(crate) fn still_alive(&self, what: &str, call: &str) -> Violation {
@@ -178,7 +180,7 @@ impl<'a, S: Subject> Writer<'a, S> {
     }
 
     pub(crate) fn hangs(&self) -> Violation {
-        let found = format!("it said nothing for {} s", SILENCE_MAX.as_secs());
-        self.why.violation("the writing process gets on with its calls", found)
+        let found = format!("no output for {} s", SILENCE_MAX.as_secs());
+        self.why.violation("the writing process makes progress", found)
     }
 }

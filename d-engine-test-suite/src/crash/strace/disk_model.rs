@@ -126,7 +126,7 @@ impl DiskModel {
     /// An error for a write by a call that the model does not know.
     fn expect_elsewhere(&self, call: &Call<'_>) -> std::result::Result<(), NotTraced> {
         if call.name.starts_with("io_") {
-            return Err(NotTraced(format!("the process writes by {}", call.name)));
+            return Err(NotTraced(format!("the process writes with {}", call.name)));
         }
         let inside = call.arguments.iter().find_map(|argument| self.file(argument));
         let writes = call.name != "mmap" || {
@@ -134,7 +134,7 @@ impl DiskModel {
             has("PROT_WRITE") && has("MAP_SHARED")
         };
         let Some(id) = inside.filter(|_| writes) else { return Ok(()) };
-        Err(NotTraced(format!("the store writes {} by {}", self.nodes[id].path.display(), call.name)))
+        Err(NotTraced(format!("the store writes {} with {}", self.nodes[id].path.display(), call.name)))
     }
 
     fn open(&mut self, call: &Call<'_>) {
@@ -284,8 +284,8 @@ impl DiskModel {
         let what = match &change {
             Change::Write { at, data } => format!("{} of {} bytes at {at}", call.name, data.len()),
             Change::Length { bytes, .. } => format!("{} to {bytes} bytes", call.name),
-            Change::Name { name, .. } => format!("{}, which made the name {}", call.name, name.display()),
-            Change::Removal(name) => format!("{}, which removed the name {}", call.name, name.display()),
+            Change::Name { name, .. } => format!("{}, which created {}", call.name, name.display()),
+            Change::Removal(name) => format!("{}, which removed {}", call.name, name.display()),
         };
         self.nodes[id].unsynced.push(Unsynced { line: call.ended, change, call: what });
     }
@@ -378,7 +378,7 @@ impl DiskModel {
         match self.now(id, changes) {
             Content::File(bytes) => write_sparsely(place, &bytes),
             // A loop of directories cannot be made; a wrong trace could tell of one.
-            Content::Directory(_) if depth > 30 => Err(Error::other("directories too deep")),
+            Content::Directory(_) if depth > 30 => Err(Error::other("directories are nested too deeply")),
             Content::Directory(names) => {
                 fs::create_dir_all(place)?;
                 names.iter().try_for_each(|(name, id)| self.leave_one(*id, &place.join(name), survivors, depth + 1))

@@ -22,7 +22,7 @@ use crate::suite::law::{Early, Violation, Why, missing, not_checked};
 
 const SEED: u64 = 31;
 
-const REMEDY: &str = "install strace (apt-get install strace) and let it trace (in a container: --cap-add SYS_PTRACE)";
+const REMEDY: &str = "install strace (apt-get install strace) and allow tracing (in a container: --cap-add SYS_PTRACE)";
 
 /// The law needs strace.
 pub(super) fn expect_strace(why: Why, dir: &Path) -> Result<(), Early> {
@@ -52,8 +52,8 @@ impl Traced {
         let why = setup.why;
         expect_strace(why, setup.dir())?;
         let (place, trace) = (setup.dir().join("traced"), setup.dir().join("strace"));
-        why.ok("making a directory", fs::create_dir_all(&place).map_err(Error::from))?;
-        let place = why.ok("naming a directory", fs::canonicalize(place).map_err(Error::from))?;
+        why.ok("creating a directory", fs::create_dir_all(&place).map_err(Error::from))?;
+        let place = why.ok("resolving a directory path", fs::canonicalize(place).map_err(Error::from))?;
         let (shown, calls) = (trace::BYTES_SHOWN.to_string(), format!("trace={}", trace::CALLS));
         let options = ["-f", "-qq", "-y", "-s", &shown, "-e", "signal=none", "-e", &calls, "-o"];
         let mut line: Vec<OsString> = ["strace"].into_iter().chain(options).map(OsString::from).collect();
@@ -63,8 +63,8 @@ impl Traced {
         for _ in 1..phases.len() {
             writer.next_phase()?;
         }
-        why.ok("waiting for the end of the writing process", writer.process.let_end().map_err(Error::from))?;
-        let seen = why.ok("reading what strace saw", fs::read(&trace).map_err(Error::from))?;
+        why.ok("waiting for the writing process to exit", writer.process.let_end().map_err(Error::from))?;
+        let seen = why.ok("reading the strace output", fs::read(&trace).map_err(Error::from))?;
         let lines = trace::lines(&String::from_utf8_lossy(&seen));
         let styles = phases.iter().flat_map(|(style, calls)| (0..*calls).map(|_| *style)).collect();
         Ok(Self { place, lines, styles })
@@ -110,7 +110,7 @@ impl<'a, S: Subject> Replay<'a, S> {
                     Ok(true) => return Ok(Some(Step::Changed(call))),
                     Ok(false) => continue,
                     Err(what) => {
-                        let why = format!("strace does not show what is written: {}", what.0);
+                        let why = format!("strace cannot capture the store's writes: {}", what.0);
                         return Err(Early::from(not_checked(why)));
                     }
                 }
@@ -175,7 +175,7 @@ pub(crate) struct Images<'a, S: Subject> {
 
 impl<'a, S: Subject> Images<'a, S> {
     pub(crate) fn new(setup: &'a Setup<'a, S>) -> Result<Self, Violation> {
-        let scratch = setup.why.ok("making a temporary directory", in_memory().map_err(Error::from))?;
+        let scratch = setup.why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
         Ok(Self { setup, scratch })
     }
 
@@ -186,7 +186,7 @@ impl<'a, S: Subject> Images<'a, S> {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
             _ => disk.leave(&place, survivors),
         };
-        self.setup.why.ok("making what a crash leaves", made.map_err(Error::from))?;
+        self.setup.why.ok("building a crash image", made.map_err(Error::from))?;
         self.setup.at(&place)
     }
 
@@ -198,7 +198,7 @@ impl<'a, S: Subject> Images<'a, S> {
     ) -> Result<Result<S::State, String>, Violation> {
         let subject = self.make(disk, survivors)?;
         Ok(match open_patiently(|| subject.open()).await {
-            Err(error) => Err(format!("opening it fails with \"{error}\" ({error:?})")),
+            Err(error) => Err(format!("opening it fails with \"{error}\"")),
             Ok(store) => subject.read(&store).await.map_err(|unreadable| unreadable.describe()),
         })
     }

@@ -9,23 +9,23 @@ use super::{KvStoreBuilder, Pair, content, expect_content, fresh, numbered, of_e
 use crate::race::Race;
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
-/// A new store holds nothing.
+/// A new store is empty.
 pub async fn a_new_store_is_empty<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("leftovers become part of this replica's state and of no other's");
+    let why = Why("leftover data would become part of this replica's state but not of any other replica's");
     let store = fresh(builder, why).await?;
     expect_content(&*store, why, "of a new store", &[])?;
     why.equal("get() of a new store", why.ok("get()", store.get(b"key"))?, None)?;
     held()
 }
 
-/// Every byte of keys and values comes back; an empty value is a value.
+/// Keys and values are read back byte for byte. An empty value is distinct from a missing key.
 pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a value that changes in storage changes what this replica answers");
+    let why = Why("if storage alters a value, this replica returns different results from the others");
     let store = fresh(builder, why).await?;
     let written = of_every_kind();
     why.ok("write()", store.write(puts(&written)))?;
     expect_content(&*store, why, "after writing it", &written)?;
-    why.equal("get() of the beginning of a key", why.ok("get()", store.get(b"empt"))?, None)?;
+    why.equal("get() of a prefix of a key", why.ok("get()", store.get(b"empt"))?, None)?;
     why.equal("get() of a longer key", why.ok("get()", store.get(b"empty\0"))?, None)?;
 
     why.ok("write() of another value", store.write(puts(&[pair("empty", "full")])))?;
@@ -33,12 +33,14 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
     let mut removal = WriteBatch::new();
     removal.delete("empty");
     removal.delete("was never there");
-    why.ok("write() of removals, one of an absent key", store.write(removal))?;
+    why.ok("write() of deletes, including one of a missing key", store.write(removal))?;
     let left: Vec<Pair> = written.iter().filter(|(key, _)| key != "empty").cloned().collect();
-    expect_content(&*store, why, "after a removal", &left)?;
+    expect_content(&*store, why, "after a delete", &left)?;
 
     if store.copies_short_values() {
-        let why = Why("copies_short_values() is true, so one pair that is kept would keep the memory of many");
+        let why =
+            Why("copies_short_values() is true, so pairs share an allocation, and retaining one would retain the \
+                memory of many");
         let block = Bytes::from(vec![b'b'; SHORT_VALUE_MAX]);
         why.ok("write()", store.write(puts(&[(block.slice(..8), block.clone()), (block.clone(), block.slice(..8))])))?;
         why.equal("whether write() has dropped its keys and values", block.is_unique(), true)?;
@@ -46,7 +48,7 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
     held()
 }
 
-/// Of two writes to one key in a batch the later one wins.
+/// If a batch writes a key twice, the later write wins.
 pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResult {
     let why = Why("the state machine puts a chunk of commands into one batch, in log order");
     let store = fresh(builder, why).await?;
@@ -71,9 +73,9 @@ pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResu
 const KEYS: [&[u8]; 10] = [b"\0", b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xc3\xa9", b"\xff\xff"];
 const BETWEEN: [&[u8]; 3] = [b"", b"a\x01", b"zz"];
 
-/// Scans give exactly the range, in byte order from the end they begin at, up to the limit.
+/// A scan returns exactly the keys in its range, in the requested direction, up to the limit.
 pub async fn scans_follow_byte_order<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a range read must be equal on every replica, whatever its backend");
+    let why = Why("a range read must return the same result on every replica, regardless of its backend");
     let store = fresh(builder, why).await?;
     let written: Vec<Pair> = KEYS.iter().map(|key| pair(*key, "value")).collect();
     why.ok("write() in descending order", store.write(puts(written.iter().rev())))?;
@@ -108,26 +110,26 @@ fn expect_scan<S: KvStore>(
     Ok(())
 }
 
-/// After `replace_all` the store holds what came and nothing else.
+/// After `replace_all`, the store contains only the new pairs.
 pub async fn replace_all_replaces_everything<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot is installed this way; a key that stays behind exists on this replica alone");
+    let why = Why("replace_all() installs snapshots; a leftover key would exist only on this replica");
     let store = fresh(builder, why).await?;
     why.ok("write()", store.write(puts(&numbered(500, "old"))))?;
     for n in [3000, 0, 1] {
         let new: Vec<Pair> = numbered(n * 2, "new").into_iter().step_by(2).collect();
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
-        expect_content(&*store, why, &format!("after replace_all() by {n} pairs"), &new)?;
+        expect_content(&*store, why, &format!("after replace_all() with {n} pairs"), &new)?;
     }
     why.ok("write() after replace_all()", store.write(puts(&[pair("z", "more")])))?;
     let both = [numbered(1, "new"), vec![pair("z", "more")]].concat();
-    expect_content(&*store, why, "after going on", &both)?;
+    expect_content(&*store, why, "after further writes", &both)?;
     held()
 }
 
-/// An error of the iterator is passed on, and the old content stays.
+/// If the iterator yields an error, `replace_all` returns it and keeps the old contents.
 pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B) -> LawResult {
     const DAMAGE: &str = "made by the test suite";
-    let why = Why("a snapshot that turns out damaged in its last block must not have replaced anything");
+    let why = Why("a snapshot whose last block turns out to be corrupt must not replace any data");
     let store = fresh(builder, why).await?;
     let old = numbered(50, "old");
     why.ok("write()", store.write(puts(&old)))?;
@@ -139,13 +141,13 @@ pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B
         expect_content(&*store, why, &format!("after a {doing}"), &old)?;
     }
     why.ok("write() after a failed replace_all()", store.write(puts(&numbered(51, "old")[50..])))?;
-    expect_content(&*store, why, "after going on", &numbered(51, "old"))?;
+    expect_content(&*store, why, "after further writes", &numbered(51, "old"))?;
     held()
 }
 
-/// A view keeps its moment while writes, removals and a replace go on.
+/// A view is unaffected by later writes, deletes and `replace_all`.
 pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot is written from a view beside further applies, and carries the view's log id");
+    let why = Why("a snapshot is written from a view while more entries are applied, and must match the view's log id");
     let store = fresh(builder, why).await?;
     let old = numbered(1000, "old");
     why.ok("write()", store.write(puts(&old)))?;
@@ -166,28 +168,28 @@ pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
         for (key, _) in &old {
             by_get.extend(view.get(key)?.map(|value| (key.clone(), value)));
         }
-        seen.push(("by get()", by_get));
+        seen.push(("read with get()", by_get));
         Ok(())
     });
     if !why.ok("with_view()", viewed)? {
-        return not_checked("the store has no views");
+        return not_checked("the store does not support views");
     }
     why.equal("the number of reads through the view", seen.len(), 5)?;
     why.equal("count_keys() of the view", counted.unwrap_or(800), 800)?;
     for (when, found) in &seen {
         why.equal(&format!("the view's content {when}"), found, &old)?;
     }
-    expect_content(&*store, why, "beside the view", &numbered(10, "replaced"))?;
+    expect_content(&*store, why, "outside the view", &numbered(10, "replaced"))?;
 
     let failing = store.with_view(&mut |_| Err(Error::invalid("made by the test suite")));
     let accepted = |error: &Error| matches!(error, Error::Invalid { .. });
-    why.refused("with_view() of a function that fails", failing, "that function's error", accepted)?;
+    why.refused("with_view() with a function that fails", failing, "that function's error", accepted)?;
     held()
 }
 
-/// `get_many` gives one answer per key, in the order asked.
+/// `get_many` returns one result per key, in the requested order.
 pub async fn get_many_answers_in_order<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the state machine pairs the answers with its keys by position");
+    let why = Why("the state machine matches results to keys by position");
     let store = fresh(builder, why).await?;
     why.ok("write()", store.write(puts(&numbered(5, "value"))))?;
     let key = crate::entries::key;
@@ -201,9 +203,10 @@ pub async fn get_many_answers_in_order<B: KvStoreBuilder>(builder: &B) -> LawRes
 const PAIRS_OF_A_ROUND: u64 = 200;
 const ROUNDS: u64 = 400;
 
-/// Reads during writes see whole batches only.
+/// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("one batch holds data and the applied marker; half of it is a state that no replica was ever in");
+    let why = Why("a batch contains both data and the last applied id; a partial batch is a state that no replica \
+        was ever in");
     let store = fresh(builder, why).await?;
     let of_round = |round: u64| -> Vec<Pair> {
         (0..PAIRS_OF_A_ROUND).map(|i| pair(crate::entries::key(i * 97), round.to_string())).collect()
@@ -214,10 +217,10 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
         let readers = [(); 2].map(|()| scope.spawn(|| read_until(&*store, why, &race)));
         let write = |round: u64| {
             if !round.is_multiple_of(50) {
-                return why.ok("write() beside a reader", store.write(puts(&of_round(round))));
+                return why.ok("write() during concurrent reads", store.write(puts(&of_round(round))));
             }
-            why.ok("flush() beside a reader", store.flush())?;
-            why.ok("replace_all() beside a reader", store.replace_all(&mut of_round(round).into_iter().map(Ok)))
+            why.ok("flush() during concurrent reads", store.flush())?;
+            why.ok("replace_all() during concurrent reads", store.replace_all(&mut of_round(round).into_iter().map(Ok)))
         };
         let part = race.join();
         let written = std::iter::from_fn(|| race.next_write()).try_for_each(write);
@@ -226,7 +229,7 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
     });
     written?;
     for read in seen {
-        read.map_err(|_| why.violation("reads beside a writer do not panic", "a panic"))??;
+        read.map_err(|_| why.violation("reads during concurrent writes do not panic", "a panic"))??;
     }
     held()
 }
@@ -234,11 +237,12 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
 fn read_until<S: KvStore>(store: &S, why: Why, race: &Race) -> Result<(), Violation> {
     let _part = race.join();
     while race.next_read() {
-        let found = why.ok("scan() beside a writer", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
+        let found =
+            why.ok("scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
         let all = found.len() as u64 == PAIRS_OF_A_ROUND;
         why.holds("scan() sees all keys that every batch sets", all, format!("{} of {PAIRS_OF_A_ROUND}", found.len()))?;
         let other = found.iter().find(|(_, value)| *value != found[0].1);
-        why.holds("scan() sees the values of one batch", other.is_none(), format!("{:?} and {other:?}", found[0]))?;
+        why.holds("scan() sees values from a single batch", other.is_none(), format!("{:?} and {other:?}", found[0]))?;
     }
     Ok(())
 }

@@ -5,40 +5,42 @@ use crate::crash::crash_laws;
 use crate::kv_store_test::subject::Kv;
 
 crash_laws! { KvStoreBuilder:
-    /// A store that another process has open is locked, and is not any more once that process is killed.
+    /// A store is locked while another process has it open, and is unlocked when that process is killed.
     a_second_process_is_locked = second_process of Kv,
-        "two processes that write one store destroy it; a lock that outlives its process keeps the node from starting again";
-    /// Whatever moment of its first open a process dies in, the next one opens an empty store.
+        "two processes writing to one store corrupt it, and a lock that outlives its process prevents the \
+         node from restarting";
+    /// If a process dies at any point during the first open, the next process opens an empty store.
     a_crash_in_the_first_open_costs_nothing = first_open of Kv,
-        "a node that dies while it makes its files must start again without anybody's help";
-    /// When `flush` or `replace_all` returns, every file is synced that the store then relies on.
+        "a node that crashes while creating its files must restart without manual repair";
+    /// When `flush` or `replace_all` returns, every file that the store depends on is synced.
     what_is_flushed_is_synced = synced of Kv,
-        "the log is purged up to what was flushed, or replaced; nothing could rebuild it";
-    /// A process that is killed has lost nothing that it flushed, and left no half of a batch.
+        "the log is purged up to the flushed or replaced state, so lost data cannot be rebuilt";
+    /// Killing the process loses no flushed write and leaves no partial batch.
     kill_nine_loses_nothing_flushed = kill of Kv,
-        "one batch holds data and the applied marker; the log is purged up to what was flushed";
-    /// A copy of the directory of a stopped process is what a kill at that moment would have left.
+        "a batch contains both data and the last applied id, and the log is purged up to the flushed state";
+    /// A copy of a paused process's directory, equivalent to a kill at that moment, contains a prefix of the writes.
     copies_of_a_stopped_process_hold_a_prefix = copies of Kv,
-        "a crash may come between any two system calls, also in the middle of replace_all()";
-    /// Every state that a crash may leave on a simulated disk is the content after a prefix of the writes.
+        "a crash can occur between any two system calls, including during replace_all()";
+    /// Every state that a crash can leave on a simulated disk reflects a prefix of the writes.
     crash_images_hold_a_prefix = images of Kv,
-        "the order in which a device keeps unsynced writes is nobody's promise";
-    /// After a loss of power everything is there that was flushed, and whole batches only.
+        "a device may persist unsynced writes in any order";
+    /// Power loss loses no flushed write and leaves no partial batch.
     power_cut_loses_nothing_flushed = power_cut of Kv,
-        "the log is purged up to what was flushed, or replaced, durably; nothing could rebuild it";
-    /// A write that was not flushed and is on the disk in part is cut off, and what follows survives the next restart.
+        "the log is purged up to the flushed or replaced state, so lost data cannot be rebuilt";
+    /// A partly written, unflushed write is discarded, and later writes survive the next restart.
     a_torn_tail_is_cut = torn of Kv,
-        "a crash leaves any part of an unflushed write; a node that does not start then is lost without need";
-    /// Damaged files are an error or no damage at all.
+        "a crash can leave any part of an unflushed write on disk, and the node must still be able to start";
+    /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_an_empty_store = damage of Kv,
-        "a replica whose data changes silently answers what no other replica answers";
-    /// Files that are damaged while the store is open are an error of the read that meets the damage.
+        "a replica with undetected corruption returns different results from the other replicas";
+    /// If a file is corrupted while the store is open, a read of the affected data returns an error.
     damage_below_an_open_store_is_noticed = damage_below of Kv,
-        "disks decay while a node runs; a value that changes silently is one that no other replica answers";
-    /// A write or sync that failed is an error of the call that needed it.
+        "disks can corrupt data while a node runs; if that goes undetected, this replica returns \
+         different results from the others";
+    /// A failed write or fsync is reported as an error by the call that depended on it.
     a_failed_write_or_sync_is_an_error = failed_calls of Kv,
-        "the log is purged up to what flush() says is durable";
-    /// A full disk is refused with `NoSpace`; the same call succeeds once there is space, and reads go on.
+        "the log is purged up to the state that flush() reports as durable";
+    /// A write to a full disk fails with `NoSpace` and succeeds when retried after space is freed. Reads keep working.
     a_full_disk_is_clean_and_retryable = full_disk of Kv,
-        "a full disk is ordinary; a replica goes on by itself once there is space";
+        "disks fill up in normal operation, and a replica must resume automatically once space is freed";
 }

@@ -1,4 +1,4 @@
-//! The laws one by one. Each begins with an empty store.
+//! The individual laws. Each starts with an empty store.
 
 mod content;
 mod crash;
@@ -26,7 +26,7 @@ async fn fresh<B: KvStoreBuilder>(builder: &B, why: Why) -> Result<Arc<B::Store>
     let store = why.ok("build()", open_again(|| {}, || builder.build()).await)?;
     if !why.ok("scan()", store.scan(KeyRange::ALL, 1, Direction::Forward))?.is_empty() {
         let emptied = store.replace_all(&mut std::iter::empty());
-        why.ok("replace_all() by nothing, of a store that cleanup() did not empty", emptied)?;
+        why.ok("replace_all() with no pairs, on a store that cleanup() did not empty", emptied)?;
     }
     Ok(store)
 }
@@ -79,7 +79,7 @@ fn expect_content<S: KvStore>(store: &S, why: Why, when: &str, expected: &[Pair]
     expect_pairs(why, &format!("scan() of everything {when}"), &found, expected)?;
     let mut found = why.ok("scan() backward", store.scan(KeyRange::ALL, usize::MAX, Direction::Backward))?;
     found.reverse();
-    expect_pairs(why, &format!("scan() of everything, backward and turned round, {when}"), &found, expected)?;
+    expect_pairs(why, &format!("a backward scan() of everything, reversed, {when}"), &found, expected)?;
     for (key, value) in expected {
         let found = why.ok("get()", store.get(key))?;
         why.equal(&format!("get({key:?}) {when}"), found.as_ref(), Some(value))?;
@@ -93,10 +93,10 @@ fn expect_pairs(why: Why, doing: &str, found: &[Pair], expected: &[Pair]) -> Res
     let Some(at) = (0..count).find(|at| found.get(*at) != expected.get(*at)) else { return Ok(()) };
     let tell = |pairs: &[Pair]| match pairs.get(at) {
         Some((key, value)) => format!("{} with {}", short(key), short(value)),
-        None => "nothing more".to_owned(),
+        None => "no further items".to_owned(),
     };
     let wanted = format!(
-        "{doing} gives {}, after {at} of {} pairs that are as they were written",
+        "{doing} returns {}, after {at} of {} pairs that match what was written",
         tell(expected),
         expected.len()
     );

@@ -12,9 +12,10 @@ use crate::suite::law::{LawResult, Violation, Why, held};
 const HISTORIES: u64 = 8;
 const STEPS: usize = 80;
 
-/// Any order of calls, with flushes and reopens in between where the store is not volatile, leaves what the model says.
+/// Random sequences of calls produce the same contents as a reference model. The sequences include flushes and reopens unless the
+/// store is volatile.
 pub async fn random_histories_match_the_model<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check calls one by one; a state machine makes them in every order");
+    let why = Why("the other laws check calls individually, but a state machine combines them in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = fresh(builder, why).await?;

@@ -7,7 +7,7 @@ use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the store is volatile";
 
-/// What was flushed is there.
+/// Flushed writes survive a reopen.
 pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> LawResult {
     let why = Why("the log may be purged up to what the state machine has flushed");
     let mut store = fresh(builder, why).await?;
@@ -19,7 +19,7 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
     why.ok("flush()", store.flush())?;
     store = reopen(builder, why, store).await?;
     expect_content(&*store, why, "after writing pairs of every kind, flush() and a reopen", &content)?;
-    why.ok("replace_all() by nothing", store.replace_all(&mut std::iter::empty()))?;
+    why.ok("replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for round in 1..=3u64 {
         let mut content = numbered(round * 1000, &format!("round {round}"));
         content.push(pair("zero", ""));
@@ -32,10 +32,10 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
     held()
 }
 
-/// Without a flush a reopen shows the state after some prefix of the writes, each whole, not shorter than at the last
-/// flush.
+/// After a reopen without a flush, the store reflects a prefix of the writes, each applied in full, including all flushed ones.
 pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the state machine applies again from the marker it finds; data and marker must be of one moment");
+    let why = Why("the state machine replays the log from the stored last applied id, so the data and that id must \
+        be consistent");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);
@@ -64,9 +64,9 @@ pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &
     held()
 }
 
-/// `replace_all` needs no flush.
+/// `replace_all` is durable without a flush.
 pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged once a snapshot is installed; nothing could rebuild the state then");
+    let why = Why("the log is purged once a snapshot is installed, so a lost state cannot be rebuilt");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);
@@ -75,14 +75,14 @@ pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) ->
     for new in [numbered(2000, "new"), Vec::new(), of_every_kind(), numbered(30, "newer")] {
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
         store = reopen(builder, why, store).await?;
-        expect_content(&*store, why, &format!("after replace_all() by {} pairs and a reopen", new.len()), &new)?;
+        expect_content(&*store, why, &format!("after replace_all() with {} pairs and a reopen", new.len()), &new)?;
     }
     held()
 }
 
-/// One place, one store: the second open answers `Locked`.
+/// Opening a store that is already open returns `Locked`.
 pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("two processes that write one store destroy it");
+    let why = Why("two processes writing to one store corrupt it");
     let store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);

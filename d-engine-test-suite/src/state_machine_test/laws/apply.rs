@@ -5,15 +5,15 @@ use d_engine_core::{Entry, EntryKind, LogId};
 use super::{StateMachineBuilder, TERM, apply, commands, expect_state, fresh, up_to};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
-/// A new machine holds nothing and has applied nothing.
+/// A new state machine is empty and has applied no entries.
 pub async fn a_new_machine_is_empty<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("leftovers become part of this replica's state and of no other's");
+    let why = Why("leftover data would become part of this replica's state but not of any other replica's");
     let machine = fresh(builder, why).await?;
     expect_state(builder, why, &*machine, "of a new machine", &[], 3)?;
     held()
 }
 
-/// `is_running` tells of `start` and `stop`.
+/// `is_running` returns true after `start` and false after `stop`.
 pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("the node starts the machine before the first apply and stops it after the last");
     let machine = fresh(builder, why).await?;
@@ -24,9 +24,10 @@ pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B)
     held()
 }
 
-/// On return of `apply` the effects are visible and `last_applied` names the last entry.
+/// When `apply` returns, the effects are visible and `last_applied` identifies the last entry.
 pub async fn effects_and_marker_become_visible_together<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("reads wait for last_applied and then expect the effects; a restart applies from it on");
+    let why = Why("reads wait for last_applied and then expect to see its effects, and a restart replays the log \
+        from there");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=1).await?;
     expect_state(builder, why, &*machine, "after one command", &up_to(1), 5)?;
@@ -34,25 +35,26 @@ pub async fn effects_and_marker_become_visible_together<B: StateMachineBuilder>(
     expect_state(builder, why, &*machine, "after four commands", &up_to(4), 5)?;
     why.ok("another apply()", machine.apply(commands(builder, 5..=7)).await)?;
     expect_state(builder, why, &*machine, "after another apply()", &up_to(7), 9)?;
-    why.ok("apply() of nothing", machine.apply(Vec::new()).await)?;
+    why.ok("apply() of an empty chunk", machine.apply(Vec::new()).await)?;
     expect_state(builder, why, &*machine, "after an empty chunk", &up_to(7), 9)?;
     held()
 }
 
-/// `apply` gives one answer per entry, in order.
+/// `apply` returns one result per entry, in order.
 pub async fn every_entry_gets_its_answer<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("each caller waits for the answer to its own entry");
+    let why = Why("each caller waits for the result of its own entry");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=1).await?;
     apply(builder, why, &*machine, 2..=30).await?;
     apply(builder, why, &*machine, 31..=900).await?;
-    expect_state(builder, why, &*machine, "after a chunk of hundreds", &up_to(900), 901)?;
+    expect_state(builder, why, &*machine, "after a chunk of several hundred entries", &up_to(900), 901)?;
     held()
 }
 
-/// Entries at or below `last_applied` change nothing, alone and in front of new ones.
+/// Entries at or below `last_applied` have no effect, whether or not new entries follow them in the chunk.
 pub async fn applied_entries_are_skipped<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("after a restart committed entries come again; a command applied twice is a different state");
+    let why = Why("committed entries are replayed after a restart, and applying a command twice produces a \
+        different state");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=5).await?;
     // Other commands at applied indexes: a machine that applies them shows their keys.
@@ -67,24 +69,24 @@ pub async fn applied_entries_are_skipped<B: StateMachineBuilder>(builder: &B) ->
     held()
 }
 
-/// A chunk whose indexes do not increase is an error and nothing happens.
+/// A chunk whose indexes do not increase returns an error and changes nothing.
 pub async fn indexes_that_do_not_increase_are_refused<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("such a chunk comes from a broken caller; applying a part of it makes replicas differ");
+    let why = Why("such a chunk indicates a bug in the caller, and applying part of it makes replicas diverge");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=2).await?;
-    for (what, indexes) in [("a repeated index", [3, 3, 4]), ("an index that goes back", [3, 5, 4])] {
+    for (what, indexes) in [("a repeated index", [3, 3, 4]), ("a decreasing index", [3, 5, 4])] {
         let chunk = indexes.map(|n| commands(builder, n..=n)).concat();
         why.refused(&format!("a chunk with {what}"), machine.apply(chunk).await, "an error", |_| true)?;
         expect_state(builder, why, &*machine, &format!("after a chunk with {what}"), &up_to(2), 6)?;
     }
     apply(builder, why, &*machine, 3..=4).await?;
-    expect_state(builder, why, &*machine, "after going on", &up_to(4), 6)?;
+    expect_state(builder, why, &*machine, "after further writes", &up_to(4), 6)?;
     held()
 }
 
-/// Indexes may skip, within a chunk and between two.
+/// Indexes may have gaps, both within a chunk and between chunks.
 pub async fn indexes_may_skip<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("no-ops and membership entries stay with the engine and leave gaps");
+    let why = Why("the engine does not pass on no-op and membership entries, which leaves gaps");
     let machine = fresh(builder, why).await?;
     let chunk = [commands(builder, 2..=3), commands(builder, 7..=7)].concat();
     why.ok("applying 2, 3, 7", machine.apply(chunk).await)?;
@@ -94,7 +96,7 @@ pub async fn indexes_may_skip<B: StateMachineBuilder>(builder: &B) -> LawResult 
     held()
 }
 
-/// A history with repeated and failing commands gives the same state and answers, however it is cut.
+/// A history with repeated and failing commands produces the same state and results however it is split into chunks.
 pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("replicas apply the same log in different chunks and must agree");
     let command = |n: u64| match builder.failing_command() {
@@ -116,22 +118,22 @@ pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawRes
         let answer = machine.read_at(builder.question()).ok();
         let outcome = (answers, values, machine.len(), machine.last_applied(), answer);
         let expected = first.get_or_insert_with(|| outcome.clone());
-        why.equal(&format!("answers and state when applied {size} at a time, not 40"), &outcome, expected)?;
+        why.equal(&format!("the results and state with chunks of {size} instead of 40"), &outcome, expected)?;
     }
     held()
 }
 
-/// A command that fails is a result: the entries around it take effect, and it counts as applied.
+/// A failing command produces a result and counts as applied. The entries around it take effect.
 pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("an error of apply stops the replica, and every replica with it");
+    let why = Why("an error from apply() stops the replica, and the same command would stop every other replica");
     let Some(failing) = builder.failing_command() else {
-        return not_checked("the machine has no command that fails");
+        return not_checked("the builder provides no failing command");
     };
     let machine = fresh(builder, why).await?;
     let mut chunk = commands(builder, 1..=3);
     chunk[1] = Entry::new(2, TERM, EntryKind::Command, failing.clone());
     let answers = why.ok("applying a chunk with a failing command", machine.apply(chunk).await)?;
-    why.equal("the number of answers", answers.len(), 3)?;
+    why.equal("the number of results", answers.len(), 3)?;
     expect_state(builder, why, &*machine, "after a failing command between two others", &[1, 3], 4)?;
     let alone = vec![Entry::new(4, TERM, EntryKind::Command, failing)];
     why.ok("applying a failing command alone", machine.apply(alone).await)?;
@@ -140,9 +142,9 @@ pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builde
     held()
 }
 
-/// A reset machine is as new.
+/// `reset` returns the state machine to its initial state.
 pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that joins anew applies from the first entry on");
+    let why = Why("a node that rejoins the cluster applies the log from the first entry");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=20).await?;
     why.ok("reset()", machine.reset().await)?;

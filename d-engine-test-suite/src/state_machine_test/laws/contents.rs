@@ -52,10 +52,10 @@ impl Contents {
                 Some(value) => format!("\"{}\"", value.escape_ascii()),
                 None => "no value".to_owned(),
             };
-            let expected = format!("get() of the key of command {n} {when} gives {}", tell(then));
+            let expected = format!("get() of the key of command {n} {when} returns {}", tell(then));
             why.holds(&expected, now == then, tell(now))?;
         }
-        why.equal(&format!("the answer to question() {when}"), &now.digest, &self.digest)
+        why.equal(&format!("the response to question() {when}"), &now.digest, &self.digest)
     }
 }
 

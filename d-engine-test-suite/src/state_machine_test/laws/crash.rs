@@ -5,37 +5,40 @@ use crate::crash::crash_laws;
 use crate::state_machine_test::subject::Machine;
 
 crash_laws! { StateMachineBuilder:
-    /// A machine that another process has open is locked, and is not any more once that process is killed.
+    /// A state machine is locked while another process has it open, and is unlocked when that process is killed.
     a_second_process_is_locked = second_process of Machine,
-        "two processes that write one state destroy it; a lock that outlives its process keeps the node from starting again";
-    /// Whatever moment of its first open a process dies in, the next one opens an empty machine.
+        "two processes writing to one state corrupt it, and a lock that outlives its process prevents the \
+         node from restarting";
+    /// If a process dies at any point during the first open, the next process opens an empty state machine.
     a_crash_in_the_first_open_costs_nothing = first_open of Machine,
-        "a node that dies while it makes its files must start again without anybody's help";
-    /// When `flush`, `reset` or an install returns, every file is synced that the state then relies on.
+        "a node that crashes while creating its files must restart without manual repair";
+    /// When `flush`, `reset` or a snapshot install returns, every file that the state depends on is synced.
     what_is_flushed_is_synced = synced of Machine,
-        "the log is purged up to what was flushed or installed; nothing could rebuild it";
-    /// A process that is killed leaves the state after exactly the entry that `last_applied` names.
+        "the log is purged up to the flushed or installed state, so lost data cannot be rebuilt";
+    /// After the process is killed, the state reflects exactly the entries up to `last_applied`.
     kill_nine_leaves_one_moment = kill of Machine,
-        "the log is applied again from last_applied on: effects beyond it would be applied twice, those before it never";
-    /// A copy of the directory of a stopped process is what a kill at that moment would have left.
+        "the log is replayed from last_applied, so later effects would be applied twice and missing \
+         earlier ones would be lost";
+    /// A copy of a paused process's directory, equivalent to a kill at that moment, contains the state as of some entry.
     copies_of_a_stopped_process_hold_one_moment = copies of Machine,
-        "a crash may come between any two system calls, also in the middle of an install";
-    /// Every state that a crash may leave on a simulated disk is the one after some entry.
+        "a crash can occur between any two system calls, including during a snapshot install";
+    /// Every state that a crash can leave on a simulated disk is the state as of some entry.
     crash_images_hold_one_moment = images of Machine,
-        "the order in which a device keeps unsynced writes is nobody's promise";
-    /// After a loss of power the state is the one after some entry, not before the last flush, install or reset.
+        "a device may persist unsynced writes in any order";
+    /// After power loss, the state is the one as of some entry, and is no older than the last flush, snapshot install or reset.
     power_cut_leaves_one_moment = power_cut of Machine,
-        "the log is purged up to what was flushed or installed; nothing could rebuild it";
-    /// Damaged files are an error or no damage at all.
+        "the log is purged up to the flushed or installed state, so lost data cannot be rebuilt";
+    /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_another_state = damage of Machine,
-        "a replica whose state changes silently answers what no other replica answers";
-    /// Files that are damaged while the machine is open are an error of the read that meets the damage.
+        "a replica with undetected corruption returns different results from the other replicas";
+    /// If a file is corrupted while the state machine is open, a read of the affected data returns an error.
     damage_below_an_open_machine_is_noticed = damage_below of Machine,
-        "disks decay while a node runs; a value that changes silently is one that no other replica answers";
-    /// A write or sync that failed is an error of the call that needed it.
+        "disks can corrupt data while a node runs; if that goes undetected, this replica returns \
+         different results from the others";
+    /// A failed write or fsync is reported as an error by the call that depended on it.
     a_failed_write_or_sync_is_an_error = failed_calls of Machine,
-        "the log is purged up to what flush() says is durable";
-    /// A full disk is refused with `NoSpace`; the same call succeeds once there is space, and reads go on.
+        "the log is purged up to the state that flush() reports as durable";
+    /// A write to a full disk fails with `NoSpace` and succeeds when retried after space is freed. Reads keep working.
     a_full_disk_is_clean_and_retryable = full_disk of Machine,
-        "a full disk is ordinary; a replica goes on by itself once there is space";
+        "disks fill up in normal operation, and a replica must resume automatically once space is freed";
 }

@@ -13,10 +13,10 @@ const KEYS: [&[u8]; 3] = [b"k", b"k\0", b"k\0\xff"];
 const REVISIONS: u64 = 120;
 const COMPACTED: u64 = 15;
 
-/// Each revision since the last compaction reads as it was, also after a reopen and from a snapshot. It asks nothing of a machine that
-/// is not the built-in one.
+/// Every revision since the last compaction can be read unchanged, including after a reopen or a snapshot install. This law
+/// applies only to the built-in state machine.
 pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("clients read the pages of a list at one revision, from any node");
+    let why = Why("clients read all pages of a list at the same revision, from any node");
     let mut machine = fresh(builder, why).await?;
     if !machine.is_key_value() {
         return held();

@@ -1,4 +1,4 @@
-//! The laws one by one. Each begins with an empty, started machine.
+//! The individual laws. Each starts with an empty, started state machine.
 
 mod apply;
 mod contents;
@@ -77,7 +77,7 @@ async fn apply<B: StateMachineBuilder>(
     let doing = format!("applying {range:?}");
     let results = why.ok(&doing, machine.apply(commands(builder, range.clone())).await)?;
     let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
-    why.equal(&format!("the indexes of the answers to {range:?}"), indexes, range.collect())
+    why.equal(&format!("the indexes of the results for {range:?}"), indexes, range.collect())
 }
 
 /// Checks that the machine is in the state after exactly the commands `applied`, of which none is above `most`.
@@ -97,7 +97,7 @@ fn expect_state<B: StateMachineBuilder>(
         let Some(key) = builder.key(n) else { break };
         let found = why.ok("get()", machine.get(&key))?;
         let expected = applied.contains(&n);
-        why.equal(&format!("get() of command {n} {when}, is_some(),"), found.is_some(), expected)?;
+        why.equal(&format!("get(key of command {n}).is_some() {when}"), found.is_some(), expected)?;
         if expected && builder.command(n) == entries::put(n) {
             let doing = format!("the value of command {n} {when}");
             why.equal(&doing, found.clone().map(Bytes::from), Some(entries::value(n)))?;

@@ -13,11 +13,11 @@ use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 const CHUNK: u64 = 100;
 const CHUNKS: u64 = 100;
 
-/// Reads during `apply` see whole chunks, and everything up to `last_applied`.
+/// Reads that run concurrently with `apply` never see a partial chunk, and see everything up to `last_applied`.
 pub async fn reads_never_see_half_a_chunk<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("reads run on the threads that ask; half a chunk is a state that no replica was ever in");
+    let why = Why("reads run on the callers' threads; a partial chunk is a state that no replica was ever in");
     let Some(keys) = (1..=CHUNK * (CHUNKS + 1)).map(|n| builder.key(n)).collect::<Option<Vec<_>>>() else {
-        return not_checked("the builder names no keys");
+        return not_checked("the builder provides no keys");
     };
     let machine = fresh(builder, why).await?;
     let (race, keys) = (Arc::new(Race::new(CHUNKS)), Arc::new(keys));
@@ -39,7 +39,7 @@ pub async fn reads_never_see_half_a_chunk<B: StateMachineBuilder>(builder: &B) -
     }
     applied?;
     for read in seen {
-        read.map_err(|panic| why.violation("reads beside apply do not panic", panic.to_string()))??;
+        read.map_err(|panic| why.violation("reads during apply() do not panic", panic.to_string()))??;
     }
     held()
 }
@@ -49,16 +49,20 @@ fn read_until(machine: &dyn StateMachine, why: Why, keys: &[Bytes], race: &Race)
     let has = |at: usize| -> Result<bool, Error> { Ok(machine.get(&keys[at])?.is_some()) };
     while race.next_read() {
         let seen = machine.last_applied().index as usize;
-        why.holds("last_applied() moves by whole chunks", seen.is_multiple_of(CHUNK as usize), seen.to_string())?;
+        why.holds("last_applied() advances by whole chunks", seen.is_multiple_of(CHUNK as usize), seen.to_string())?;
         if seen > 0 {
-            let there = why.ok("get() beside apply", has(seen - 1))?;
-            why.holds("the effects of last_applied() are visible", there, format!("none of entry {seen}"))?;
+            let there = why.ok("get() during apply()", has(seen - 1))?;
+            why.holds(
+                "the effects of last_applied() are visible",
+                there,
+                format!("entry {seen} has no visible effect"),
+            )?;
         }
         let next = [seen, seen + CHUNK as usize - 1];
         for [one, other] in [next, [next[1], next[0]]] {
-            let whole = !why.ok("get() beside apply", has(one))? || why.ok("get() beside apply", has(other))?;
+            let whole = !why.ok("get() during apply()", has(one))? || why.ok("get() during apply()", has(other))?;
             let found = format!("entry {} without entry {}", one + 1, other + 1);
-            why.holds("a chunk becomes visible whole", whole, found)?;
+            why.holds("a chunk becomes visible atomically", whole, found)?;
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the machine is volatile";
 
-/// What was flushed is there, with its marker.
+/// The flushed state and its `last_applied` survive a reopen.
 pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("entries up to the flushed state are not applied again");
     if builder.is_volatile() {
@@ -31,10 +31,10 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
     held()
 }
 
-/// Without a flush a reopen shows the state after exactly the entry that `last_applied` names, not before the last
-/// flush; applying again from there reaches the same state.
+/// After a reopen without a flush, the state reflects exactly the entries up to `last_applied`, and is no older than the last
+/// flush. Replaying the log from there restores the same state.
 pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is applied again from last_applied on; effects beyond it would be applied twice");
+    let why = Why("the log is replayed from last_applied, so any later effects would be applied twice");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }
@@ -53,9 +53,9 @@ pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(b
     held()
 }
 
-/// An installed snapshot needs no flush.
+/// An installed snapshot is durable without a flush.
 pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged after an install; nothing could rebuild the state then");
+    let why = Why("the log is purged once a snapshot is installed, so a lost state cannot be rebuilt");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }
@@ -74,9 +74,9 @@ pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(
     held()
 }
 
-/// A reset machine is empty after a reopen.
+/// A state machine that was reset is still empty after a reopen.
 pub async fn reset_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that was reset to join anew must not wake up with its old state");
+    let why = Why("a node that was reset to rejoin the cluster must not restart with its old state");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }

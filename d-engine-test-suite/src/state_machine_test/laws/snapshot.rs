@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::{Contents, StateMachineBuilder, TERM, apply, expect_state, fresh, overwrites, up_to};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
-pub(super) const NO_SNAPSHOTS: &str = "the machine makes no snapshots";
+pub(super) const NO_SNAPSHOTS: &str = "the state machine does not support snapshots";
 
 pub(super) struct Snapshot {
     pub(super) metadata: SnapshotMetadata,
@@ -19,12 +19,12 @@ pub(super) struct Snapshot {
 
 /// A snapshot of the present state; `None` if the machine makes none.
 pub(super) async fn take(why: Why, machine: &dyn StateMachine) -> Result<Option<Snapshot>, Violation> {
-    let dir = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     let label = machine.last_applied();
     match machine.generate_snapshot_data(dir.path().to_path_buf(), label).await {
         Err(Error::Unsupported { .. }) => Ok(None),
         result => {
-            let checksum = why.ok("generate_snapshot_data() under last_applied()", result)?;
+            let checksum = why.ok("generate_snapshot_data() at last_applied()", result)?;
             collect(why, dir, label, checksum).map(Some)
         }
     }
@@ -36,7 +36,7 @@ fn collect(why: Why, dir: TempDir, label: LogId, checksum: SnapshotChecksum) -> 
     let [path] = &files[..] else {
         return Err(why.violation("a snapshot is one file in its directory", format!("{files:?}")));
     };
-    let size = why.ok("the snapshot's length", std::fs::metadata(path).map_err(Error::from))?.len();
+    let size = why.ok("reading the snapshot's length", std::fs::metadata(path).map_err(Error::from))?.len();
     let metadata = SnapshotMetadata::new(label, Membership::default(), checksum, size);
     Ok(Snapshot { metadata, path: path.clone(), _dir: dir })
 }
@@ -50,9 +50,9 @@ pub(super) async fn install(why: Why, machine: &dyn StateMachine, snapshot: &Sna
     why.ok("apply_snapshot_from_file()", installed)
 }
 
-/// A snapshot brings a machine with any other state to the one it was made of, in every value, and goes on from there.
+/// Installing a snapshot over any state restores every value in the snapshot, and the state machine can then apply more entries.
 pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a follower that is too far behind has nothing but the snapshot");
+    let why = Why("a follower that is too far behind can catch up only from a snapshot");
     for count in [0, 1, 300] {
         let machine = fresh(builder, why).await?;
         if count > 0 {
@@ -76,20 +76,20 @@ pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) 
         install(why, &*machine, &snapshot).await?;
         then.expect(builder, why, &*machine, &format!("after installing a snapshot of {count} items after a reset()"))?;
         apply(builder, why, &*machine, next..=next + 2).await?;
-        why.equal("len() after an install and three commands more", machine.len(), then.len() + 3)?;
+        why.equal("len() after an install and three more commands", machine.len(), then.len() + 3)?;
     }
     held()
 }
 
 /// `generate_snapshot_data` refuses an id that is not `last_applied`.
 pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged up to the label; a snapshot that holds less loses the difference");
+    let why = Why("the log is purged up to the snapshot's id, so any entries missing from the snapshot are lost");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=5).await?;
     if take(why, &*machine).await?.is_none() {
         return not_checked(NO_SNAPSHOTS);
     }
-    let dir = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     for label in [LogId::new(TERM, 4), LogId::new(TERM, 6), LogId::new(TERM + 1, 5), LogId::default()] {
         let result = machine.generate_snapshot_data(dir.path().to_path_buf(), label).await;
         why.refused(&format!("a snapshot of {TERM}.5 labelled {label}"), result, "an error", |_| true)?;
@@ -97,9 +97,10 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     held()
 }
 
-/// A snapshot with a changed byte, a wrong length or a wrong checksum is refused, and the old state stays.
+/// A snapshot with a changed byte, a wrong length or a wrong checksum is refused, and the old state is kept.
 pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot travels over the network; half of a damaged one is a state that no replica was ever in");
+    let why = Why("a snapshot can be corrupted in transit; installing part of one creates a state that no replica \
+        was ever in");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=30).await?;
     let Some(snapshot) = take(why, &*machine).await? else {
@@ -117,7 +118,7 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
         damaged.push((format!("byte {at} changed"), bad));
         damaged.push((format!("only its first {at} bytes"), good[..at].to_vec()));
     }
-    damaged.push(("a byte more".to_owned(), [&good[..], b"x"].concat()));
+    damaged.push(("an extra byte".to_owned(), [&good[..], b"x"].concat()));
     for (what, bytes) in damaged {
         why.ok("writing a damaged snapshot", std::fs::write(&snapshot.path, bytes).map_err(Error::from))?;
         expect_refused(builder, why, &*machine, &snapshot.metadata, &snapshot.path, &what).await?;
@@ -125,9 +126,9 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
     why.ok("writing the snapshot back", std::fs::write(&snapshot.path, &good).map_err(Error::from))?;
     let SnapshotMetadata { last_included, membership, checksum, size, .. } = snapshot.metadata.clone();
     let other = SnapshotMetadata::new(last_included, membership.clone(), SnapshotChecksum::new([7; 32]), size);
-    expect_refused(builder, why, &*machine, &other, &snapshot.path, "another checksum in its metadata").await?;
+    expect_refused(builder, why, &*machine, &other, &snapshot.path, "a wrong checksum in its metadata").await?;
     let other = SnapshotMetadata::new(last_included, membership, checksum, size + 1);
-    expect_refused(builder, why, &*machine, &other, &snapshot.path, "another length in its metadata").await?;
+    expect_refused(builder, why, &*machine, &other, &snapshot.path, "a wrong length in its metadata").await?;
 
     install(why, &*machine, &snapshot).await?;
     expect_state(builder, why, &*machine, "after installing the undamaged snapshot", &up_to(30), 31)?;
@@ -147,25 +148,27 @@ async fn expect_refused<B: StateMachineBuilder>(
     expect_state(builder, why, machine, &format!("after a refused snapshot with {what}"), &up_to(4), 31)
 }
 
-/// `begin_snapshot` gives a view of the present state, which stays as it is while more entries are applied; or no view.
+/// If `begin_snapshot` returns a view, the view captures the current state and is unaffected by later entries.
 pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why =
-        Why("a view that moves on holds more than its label says, and entries are applied twice after an install");
+    let why = Why("a view that includes later entries does not match its id, so those entries are applied twice \
+        after an install");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=200).await?;
     let then = Contents::of(builder, why, &*machine, 250)?;
     let Some(view) = why.ok("begin_snapshot()", machine.begin_snapshot())? else {
-        return not_checked("the machine has no views; the engine holds apply while it writes a snapshot");
+        return not_checked(
+            "the state machine does not support views; the engine pauses apply while it writes a snapshot",
+        );
     };
     apply(builder, why, &*machine, 201..=210).await?;
-    why.ok("changing the values that the view has", machine.apply(overwrites(builder, 211, 200)).await)?;
+    why.ok("changing the values captured by the view", machine.apply(overwrites(builder, 211, 200)).await)?;
     let now = Contents::of(builder, why, &*machine, 250)?;
     let label = view.last_applied();
-    why.equal("the label of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
-    let dir = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+    why.equal("the id of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
+    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     let checksum = why.ok("writing the view", view.write(dir.path()))?;
     let snapshot = collect(why, dir, label, checksum)?;
-    now.expect(builder, why, &*machine, "beside the view")?;
+    now.expect(builder, why, &*machine, "outside the view")?;
 
     let unwritten = why.ok("begin_snapshot()", machine.begin_snapshot())?;
     apply(builder, why, &*machine, 411..=412).await?;

@@ -6,9 +6,9 @@ use super::{StorageEngineBuilder, expect_compacted, expect_log, fresh};
 use crate::entries::entries;
 use crate::suite::law::{LawResult, Why, held};
 
-/// A purge up to an entry that the log holds keeps everything after it.
+/// Purging up to an entry in the log keeps all later entries.
 pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("entries after a snapshot are not in it; losing them loses acknowledged writes");
+    let why = Why("a snapshot does not contain later entries, so dropping them loses acknowledged writes");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
@@ -20,12 +20,12 @@ pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(
     why.ok("purge(2.10), the last entry,", log.purge(LogId::new(2, 10)).await)?;
     expect_log(&*log, why, "after purging everything", LogId::new(2, 10), &[]).await?;
     why.ok("persisting 11..=12", log.persist_entries(entries(11, 12, 3)).await)?;
-    expect_log(&*log, why, "after going on", LogId::new(2, 10), &entries(11, 12, 3)).await?;
+    expect_log(&*log, why, "after further writes", LogId::new(2, 10), &entries(11, 12, 3)).await?;
     expect_compacted(&*log, why, 10..=12, 11).await?;
     held()
 }
 
-/// A purge up to an id that the log does not hold drops everything: a snapshot was installed.
+/// Purging up to an id that is not in the log drops the whole log. This happens when a snapshot is installed.
 pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     let why = Why("a log that disagrees with an installed snapshot is not the committed history and must not be kept");
     for (what, up_to) in [
@@ -40,8 +40,8 @@ pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(
         expect_log(&*log, why, &format!("after purge({up_to}), {what},"), up_to, &[]).await?;
         expect_compacted(&*log, why, 1..=10, up_to.index + 1).await?;
         let next = entries(up_to.index + 1, up_to.index + 2, 6);
-        why.ok("persisting what follows the boundary", log.persist_entries(next.clone()).await)?;
-        expect_log(&*log, why, "after going on", up_to, &next).await?;
+        why.ok("persisting the entries after the boundary", log.persist_entries(next.clone()).await)?;
+        expect_log(&*log, why, "after further writes", up_to, &next).await?;
     }
 
     let engine = fresh(builder, why).await?;
@@ -51,7 +51,7 @@ pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(
     held()
 }
 
-/// A purge at or below the boundary changes nothing, whatever its term.
+/// A purge at or below the boundary changes nothing, regardless of its term.
 pub async fn purge_below_the_boundary_does_nothing<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     let why = Why("a late or repeated purge must not move the boundary back or drop the log");
     let engine = fresh(builder, why).await?;
@@ -68,7 +68,8 @@ pub async fn purge_below_the_boundary_does_nothing<B: StorageEngineBuilder>(buil
 
 /// A truncate at or below the boundary is refused with `Compacted` and changes nothing.
 pub async fn truncate_at_the_boundary_is_refused<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("what lies below the boundary is committed; a call that removes it comes from a broken caller");
+    let why = Why("entries up to the boundary are committed, so a call that truncates them indicates a bug in the \
+        caller");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
@@ -83,9 +84,9 @@ pub async fn truncate_at_the_boundary_is_refused<B: StorageEngineBuilder>(builde
     held()
 }
 
-/// A reset empties the log with its boundary; term and vote stay.
+/// A reset empties the log and clears its boundary, but keeps the term and vote.
 pub async fn reset_empties_the_log_and_keeps_the_vote<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a reset log begins at 1 again; a vote that goes with it could be given twice in one term");
+    let why = Why("a reset log restarts at index 1, but losing the vote would let the node vote twice in one term");
     let engine = fresh(builder, why).await?;
     let (log, meta) = (engine.log_store(), engine.meta_store());
     let state = HardState::new(7, Some(3), None);

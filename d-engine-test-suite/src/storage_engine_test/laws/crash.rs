@@ -18,69 +18,75 @@ use crate::storage_engine_test::subject::{Log, Vote};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 crash_laws! { StorageEngineBuilder:
-    /// A store that another process has open is locked, and is not any more once that process is killed.
+    /// A store is locked while another process has it open, and is unlocked when that process is killed.
     a_second_process_is_locked = second_process of Log,
-        "two processes that write one log destroy it; a lock that outlives its process keeps the node from starting again";
-    /// Whatever moment of its first open a process dies in, the next one opens an empty store.
+        "two processes writing to one log corrupt it, and a lock that outlives its process prevents the \
+         node from restarting";
+    /// If a process dies at any point during the first open, the next process opens an empty store.
     a_crash_in_the_first_open_costs_nothing = first_open of Log,
-        "a node that dies while it makes its files must start again without anybody's help";
-    /// When `flush`, `purge` or `reset` returns, every file is synced that the log then relies on.
+        "a node that crashes while creating its files must restart without manual repair";
+    /// When `flush`, `purge` or `reset` returns, every file that the log depends on is synced.
     what_is_flushed_is_synced = synced of Log,
-        "a write that is not synced is gone with the power; it was acknowledged";
-    /// When `save_hard_state` returns, every file is synced that holds the vote.
+        "flushed entries are acknowledged, but an unsynced write is lost when the power fails";
+    /// When `save_hard_state` returns, every file that contains the vote is synced.
     a_saved_vote_is_synced = synced of Vote,
-        "the vote is answered as soon as it is saved; a server that forgets it votes twice";
-    /// A process that is killed has lost nothing that it flushed, and left no half of a call.
+        "a vote is sent as soon as it is saved, and a node that loses it can vote twice";
+    /// Killing the process loses no flushed write and leaves no partly applied call.
     kill_nine_loses_nothing_flushed = kill of Log,
-        "flushed entries are acknowledged; losing one, or showing a part of a batch, loses a committed write";
-    /// A process that is killed has lost no vote that it saved.
+        "flushed entries are acknowledged, so losing one or exposing a partial batch loses a committed \
+         write";
+    /// Killing the process loses no saved vote.
     kill_nine_keeps_the_vote = kill of Vote,
-        "a server that forgets its vote votes twice, and two leaders share a term";
-    /// A copy of the directory of a stopped process is what a kill at that moment would have left.
+        "a node that loses its vote can vote twice, which allows two leaders in one term";
+    /// A copy of a paused process's directory, equivalent to a kill at that moment, contains the state as of some entry.
     copies_of_a_stopped_process_hold_a_prefix = copies of Log,
-        "a crash may come between any two system calls; what was flushed is acknowledged";
-    /// Every state that a crash may leave on a simulated disk is the log after a prefix of the calls.
+        "a crash can occur between any two system calls, and flushed entries have been acknowledged";
+    /// Every state that a crash can leave on a simulated disk reflects a prefix of the calls.
     crash_images_hold_a_prefix = images of Log,
-        "the order in which a device keeps unsynced writes is nobody's promise";
-    /// After a loss of power everything is there that was flushed, and whole calls only.
+        "a device may persist unsynced writes in any order";
+    /// Power loss loses no flushed write and leaves no partly applied call.
     power_cut_loses_nothing_flushed = power_cut of Log,
-        "a write that is not synced, or a file whose name is not, is gone with the power; it was acknowledged";
-    /// After a loss of power the vote saved last is there.
+        "flushed entries are acknowledged, but an unsynced write or directory entry is lost when the \
+         power fails";
+    /// The most recently saved vote survives power loss.
     power_cut_keeps_the_vote = power_cut of Vote,
-        "the vote is answered as soon as it is saved; a server that forgets it votes twice";
-    /// Write, kill -9, open, power cut: what the open showed is there.
+        "a vote is sent as soon as it is saved, and a node that loses it can vote twice";
+    /// Everything that the store recovers after kill -9 survives a subsequent power cut.
     what_open_shows_is_durable = open_is_durable of Log,
-        "a node acknowledges what it finds on opening; that must not rest on the page cache of a killed process";
-    /// A write that was not flushed and is on the disk in part is cut off, and what follows survives the next restart.
+        "a node acknowledges the entries that it recovers, so they must not exist only in the page cache";
+    /// A partly written, unflushed write is discarded, and later writes survive the next restart.
     a_torn_tail_is_cut = torn of Log,
-        "a crash leaves any part of an unflushed write; a node that does not start then is lost without need";
-    /// Damaged files are an error or no damage at all.
+        "a crash can leave any part of an unflushed write on disk, and the node must still be able to start";
+    /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_a_hole = damage of Log,
-        "a log that is silently shorter or other has lost what the node acknowledged, and the node votes as if it had it";
-    /// Files that are damaged while the store is open are an error of the read that meets the damage.
+        "a silently truncated or altered log has lost acknowledged entries, but the node votes as if it \
+         were intact";
+    /// If a file is corrupted while the store is open, a read of the affected data returns an error.
     damage_below_an_open_store_is_noticed = damage_below of Log,
-        "disks decay while a node runs; what it reads it sends to its followers, who store it as committed";
-    /// A hard state that cannot be read, or whose file is gone, is an error, never none and never an older one.
+        "disks can corrupt data while a node runs, and followers store whatever the leader reads as \
+         committed";
+    /// An unreadable or missing hard state file is an error. It is never reported as no state or as an older state.
     unreadable_hard_state_is_an_error = damage of Vote,
-        "a node that takes a damaged vote for no vote, or an older one, votes twice in one term";
-    /// After a write or sync that failed nothing is acknowledged any more, until a reopen.
+        "a node that treats a corrupt vote as no vote, or as an older vote, can vote twice in one term";
+    /// After a failed write or fsync, no write succeeds until the store is reopened.
     a_failed_write_or_sync_poisons = failed_calls of Log,
-        "after a failed sync the kernel may call pages clean that never reached the disk; a second sync proves nothing";
-    /// A save of the hard state that failed is the last one, until a reopen.
+        "after a failed fsync, the kernel may mark unwritten pages as clean, so a successful retry proves \
+         nothing";
+    /// After saving the hard state fails, no save succeeds until the store is reopened.
     a_failed_save_of_the_vote_poisons = failed_calls of Vote,
-        "after a failed sync nobody knows which vote is on the disk; a second sync proves nothing";
-    /// A full disk is refused with `NoSpace`; the same call succeeds once there is space, and reads go on.
+        "after a failed fsync, it is unknown which vote is on disk, and a successful retry proves nothing";
+    /// A write to a full disk fails with `NoSpace` and succeeds when retried after space is freed. Reads keep working.
     a_full_disk_is_clean_and_retryable = full_disk of Log,
-        "a full disk is ordinary; a node goes on by itself once there is space, without losing its log";
+        "disks fill up in normal operation, and a node must resume automatically with its log intact once \
+         space is freed";
 }
 
-/// Purging a log gives its space back.
+/// Purging the log frees disk space.
 pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child: &Child) -> LawResult {
     const ENTRIES: u64 = 96;
     const LEN: usize = 256 << 10;
-    let why =
-        Why("a log that only grows fills the disk, and the snapshots that allow it to be purged were for nothing");
-    let dir = why.ok("making a temporary directory", TempDir::new().map_err(Error::from))?;
+    let why = Why("a log that never shrinks eventually fills the disk, however often snapshots are taken");
+    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     let Some(log) = Log(BuilderIn::OwnDirectory(builder)).at(dir.path()) else {
         return checked_elsewhere(child, why, SUITE, "purge_shrinks_disk_use");
     };
@@ -108,14 +114,14 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
     let soon = Duration::from_millis(300);
     let mut after = why.ok("measuring the directory", shrink(dir.path(), limit, soon).map_err(Error::from))?;
     let again = open_again(|| drop((log, engine)), || builder.build()).await;
-    let engine = why.ok("opening the store again", again)?;
+    let engine = why.ok("reopening the store", again)?;
     if after > limit {
         let later = Duration::from_secs(5);
         after = why.ok("measuring the directory", shrink(dir.path(), limit, later).map_err(Error::from))?;
     }
     let expected =
-        format!("of {before} bytes on the disk, {written} of them entries, at most {limit} are left by a purge");
-    why.holds(&expected, after <= limit, format!("{after} bytes, some seconds later"))?;
+        format!("a purge reduces disk usage from {before} bytes ({written} of them entries) to at most {limit}");
+    why.holds(&expected, after <= limit, format!("{after} bytes after several seconds"))?;
     let boundary = LogId::new(1, ENTRIES - 1);
     expect_log(&*engine.log_store(), why, "after a purge and a reopen", boundary, &last).await?;
     held()

@@ -16,9 +16,9 @@ fn states() -> [HardState; 5] {
     ]
 }
 
-/// The state saved last is the one loaded, from every handle.
+/// Every handle loads the most recently saved state.
 pub async fn hard_state_comes_back_as_it_was<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a server that forgets its vote votes twice, and two leaders share a term");
+    let why = Why("a node that loses its vote can vote twice, which allows two leaders in one term");
     let engine = fresh(builder, why).await?;
     let meta = engine.meta_store();
     why.ok("load_hard_state() before any was saved", meta.load_hard_state())?;
@@ -32,9 +32,9 @@ pub async fn hard_state_comes_back_as_it_was<B: StorageEngineBuilder>(builder: &
     held()
 }
 
-/// A saved state is there after a reopen, without a flush.
+/// A saved state survives a reopen without a flush.
 pub async fn hard_state_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the vote is answered as soon as it is saved; after a restart it must still be known");
+    let why = Why("a vote is sent as soon as it is saved, so it must survive a restart");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked("the engine is volatile");

@@ -12,17 +12,22 @@ use crate::suite::law::{LawResult, Violation, Why, held};
 
 /// A new store has no entries and no boundary.
 pub async fn a_new_store_is_empty<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node decides by its log whether it is new; leftovers would join it to somebody else's history");
+    let why = Why("a node uses its log to decide whether it is new, and leftover entries would give it an unrelated \
+        history");
     let engine = fresh(builder, why).await?;
     expect_log(&*engine.log_store(), why, "of a new store", LogId::default(), &[]).await?;
     let both = engine.is_volatile() && engine.survives_power_loss();
-    why.holds("a volatile engine does not claim to survive power loss", !both, "both claims")?;
+    why.holds(
+        "a volatile engine does not claim to survive power loss",
+        !both,
+        "is_volatile() and survives_power_loss() both return true",
+    )?;
     held()
 }
 
-/// A batch continues the log exactly; a hole or an overlap is an error and changes nothing.
+/// A batch must continue the log exactly. A gap or an overlap returns an error and changes nothing.
 pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a hole or an overlap that is stored silently makes this replica's log differ from the leader's");
+    let why = Why("silently storing a gap or an overlap makes this replica's log diverge from the leader's");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let refused = |error: &Error| matches!(error, Error::NotContiguous { .. });
@@ -36,9 +41,9 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     why.ok("persisting 1..=3", log.persist_entries(good.clone()).await)?;
     expect_log(&*log, why, "after persisting 1..=3", none, &good).await?;
     for (what, batch) in [
-        ("a batch after a hole, 5..=6,", entries(5, 6, 1)),
+        ("a batch after a gap, 5..=6,", entries(5, 6, 1)),
         ("an overlapping batch, 3..=5,", entries(3, 5, 1)),
-        ("a batch with a hole inside, 4 and 6,", vec![create_test_entry(4, 1), create_test_entry(6, 1)]),
+        ("a batch that contains a gap, 4 and 6,", vec![create_test_entry(4, 1), create_test_entry(6, 1)]),
         ("a batch that repeats an index, 4 and 4,", vec![create_test_entry(4, 1), create_test_entry(4, 1)]),
     ] {
         why.refused(what, log.persist_entries(batch).await, "NotContiguous", refused)?;
@@ -58,9 +63,9 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     held()
 }
 
-/// Every kind, size and byte of an entry comes back.
+/// Entries of every kind and size are read back byte for byte.
 pub async fn entries_come_back_as_they_were<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("an entry that changes in storage changes what this replica applies");
+    let why = Why("if storage alters an entry, this replica applies a different command from the others");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let mut written = of_every_kind(1, 1);
@@ -72,9 +77,10 @@ pub async fn entries_come_back_as_they_were<B: StorageEngineBuilder>(builder: &B
     held()
 }
 
-/// `None` beyond the end, also far beyond; `Compacted` up to the boundary; the entry everywhere else.
+/// `entry` returns `None` for any index past the end, `Compacted` up to the purge boundary, and the entry otherwise.
 pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication asks for entries around both ends of the log and must tell purged from not yet written");
+    let why = Why("replication reads near both ends of the log and must distinguish purged entries from unwritten \
+        ones");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting 1..=5", log.persist_entries(entries(1, 5, 1)).await)?;
@@ -90,7 +96,7 @@ pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B)
     held()
 }
 
-/// A range gives exactly its entries; shorter where it goes beyond the end.
+/// `get_entries` returns exactly the entries in its range, or fewer if the range extends past the end of the log.
 pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     let why = Why("the leader sends what this returns, and a follower appends it");
     let engine = fresh(builder, why).await?;
@@ -109,9 +115,9 @@ pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> Law
     held()
 }
 
-/// `read_limited` is a leading part of the range, within the limit, and never empty where there is an entry.
+/// `read_limited` returns a prefix of the range within the byte limit, and always at least one entry if the range has any.
 pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a batch for a follower is bounded in memory, and must still move on when one entry is larger");
+    let why = Why("replication batches have a size limit, but must still make progress when a single entry exceeds it");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let written = entries(1, 30, 1);
@@ -134,9 +140,9 @@ pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builde
     held()
 }
 
-/// `summary` is what reading the whole log would give.
+/// `summary` matches the result of reading the whole log.
 pub async fn summary_describes_the_log<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("at start the engine knows terms and membership from the summary alone");
+    let why = Why("at startup, the engine takes terms and membership from the summary alone");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let empty = why.ok("summary() of an empty log", log.summary().await)?;
@@ -168,9 +174,9 @@ async fn expect_summary<L: LogStore>(log: &L, why: Why, purged: LogId, entries: 
     why.equal(&doing, why.ok(&doing, log.summary().await)?, expected)
 }
 
-/// `truncate` removes from the index on, and does nothing beyond the end.
+/// `truncate` removes the entry at the index and all later ones, and does nothing past the end of the log.
 pub async fn truncate_removes_the_suffix<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a follower removes what conflicts with its leader; what remains must be exactly the rest");
+    let why = Why("a follower removes the entries that conflict with its leader's, and must keep all the others");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
@@ -191,19 +197,19 @@ pub async fn truncate_removes_the_suffix<B: StorageEngineBuilder>(builder: &B) -
     held()
 }
 
-/// `replace_from` gives the log the new end whole; one that does not fit is refused.
+/// `replace_from` replaces the whole suffix of the log, and refuses entries that would not be contiguous with it.
 pub async fn replace_from_replaces_the_suffix<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a follower takes its leader's entries over its own; the two must not mix");
+    let why = Why("a follower overwrites its conflicting entries with the leader's, and the two must not be mixed");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
     why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 1)).await)?;
     why.ok("replace_from(4, 4..=8)", log.replace_from(4, entries(4, 8, 2)).await)?;
     let joined = [entries(1, 3, 1), entries(4, 8, 2)].concat();
-    expect_log(&*log, why, "after replacing with more", none, &joined).await?;
+    expect_log(&*log, why, "after replacing with more entries", none, &joined).await?;
     why.ok("replace_from(2, 2..=2)", log.replace_from(2, entries(2, 2, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 2, 3)].concat();
-    expect_log(&*log, why, "after replacing with less", none, &joined).await?;
+    expect_log(&*log, why, "after replacing with fewer entries", none, &joined).await?;
     why.ok("replace_from(3, 3..=4) at the end", log.replace_from(3, entries(3, 4, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 4, 3)].concat();
     expect_log(&*log, why, "after replacing at the end", none, &joined).await?;
@@ -220,10 +226,10 @@ pub async fn replace_from_replaces_the_suffix<B: StorageEngineBuilder>(builder: 
     held()
 }
 
-/// What replaced entries held is gone from every cache, also if what came is more than any cache keeps.
+/// Replaced entries are evicted from every cache, even if the replacement is larger than the caches.
 pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     const MEBIBYTES: u64 = 20;
-    let why = Why("a follower that answers from a cache what its leader has replaced applies what was never committed");
+    let why = Why("a follower that reads a replaced entry from a cache applies a command that was never committed");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
@@ -235,7 +241,7 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     let mut new: Vec<Entry> =
         (0..MEBIBYTES).map(|n| Entry::new(31 + n, 2, EntryKind::Command, vec![n as u8; 1 << 20])).collect();
     new.extend(entries(31 + MEBIBYTES, 2100, 2));
-    why.ok("replace_from(31) by 20 MiB and 2,000 entries more", log.replace_from(31, new.clone()).await)?;
+    why.ok("replace_from(31) with 20 MiB and 2,000 more entries", log.replace_from(31, new.clone()).await)?;
     for from in [25, 45, 58] {
         let doing = format!("get_entries({from}..={}), of which some were replaced,", from + 10);
         let found = why.ok(&doing, log.get_entries(from..=from + 10).await)?;
@@ -251,14 +257,13 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     why.ok("truncate(20)", log.truncate(20).await)?;
     why.ok("persisting 20..=25 of term 3", log.persist_entries(entries(20, 25, 3)).await)?;
     let left = [&old[..19], &entries(20, 25, 3)].concat();
-    expect_log(&*log, why, "after replacing with less", none, &left).await?;
+    expect_log(&*log, why, "after replacing with fewer entries", none, &left).await?;
     held()
 }
 
-/// Writes of an engine that has promised never to wait ([`StorageEngine::never_waits`]) are done when they are polled first.
+/// If [`StorageEngine::never_waits`] returns true, writes complete on the first poll.
 pub async fn who_never_waits_is_ready_at_once<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why =
-        Why("the engine writes on the thread that drives it, a caller's or a socket's, which has other work to do");
+    let why = Why("the engine writes on a caller's or a socket's thread, which must not be blocked");
     let engine = fresh(builder, why).await?;
     if !engine.never_waits() {
         return held();
@@ -278,6 +283,6 @@ fn at_once(why: Why, doing: &str, write: impl Future<Output = Result<(), Error>>
     let mut write = pin!(tokio::task::unconstrained(write));
     match write.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => why.ok(doing, result),
-        Poll::Pending => Err(why.violation(format!("{doing} is done when it is polled first"), "it waits")),
+        Poll::Pending => Err(why.violation(format!("{doing} completes on the first poll"), "it returned Pending")),
     }
 }

@@ -1,4 +1,4 @@
-//! The laws one by one. Each begins with an empty log.
+//! The individual laws. Each starts with an empty log.
 
 mod boundary;
 mod crash;
@@ -73,18 +73,18 @@ async fn expect_log<L: LogStore>(
 fn expect_entries(why: Why, doing: &str, found: &[Entry], expected: &[Entry]) -> Result<(), Violation> {
     let count = found.len().max(expected.len());
     let Some(at) = (0..count).find(|at| found.get(*at) != expected.get(*at)) else { return Ok(()) };
-    let so_far = format!("after {at} of {} entries that are as they were written", expected.len());
-    let wanted = expected.get(at).map_or("nothing more".to_owned(), |entry| format!("{entry:?}"));
+    let so_far = format!("after {at} of {} entries that match what was written", expected.len());
+    let wanted = expected.get(at).map_or("no further items".to_owned(), |entry| format!("{entry:?}"));
     let shown = match (found.get(at), expected.get(at)) {
-        (None, _) => "nothing more".to_owned(),
+        (None, _) => "no further items".to_owned(),
         (Some(found), Some(expected)) if found.id() == expected.id() && found.data.len() == expected.data.len() => {
             let byte = found.data.iter().zip(&expected.data).position(|(one, other)| one != other);
-            let byte = byte.map_or("another kind".to_owned(), |byte| format!("other data from byte {byte} on"));
+            let byte = byte.map_or("a different kind".to_owned(), |byte| format!("different data from byte {byte} on"));
             format!("{found:?} with {byte}")
         }
         (Some(found), _) => format!("{found:?}"),
     };
-    Err(why.violation(format!("{doing} gives {wanted}, {so_far}"), shown))
+    Err(why.violation(format!("{doing} returns {wanted}, {so_far}"), shown))
 }
 
 /// Checks that a range is answered with `Compacted`, naming the first index that is there.

@@ -12,9 +12,10 @@ use crate::suite::law::{LawResult, Violation, Why, held};
 const HISTORIES: u64 = 12;
 const STEPS: usize = 60;
 
-/// Any order of calls, with reopens in between where the engine is not volatile, leaves what the model says.
+/// Random sequences of calls produce the same log as a reference model. The sequences include reopens unless the engine is
+/// volatile.
 pub async fn random_histories_match_the_model<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check calls one by one; a cluster makes them in every order");
+    let why = Why("the other laws check calls individually, but a cluster combines them in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut engine = fresh(builder, why).await?;
@@ -59,7 +60,7 @@ async fn one_step<B: StorageEngineBuilder>(
             let from = random.u64(first..=last.index + 1);
             let count = random.u64(1..=8);
             let batch = batch(random, from, count, last.term + 1, 300);
-            let what = format!("replace_from({from}) by {} entries", batch.len());
+            let what = format!("replace_from({from}) with {} entries", batch.len());
             why.ok(&what, log.replace_from(from, batch.clone()).await)?;
             *model = model.without(from).with(&batch);
             what

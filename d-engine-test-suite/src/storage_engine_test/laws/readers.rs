@@ -15,9 +15,9 @@ const BATCH: u64 = 128;
 const BATCHES: u64 = 200;
 const LOOKS: u32 = 30;
 
-/// Reads during writes see whole batches only.
+/// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication reads while the disk thread writes; half a batch may later turn out never written");
+    let why = Why("replication reads while the disk thread writes, and a partial batch may never be completed");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let race = Arc::new(Race::new(BATCHES));
@@ -32,7 +32,7 @@ pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) 
     }
     written?;
     for read in seen {
-        read.map_err(|panic| why.violation("reads beside a writer do not panic", panic.to_string()))??;
+        read.map_err(|panic| why.violation("reads during concurrent writes do not panic", panic.to_string()))??;
     }
     held()
 }
@@ -41,9 +41,9 @@ async fn write_batches<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<()
     let _part = race.join();
     while let Some(batch) = race.next_write() {
         let entries = entries(batch * BATCH + 1, (batch + 1) * BATCH, 1);
-        why.ok("persisting beside a reader", log.persist_entries(entries).await)?;
+        why.ok("persisting during concurrent reads", log.persist_entries(entries).await)?;
         if batch % 16 == 0 {
-            why.ok("flush() beside a reader", log.flush().await)?;
+            why.ok("flush() during concurrent reads", log.flush().await)?;
         }
         tokio::task::yield_now().await;
     }
@@ -57,13 +57,13 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
         // Many quick looks at the end, where a batch shows that appears in parts, and one at what is there.
         for _ in 0..LOOKS {
             last = expect_whole("last_index()", log.last_index(), last, why)?;
-            let next = why.ok("get_entries() beside a writer", log.get_entries(last + 1..=u64::MAX).await)?;
+            let next = why.ok("get_entries() during concurrent writes", log.get_entries(last + 1..=u64::MAX).await)?;
             last = expect_whole("the end of get_entries()", last + next.len() as u64, last, why)?;
         }
         let from = last.saturating_sub(BATCH) + 1;
-        let found = why.ok("get_entries() beside a writer", log.get_entries(from..=u64::MAX).await)?;
+        let found = why.ok("get_entries() during concurrent writes", log.get_entries(from..=u64::MAX).await)?;
         let wrong = found.iter().zip(from..).find(|(entry, index)| **entry != create_test_entry(*index, 1));
-        let expected = "get_entries() gives the entries as they were written";
+        let expected = "get_entries() returns the entries as they were written";
         why.holds(expected, wrong.is_none(), format!("{wrong:?}"))?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the engine is volatile";
 
-/// The log stays usable while its own handle lives.
+/// The log stays usable through its own handle after the engine is dropped.
 pub async fn handles_outlive_the_engine<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     let why = Why("the node keeps the log's handle, not the engine's");
     let engine = fresh(builder, why).await?;
@@ -21,9 +21,9 @@ pub async fn handles_outlive_the_engine<B: StorageEngineBuilder>(builder: &B) ->
     held()
 }
 
-/// What was flushed is there, also what was appended to a reopened log.
+/// Flushed entries survive a reopen, including entries appended after an earlier reopen.
 pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("flushed entries are acknowledged; losing one loses a committed write");
+    let why = Why("flushed entries are acknowledged, so losing one loses a committed write");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -46,10 +46,11 @@ pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: 
     held()
 }
 
-/// Entries without data and with data of any length, of every kind and of several terms in one batch are all there after a
-/// reopen, and so is what follows them.
+/// Entries of every kind and length survive a reopen, as do the entries after them. This includes empty entries and batches that
+/// span several terms.
 pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("every new leader begins with an entry without data; a log that ends there has lost what follows");
+    let why = Why("every new leader appends an empty entry, so a log that treats one as its end loses all later \
+        entries");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -74,9 +75,9 @@ pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(bui
     held()
 }
 
-/// Dropping the last handle flushes and releases the place: an open right after finds everything.
+/// Dropping the last handle flushes the store and releases its lock, so an immediate reopen finds every entry.
 pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that is stopped in order starts where it stopped");
+    let why = Why("after a clean shutdown, a node must resume where it stopped");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -89,9 +90,10 @@ pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(bui
     held()
 }
 
-/// A purge needs no flush: its boundary is there after a reopen, also where it emptied the log.
+/// A purge is durable without a flush. Its boundary survives a reopen, even if the purge emptied the log.
 pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the boundary says which snapshot the node needs; without it a purged log looks like a new one");
+    let why = Why("the boundary identifies the snapshot that the node needs, and without it a purged log looks like \
+        a new one");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -107,14 +109,14 @@ pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     why.ok("persisting 91..=92", engine.log_store().persist_entries(entries(91, 92, 6)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
-    let when = "after going on and a reopen";
+    let when = "after further writes and a reopen";
     expect_log(&*engine.log_store(), why, when, LogId::new(5, 90), &entries(91, 92, 6)).await?;
     held()
 }
 
-/// What a flushed truncate or replace removed never comes back.
+/// Entries removed by a flushed truncate or replace never reappear.
 pub async fn truncated_entries_stay_away<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a removed entry that comes back was never committed and would be applied");
+    let why = Why("a removed entry was never committed, but would be applied if it reappeared");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -143,7 +145,7 @@ pub async fn truncated_entries_stay_away<B: StorageEngineBuilder>(builder: &B) -
 
 /// A reset log is empty after a reopen.
 pub async fn reset_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that was reset to join anew must not wake up with its old log");
+    let why = Why("a node that was reset to rejoin the cluster must not restart with its old log");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -160,9 +162,9 @@ pub async fn reset_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     held()
 }
 
-/// One place, one engine: the second open answers `Locked`, whichever handle keeps the first one alive.
+/// Opening an engine that is already open returns `Locked`, whichever handle keeps it open.
 pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("two processes that write one log destroy it");
+    let why = Why("two processes writing to one log corrupt it");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -171,7 +173,7 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
     why.refused("build() while the engine is open", builder.build().await, "Locked", accepted)?;
     let log = engine.log_store();
     drop(engine);
-    why.refused("build() while the log's handle lives", builder.build().await, "Locked", accepted)?;
+    why.refused("build() while the log's handle is still alive", builder.build().await, "Locked", accepted)?;
     let reopened = open_again(|| drop(log), || builder.build()).await;
     why.ok("build() after the last handle was dropped", reopened)?;
     held()
