@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 /// The longest time that the writer goes on.
 const TIME: Duration = Duration::from_millis(400);
+/// Writes that are made even after [`TIME`], so that a busy machine still checks something.
+const WRITES_MIN: u64 = 64;
 /// The longest time that the writer waits for a reader between two writes.
 const PATIENCE: Duration = Duration::from_millis(20);
 
@@ -31,7 +33,8 @@ impl Race {
             std::thread::yield_now();
         }
         let write = self.writes.fetch_add(1, Ordering::Relaxed);
-        (write < self.writes_max && self.started.elapsed() < TIME && !self.is_over()).then_some(write)
+        let has_time = write < WRITES_MIN || self.started.elapsed() < TIME;
+        (write < self.writes_max && has_time && !self.is_over()).then_some(write)
     }
 
     /// Counts a read; false once the race is over.

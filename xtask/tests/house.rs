@@ -50,6 +50,8 @@ const DEV: &[(&str, &[&str])] = &[
     ("d-engine-sled", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-raft", &["d-engine-mem"]),
     ("d-engine-kv", &["d-engine-mem", "d-engine-file"]),
+    ("d-engine-net", &["d-engine-harness"]),
+    ("d-engine", &["d-engine-harness"]),
     ("d-engine-test-suite", &["d-engine-mem"]),
 ];
 

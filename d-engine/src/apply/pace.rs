@@ -11,13 +11,20 @@ const UNKNOWN: Duration = Duration::from_millis(10);
 /// The cost of one entry. It rises at once and falls slowly: after one chunk that took long, a few dozen quick ones are needed.
 pub(crate) struct Pace {
     entry: Duration,
+    cost_max: Duration,
     /// The machine has waited for something; the next time it may wait for long.
     has_waited: bool,
 }
 
 impl Pace {
     pub(crate) fn new() -> Self {
-        Self { entry: UNKNOWN, has_waited: false }
+        Self { entry: UNKNOWN, cost_max: COST_MAX, has_waited: false }
+    }
+
+    /// For tests, whose state machine must count as quick in an unoptimised build too.
+    #[cfg(test)]
+    pub(crate) fn with_cost_max(cost_max: Duration) -> Self {
+        Self { cost_max, ..Self::new() }
     }
 
     /// Notes the time that some entries took.
@@ -34,7 +41,7 @@ impl Pace {
     /// Whether applying these entries costs less than waking a thread for them.
     pub(crate) fn is_quick(&self, entries: usize) -> bool {
         let entries = u32::try_from(entries).unwrap_or(u32::MAX);
-        !self.has_waited && self.entry.checked_mul(entries).is_some_and(|cost| cost <= COST_MAX)
+        !self.has_waited && self.entry.checked_mul(entries).is_some_and(|cost| cost <= self.cost_max)
     }
 }
 

@@ -158,6 +158,8 @@ mod tests {
         let mut groups = Groups::new(Arc::default());
         let mut next = |tail| {
             groups.note(tail);
+            // Keeps the interval from expiring during the test.
+            groups.latest = Instant::now() + Duration::from_secs(60);
             groups.next(tail).0
         };
         assert_eq!(next(None), 0, "a node that does not lead refuses at once");
@@ -175,6 +177,7 @@ mod tests {
         let mut groups = Groups::new(Arc::default());
         let tail = Some((1000, 1));
         groups.note(tail);
+        groups.latest += Duration::from_secs(60);
         let (min, at) = groups.next(tail);
         assert_eq!((min, at), (usize::MAX, Some(groups.latest + GROUP_INTERVAL)));
         groups.latest = Instant::now().checked_sub(GROUP_INTERVAL).unwrap();

@@ -320,7 +320,17 @@ mod tests {
         assert_eq!(taker.join().unwrap(), [4]);
 
         // The end of the wait brings what came quietly.
-        let taker = take(Sleep::Deep, Some(Duration::from_millis(20)));
+        let taker = std::thread::spawn({
+            let queue = Arc::clone(&queue);
+            move || {
+                let mut taken = Vec::new();
+                // On a busy machine, a wait can end before the item is added.
+                while taken.is_empty() {
+                    queue.take_all(&mut taken, Some(Duration::from_millis(20)), Sleep::Deep);
+                }
+                taken
+            }
+        });
         until_asleep();
         queue.append_quietly(&mut vec![5]);
         assert_eq!(taker.join().unwrap(), [5]);

@@ -253,8 +253,10 @@ impl Words {
                 "keep-lease" => put.keep_lease(),
                 "prev" => put.prev(),
                 _ => {
-                    return Err(self
-                        .wrong(word.columns, "unknown put option; expected lease ID, ttl SECONDS, keep-lease or prev"));
+                    return Err(self.wrong(
+                        word.columns,
+                        "unknown put option; expected lease ID, ttl SECONDS, keep-lease or prev",
+                    ));
                 }
             };
         }

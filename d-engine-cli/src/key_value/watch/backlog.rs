@@ -151,7 +151,8 @@ mod tests {
         let mut backlog = Backlog { memory_max: 1, ..Backlog::default() };
         backlog.push(change(1));
         backlog.push(change(2));
-        let full = File::options().read(true).write(true).open("/dev/full").unwrap();
+        // Opened read-only, so every write fails.
+        let full = File::open("/dev/null").unwrap();
         let file = std::mem::replace(&mut backlog.file.as_mut().unwrap().file, full);
         backlog.push(change(3));
         assert!(!backlog.has_room());

@@ -194,7 +194,7 @@ mod tests {
         view.nodes.iter().filter(|node| node.counts).filter_map(|node| node.node).collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_endpoint_leads_to_all_members_and_removed_ones_are_forgotten() {
         let nodes = nodes();
         let mut observer = observer(&nodes);
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!((answering(&view), view.nodes.len()), (vec![1, 2], 2));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_hangs_is_waited_for_once_and_its_last_answer_stands_for_a_while() {
         let nodes = nodes();
         let mut fresh = observer(&nodes);
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(answering(&view), [1, 2]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_comes_back_is_seen_again() {
         let nodes = nodes();
         let mut observer = observer(&nodes);

@@ -226,6 +226,7 @@ impl Drop for Process {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

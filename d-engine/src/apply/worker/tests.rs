@@ -122,7 +122,7 @@ impl Stage {
             store,
         };
         let (leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(if leads { 1 } else { 2 }) });
-        let handler = Applier::new(
+        let mut handler = Applier::new(
             machine.clone(),
             MemStorageEngine::new().log_store(),
             tokio.handle().clone(),
@@ -131,6 +131,8 @@ impl Stage {
             snapshots,
             Ticks::new(1, clock.clone(), leadership),
         );
+        // More than an unoptimised put takes, and less than a `SLOW` one.
+        handler.pace = crate::apply::pace::Pace::with_cost_max(Duration::from_micros(800));
         let applying = Arc::new(ApplyWorker::new(queue));
         let run = {
             let (applying, events) = (Arc::clone(&applying), Arc::clone(&events));
@@ -171,10 +173,7 @@ impl Stage {
         let me = std::thread::current().id();
         let began = std::time::Instant::now();
         while self.machine.applied.lock().unwrap().last().is_none_or(|(_, on)| *on != me) {
-            assert!(
-                began.elapsed().as_secs() < 120,
-                "no apply was short enough for the caller's thread; is the build optimised?"
-            );
+            assert!(began.elapsed().as_secs() < 120, "no apply was short enough for the caller's thread");
             self.put().unwrap();
         }
     }

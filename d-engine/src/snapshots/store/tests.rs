@@ -1,6 +1,7 @@
 //! The store through builds, transfers, installations and interruptions.
 
 use super::*;
+#[cfg(target_os = "linux")]
 use d_engine_core::snapshot::Steady;
 use d_engine_core::{ClusterSettings, Member, MemberKind, Membership};
 
