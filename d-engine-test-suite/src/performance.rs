@@ -48,11 +48,11 @@ pub(crate) async fn time(work: impl Future<Output = Result<(), Error>>) -> Resul
     Ok(start.elapsed())
 }
 
-/// The time that a log takes for `calls` writes of `batch` entries with 256 bytes of data, each followed by a flush;
-/// making the entries is not part of it. For benchmarks: the log has grown afterwards.
+/// Times `calls` appends of `batch` entries with 256 bytes of data, flushing after each append.
+/// Creating the entries is not timed. This is meant for benchmarks, and leaves the entries in the log.
 ///
 /// # Errors
-/// What the log says.
+/// Returns the log's error.
 pub async fn time_appends<L: LogStore + ?Sized>(log: &L, batch: u64, calls: u64) -> Result<Duration, Error> {
     let mut spent = Duration::ZERO;
     for _ in 0..calls {

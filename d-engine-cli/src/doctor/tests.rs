@@ -226,7 +226,7 @@ fn founders_that_wait_for_each_other_are_a_problem() {
     (status.waiting_for, status.members) = (vec![2, 3], Vec::new());
     let found = wrong(&evidence(nodes, &[]));
     assert_eq!(found[0].0, Verdict::Problem);
-    assert!(found[0].2.contains("is not part of a cluster yet: waits for 2, 3"), "{found:?}");
+    assert!(found[0].2.contains("is not part of a cluster yet: waiting for 2, 3"), "{found:?}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
 
     let app = server.run_as(&admin, &["access", "grant", "app", "--read", "app/", "-o", "plain"]).ok();
     assert_eq!(server.run_as(&app, &["get", "app/k"]).ok(), "v");
-    let denied = server.run_as(&app, &["put", "app/k", "w"]).failed(1, "it takes write on the key \"app/k\"");
+    let denied = server.run_as(&app, &["put", "app/k", "w"]).failed(1, "requires write on the key \"app/k\"");
     // The command that it suggests works as it stands, by an admin.
     let suggested = denied.err.lines().find_map(|line| line.strip_prefix("try: d-engine ")).unwrap();
     let arguments: Vec<&str> = suggested.split(' ').collect();
@@ -38,7 +38,7 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
     let listed = server.run_as(&admin, &["access", "list", "-o", "json"]).ok();
     assert!(listed.contains(r#""name":"app""#) && !listed.contains(&app[10..]), "{listed}");
     server.run_as(&admin, &["access", "revoke", "app", "--write=app/k"]).ok();
-    server.run_as(&app, &["put", "app/k", "x"]).failed(1, "it takes write");
+    server.run_as(&app, &["put", "app/k", "x"]).failed(1, "requires write");
     server.run_as(&admin, &["access", "revoke", "admin"]).failed(1, "the last admin");
     let renewed = server.run_as(&admin, &["access", "token", "app"]).ok();
     server.run_as(&app, &["get", "app/k"]).failed(1, "it was replaced");

@@ -68,8 +68,8 @@ fn a_join_without_an_id_or_with_the_directory_of_another_cluster_causes_a_warnin
     let join = ["--join", &first.address];
     let data = dir.path().join("n4");
     let nameless = Server::start_as(d_engine(&[]), &data, &free_address(), &join);
-    let said = nameless.wait_for_line("with an id that no member has: --id N");
-    assert!(said.contains("node 1 is a member with another data directory"), "{said}");
+    let said = nameless.wait_for_line("with an unused id: --id N");
+    assert!(said.contains("node 1 is already a member with another data directory"), "{said}");
     drop(nameless);
 
     let data = dir.path().join("n5");
@@ -86,14 +86,14 @@ fn a_wiped_node_names_the_command_that_brings_it_back_and_no_member_in_service_i
     let stranger =
         Server::start(&cluster.data(3).with_extension("other"), 3, &free_address(), &["--join", &cluster.addresses[0]]);
     let replace = ["member", "replace", "3", "3", &stranger.address];
-    cluster.run(&replace).failed(1, "node 3 answers and takes part");
+    cluster.run(&replace).failed(1, "node 3 is still an active member");
     drop(stranger);
 
     cluster.servers.pop().unwrap().kill();
     std::fs::remove_dir_all(cluster.data(3)).unwrap();
     let wiped = cluster.node(3);
-    let said = wiped.wait_for_line("this brings it back: d-engine ");
-    let command = said.split_once("this brings it back: d-engine ").unwrap().1;
+    let said = wiped.wait_for_line("add it back with: d-engine ");
+    let command = said.split_once("add it back with: d-engine ").unwrap().1;
     run(&command.split(' ').collect::<Vec<_>>()).ok();
     eventually("it serves", || wiped.run(&["get", "k", "--local"]).code == 3);
     assert_eq!(members_at(&wiped)[2], third);

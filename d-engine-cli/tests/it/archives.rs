@@ -46,7 +46,7 @@ fn an_archive_saved_under_load_holds_every_write_answered_before() {
     assert!(run(&["snapshot", "inspect", path]).ok().contains("revision"));
     assert_eq!(names(dir.path()), ["a.archive"], "nothing unfinished stays");
 
-    cluster.run(&["snapshot", "save", path]).failed(1, "is there already");
+    cluster.run(&["snapshot", "save", path]).failed(1, "already exists");
     let before = fs::read(&file).unwrap();
     cluster.run(&["put", "after", "v"]).ok();
     cluster.run(&["snapshot", "save", path, "--force", "-o", "json"]).ok();
@@ -82,9 +82,9 @@ fn a_damaged_archive_is_a_clear_error() {
     fs::write(&file, &bad).unwrap();
     run(&["snapshot", "inspect", path]).failed(1, "damaged data at");
     fs::write(&file, &good[..good.len() - 1]).unwrap();
-    run(&["snapshot", "inspect", path, "-o", "plain"]).failed(1, "it was cut or added to");
+    run(&["snapshot", "inspect", path, "-o", "plain"]).failed(1, "it was truncated or appended to");
     fs::write(&file, b"something else entirely, though not empty").unwrap();
-    run(&["snapshot", "inspect", path]).failed(1, "no archive of d-engine");
+    run(&["snapshot", "inspect", path]).failed(1, "not a d-engine archive");
     run(&["snapshot", "inspect", dir.path().join("none").to_str().unwrap()]).failed(1, "opening the archive");
 }
 
@@ -111,7 +111,7 @@ fn a_stopped_nodes_directory_is_saved_and_left_as_it_is() {
     server.run(&["put", "l", "v"]).ok();
     server.kill();
     let said = save(&["--force"]);
-    assert!(said.err.contains("of the log are not in the archive"), "{said:?}");
+    assert!(said.err.contains("are not in the archive, because a stopped node"), "{said:?}");
     said.ok();
     let server = Server::leading(&data, 1, &address);
     assert_eq!(server.run(&["get", "l"]).ok(), "v");

@@ -12,23 +12,23 @@ fn all_errors_of_a_configuration_are_shown_at_once_with_their_places() {
     let ran = run(&["serve", "--config", file.to_str().unwrap(), "--id", "zero"]);
     let ran = ran.failed(2, "did you mean raft.election_timeout_min_ms?");
     assert!(ran.err.contains("node.toml:2:1"), "{ran:?}");
-    assert!(ran.err.contains("must be at least 3 heartbeats: 500 ms < 3 × 400 ms"), "{ran:?}");
+    assert!(ran.err.contains("must be at least 3 heartbeat intervals: 500 ms < 3 × 400 ms"), "{ran:?}");
     assert!(ran.err.contains("node.id must be a whole number"), "{ran:?}");
 }
 
 #[test]
 fn contradictory_timeouts_are_refused_with_the_values() {
     let ran = run(&["serve", "--set", "raft.election_timeout_min_ms=900", "--set", "raft.election_timeout_max_ms=900"]);
-    ran.failed(2, "must be more than election_timeout_min_ms: 900 ms ≤ 900 ms");
-    run(&["serve", "--set", "raft.no_such_key=1"]).failed(2, "raft.no_such_key is no known key");
-    run(&["serve", "--peers", "2=127.0.0.1:1,3=127.0.0.1:2"]).failed(2, "must list this node");
+    ran.failed(2, "must be greater than election_timeout_min_ms: 900 ms ≤ 900 ms");
+    run(&["serve", "--set", "raft.no_such_key=1"]).failed(2, "raft.no_such_key is not a known key");
+    run(&["serve", "--peers", "2=127.0.0.1:1,3=127.0.0.1:2"]).failed(2, "must include this node");
     run(&["serve", "--listen", "0.0.0.0:9081"]).failed(2, "node.advertise");
 }
 
 #[test]
 fn settings_that_would_have_no_effect_are_named() {
-    run(&["serve", "--peers", ""]).failed(2, "cluster.peers is given and empty");
-    run(&["serve", "--data", ""]).failed(2, "node.data_dir is given and empty");
+    run(&["serve", "--peers", ""]).failed(2, "cluster.peers is empty; check for an unset");
+    run(&["serve", "--data", ""]).failed(2, "node.data_dir is empty; check for an unset");
     run(&["serve", "--log", "debg"]).failed(2, "\"debg\" is neither a level");
     run(&["serve", "--set", "storag.dir=x"]).failed(2, "did you mean node.data_dir?");
     let ran =
@@ -43,7 +43,7 @@ fn settings_that_would_have_no_effect_are_named() {
     let command = command.env("D_ENGINE_NODE_LISTEN", "127.0.0.1:1").env("D_ENGINE__NODE__DATA_DIR", "d");
     let ran: common::Ran = command.output().unwrap().into();
     assert!(
-        ran.err.contains("D_ENGINE_NODE_LISTEN has no effect; node.listen is set by D_ENGINE__NODE__LISTEN"),
+        ran.err.contains("D_ENGINE_NODE_LISTEN has no effect; use D_ENGINE__NODE__LISTEN to set node.listen"),
         "{ran:?}"
     );
     assert!(ran.out.contains("node.id\t3\tflag\t") && ran.out.contains("node.data_dir\td\tD_ENGINE__NODE__DATA_DIR\t"));
@@ -88,9 +88,9 @@ fn keys_and_values_beyond_the_limits_are_refused_and_the_node_goes_on() {
     let server = Server::temporary();
     server.run(&["put", "", "v"]).failed(2, "the key is empty");
     server.run(&["get", ""]).failed(2, "the key is empty");
-    server.run(&["put", &"k".repeat((64 << 10) + 1), "v"]).failed(2, "the key has 65537 bytes");
+    server.run(&["put", &"k".repeat((64 << 10) + 1), "v"]).failed(2, "the key is 65537 bytes long");
     let value = vec![b'v'; (1 << 20) + 1];
-    server.run_with_input(&["put", "k"], &value).failed(2, "the value has 1048577 bytes");
+    server.run_with_input(&["put", "k"], &value).failed(2, "the value is 1048577 bytes long");
     server.run_with_input(&["put", "k"], &value[1..]).ok();
     server.run(&["put", &"k".repeat(64 << 10), "v"]).ok();
 }
@@ -98,7 +98,8 @@ fn keys_and_values_beyond_the_limits_are_refused_and_the_node_goes_on() {
 #[test]
 fn a_key_that_cannot_exist_is_refused_in_the_same_words_by_every_command() {
     let (long, nobody) = ("k".repeat((64 << 10) + 1), free_address());
-    for (key, said) in [("", "the key is empty"), (long.as_str(), "the key has 65537 bytes; a key has at most 65536")] {
+    for (key, said) in [("", "the key is empty"), (long.as_str(), "the key is 65537 bytes long; the maximum is 65536")]
+    {
         let refused = |command: &[&str]| run(&[command, &["--endpoints", &nobody]].concat()).failed(2, said).err;
         let said = [
             refused(&["put", key, "v"]),

@@ -29,5 +29,5 @@ fn a_cluster_is_loaded_and_what_the_load_wrote_is_gone() {
 #[test]
 fn nobody_to_load_is_an_error_with_a_command_to_try() {
     let refused = run(&["bench", "--endpoints", "127.0.0.1:1", "--timeout", "0.3", "--keys", "1"]);
-    refused.failed(1, "writing the keys of the load");
+    refused.failed(1, "cannot write the benchmark's keys");
 }

@@ -32,7 +32,7 @@ fn nodes_join_lead_and_leave_by_commands() {
         one.run(&["leader", "show", "-o", "plain"]).out.starts_with("2\t")
     });
     // Who has lost the answer asks again.
-    assert_eq!(one.run(&["member", "add", "3", &three.address]).ok(), "node 3 votes");
+    assert_eq!(one.run(&["member", "add", "3", &three.address]).ok(), "node 3 is now a voter");
     one.run(&["member", "remove", "9"]).ok();
     one.run(&["leader", "transfer", "9"]).failed(1, "it is not a voter");
 
@@ -51,7 +51,8 @@ fn a_node_that_answers_and_takes_no_part_does_not_count() {
     let third = cluster.node(3);
     eventually("it is seen through", || {
         let status = cluster.run(&["status"]);
-        status.out.contains("belongs to no cluster") && status.err.contains("no further node may fail: 2 of 3 answer")
+        status.out.contains("does not belong to a cluster")
+            && status.err.contains("one failure would stop writes: 2 of 3 voters available")
     });
     third.kill();
 }
@@ -66,8 +67,8 @@ fn removed_members_do_not_count_at_any_node() {
     cluster.run(&["member", "remove", "1"]).ok();
     assert_eq!(count(), 1);
     let status = cluster.run(&["status"]);
-    assert!(status.code == 0 && status.err.contains("1 of 1 answer"), "{status:?}");
-    assert!(status.out.contains("no member of this cluster"), "{status:?}");
+    assert!(status.code == 0 && status.err.contains("1 of 1 voters available"), "{status:?}");
+    assert!(status.out.contains("not a member of this cluster"), "{status:?}");
 }
 
 #[test]
@@ -77,7 +78,7 @@ fn without_a_quorum_status_fails_and_stale_members_are_listed_only_with_a_flag()
     let one = &cluster.servers[0];
     eventually("the loss is noticed", || {
         let status = one.run(&["status"]);
-        status.code == 1 && status.err.contains("are needed")
+        status.code == 1 && status.err.contains("quorum is")
     });
     let list = one.run(&["member", "list", "--timeout", "1"]).failed(1, "");
     assert!(list.err.contains(&format!("d-engine member list --local --endpoints {}", one.address)), "{list:?}");

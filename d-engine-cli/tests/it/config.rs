@@ -11,13 +11,13 @@ fn a_commented_file_has_no_mistakes_and_is_never_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     let file = file.to_str().unwrap();
-    assert!(run(&["config", "check", file]).failed(2, "cannot be read").err.contains("try: d-engine config init "));
+    assert!(run(&["config", "check", file]).failed(2, "cannot read ").err.contains("try: d-engine config init "));
     run(&["config", "init", "--set", "node.id=3", file]).ok();
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains("\nid = 3\n") && text.contains("\n#heartbeat_interval_ms = 100\n"), "{text}");
-    run(&["config", "init", file]).failed(1, "exists already");
+    run(&["config", "init", file]).failed(1, "already exists");
     assert_eq!(fs::read_to_string(file).unwrap(), text);
-    assert!(run(&["config", "check", file]).ok().contains("no mistakes: it sets 1 of "));
+    assert!(run(&["config", "check", file]).ok().contains("is valid: it sets 1 of "));
 
     let printed = run(&["config", "init"]).ok();
     assert_eq!(printed.replace("#id = 1", "id = 3").trim_end(), text.trim_end());
@@ -32,7 +32,7 @@ fn all_mistakes_are_shown_with_line_and_caret() {
         .unwrap();
     let ran = run(&["config", "check", file.to_str().unwrap()]).failed(2, "has 3 errors");
     for part in [
-        "must be at least 3 heartbeats: 500 ms < 3 × 400 ms",
+        "must be at least 3 heartbeat intervals: 500 ms < 3 × 400 ms",
         "    3 | lease_reads = yes\n      |               ^^^\n",
         "did you mean limits.max_connections?",
         "    5 | \tmax_conections = 9\n      | \t^^^^^^^^^^^^^^\n",
@@ -65,7 +65,7 @@ fn each_value_is_explained_with_its_origin() {
 
     let one = explain(&["heartbeat_interval_ms"]).ok();
     for part in [
-        "raft.heartbeat_interval_ms = 50, from: ",
+        "raft.heartbeat_interval_ms = 50, source: ",
         "node.toml:2",
         "milliseconds, 1 or more",
         "D_ENGINE__RAFT__HEARTBEAT",
@@ -92,7 +92,7 @@ fn a_start_is_checked_without_starting_or_making_anything() {
 
     let server = Server::alone(&data);
     let ran = check(&data, &server.address, &["--tls-cert", "no.pem", "--tls-key", "no.key", "--tls-ca", "no-ca.pem"]);
-    let ran = ran.failed(1, "3 things keep node 1 from starting");
+    let ran = ran.failed(1, "3 problems prevent node 1 from starting");
     for part in ["in use by another process", "cannot listen on", "no.pem"] {
         assert!(ran.err.contains(part), "missing: {part}\n{}", ran.err);
     }
@@ -100,7 +100,7 @@ fn a_start_is_checked_without_starting_or_making_anything() {
     assert_eq!(server.terminate(), 0);
 
     check(&data, &free_address(), &["--id", "2"]).failed(1, "belongs to node 1");
-    check(&data, &free_address(), &["--engine", "mem"]).failed(2, "was made with the storage engine file, not mem");
+    check(&data, &free_address(), &["--engine", "mem"]).failed(2, "was created with the storage engine file, not mem");
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     check(&data, &held.local_addr().unwrap().to_string(), &[]).failed(1, "cannot listen on");
     assert!(check(&data, &free_address(), &[]).ok().contains("(file)"));

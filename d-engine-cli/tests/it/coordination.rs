@@ -67,7 +67,7 @@ fn a_command_gets_the_key_a_larger_token_each_time_and_its_exit_code_is_that_of_
     assert_eq!(ended(lock(&server, &["l"], &["no-such-command"])).code, 127);
     assert_eq!(ended(lock(&server, &["l"], &["/"])).code, 126);
     assert_eq!(claims(&server), "0");
-    let wrong = ended(lock(&server, &["a/b"], &["true"])).failed(125, "no name here");
+    let wrong = ended(lock(&server, &["a/b"], &["true"])).failed(125, "invalid name");
     assert!(wrong.out.is_empty());
     run(&["lock", "--endpoints", &free_address(), "l", "true"]).failed(125, "Connection refused");
 }
@@ -78,8 +78,8 @@ fn who_gives_up_leaves_the_queue_at_once() {
     let mut holder = lock(&server, &["l"], &[]);
     eventually("it holds the lock", || claims(&server) == "1");
     let late = ended(lock(&server, &["--timeout", "0.2", "l"], &["true"]));
-    assert!(late.err.contains("waiting for lock l, which is with "), "{late:?}");
-    late.failed(125, "lock l did not become free within 0.2 s");
+    assert!(late.err.contains("waiting for lock l, held by "), "{late:?}");
+    late.failed(125, "timed out after 0.2 s waiting for lock l");
     assert_eq!(claims(&server), "1");
     let interrupted = lock(&server, &["l"], &["true"]);
     eventually("it waits", || claims(&server) == "2");
@@ -115,8 +115,8 @@ fn a_command_ends_when_its_lock_is_lost() {
     let sleeping = commands()[0];
     let lease = server.json(&["range", "lock/l/"])["records"][0]["lease"].to_string();
     server.run(&["lease", "revoke", &lease]).ok();
-    let ran = ended(holder).failed(125, "lock l is lost: its lease has ended");
-    assert!(ran.err.contains("sh was ended"), "{ran:?}");
+    let ran = ended(holder).failed(125, "lock l was lost: its lease expired or was revoked");
+    assert!(ran.err.contains("sh was terminated"), "{ran:?}");
     eventually("nothing of it runs on", || !is_alive(sleeping));
 }
 
@@ -126,7 +126,7 @@ fn a_command_ends_when_the_cluster_is_out_of_reach_for_longer_than_the_lease_las
     let holder = lock(&server, &["--ttl", "1", "l"], &["sleep", "600"]);
     eventually("the command runs", || !children_of(holder.id()).is_empty());
     server.kill();
-    ended(holder).failed(125, "no node has renewed its lease for 1 s");
+    ended(holder).failed(125, "its lease could not be renewed for 1 s");
 }
 
 #[test]
@@ -136,15 +136,15 @@ fn an_election_shows_the_value_of_the_elected_one() {
     let mut observer = d_engine(&["elect", "e", "--endpoints", &server.address]);
     let mut observer = observer.stdout(observer_log.reopen().unwrap()).spawn().unwrap();
     let shows = |path: &Path, expected: &str| eventually(expected, || read_to_string(path).unwrap() == expected);
-    shows(observer_log.path(), "(nobody is elected)\n");
+    shows(observer_log.path(), "(no winner)\n");
     let elected = ["elect", "-o", "json", "--endpoints", &server.address, "e", "10.0.0.7:80"];
     let elected = start(&mut d_engine(&elected));
-    shows(observer_log.path(), "(nobody is elected)\n10.0.0.7:80\n");
+    shows(observer_log.path(), "(no winner)\n10.0.0.7:80\n");
     assert_eq!(server.run(&["elect", "e", "--timeout", "3", "-o", "plain"]).ok(), "10.0.0.7:80");
     signal("TERM", &[elected.id()]);
     let printed = json(&ended(elected).ok());
     assert!(printed["key"].as_str().unwrap().starts_with("election/e/") && printed["token"].is_u64(), "{printed}");
-    shows(observer_log.path(), "(nobody is elected)\n10.0.0.7:80\n(nobody is elected)\n");
+    shows(observer_log.path(), "(no winner)\n10.0.0.7:80\n(no winner)\n");
     signal("INT", &[observer.id()]);
     assert!(observer.wait().unwrap().success());
 }

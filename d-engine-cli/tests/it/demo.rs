@@ -24,7 +24,7 @@ fn a_small_demo_finds_everything_right() {
         assert!(found[measured].is_u64(), "{measured} in {ran:?}");
     }
     let page = std::fs::read_to_string(report).unwrap();
-    for shown in ["kill -9 of the leader", "writes go on", "Latency of writes", "everything is right"] {
+    for shown in ["kill -9 of the leader", "writes resume", "Write latency", "all checks passed"] {
         assert!(page.contains(shown), "{shown:?} in the report");
     }
 }

@@ -64,7 +64,7 @@ fn idle_clients_leave_descriptors_to_the_log_and_to_other_nodes() {
     eventually("the load writes", || !["", "0"].contains(&servers[0].run(&["range", "--count"]).out.trim()));
     let clients: Vec<_> = addresses.iter().map(|address| idle_clients(address)).collect();
     let refused = ask(&addresses[0], "/status.json");
-    assert!(refused.contains("no file descriptor left"), "a refused client gets the reason: {refused}");
+    assert!(refused.contains("no file descriptors left"), "a refused client gets the reason: {refused}");
     assert!(ask(&addresses[0], "/healthz").contains("200 OK"), "a probe does not take the node for dead");
 
     // Another node gets in although clients hold everything that they can.

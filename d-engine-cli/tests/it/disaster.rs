@@ -110,11 +110,11 @@ fn a_restore_that_cannot_be_is_refused_and_changes_nothing() {
     fs::create_dir(&empty).unwrap();
     let good = "1=127.0.0.1:9,2=127.0.0.1:10";
     let before = content(dir.path());
-    restore(&archive, 1, good, &used).failed(1, "it holds precious");
-    restore(&archive, 3, good, &empty).failed(2, "node 3 is not among them");
+    restore(&archive, 1, good, &used).failed(1, "it contains precious");
+    restore(&archive, 3, good, &empty).failed(2, "node 3 is not in the list");
     restore(&archive, 1, "1=127.0.0.1:9,1=127.0.0.1:10", &empty).failed(2, "the same id or the same address");
     restore(&archive, 1, "1=127.0.0.1:9,2=127.0.0.1:9", &empty).failed(2, "the same id or the same address");
-    restore(&archive, 1, "1=127.0.0.1", &empty).failed(2, "write host:port");
+    restore(&archive, 1, "1=127.0.0.1", &empty).failed(2, "use host:port");
     restore(&used.join("precious"), 1, good, &absent).failed(1, "archive");
     restore(&dir.path().join("none"), 1, good, &absent).failed(1, "opening the archive");
     let bytes = fs::read(&archive).unwrap();
@@ -172,8 +172,8 @@ fn a_restore_that_is_killed_leaves_a_directory_that_is_whole_or_refused() {
             refused += 1;
             let before = content(&target);
             let serve = run(&["serve", "--data", text(&target), "--id", "1", "--listen", &address]);
-            serve.failed(1, "is half made");
-            restore(&archive, 1, &members, &target).failed(1, "is half made");
+            serve.failed(1, "is incomplete: its RESTORING file");
+            restore(&archive, 1, &members, &target).failed(1, "is incomplete: its RESTORING file");
             assert!(content(&target) == before, "a refusal has changed something");
         } else if content(&target).is_empty() {
             restore(&archive, 1, &members, &target).ok();
@@ -204,11 +204,11 @@ fn the_survivor_of_three_becomes_a_cluster_with_all_data_and_grows_back() {
     run(&[&flag[..], &["--yes"]].concat()).failed(1, "in use by another process");
     let address = third.address.clone();
     third.kill();
-    run(&flag).failed(2, "nobody confirms this");
+    run(&flag).failed(2, "cannot ask for confirmation");
     assert!(!data.join("REPLACED").exists() && fs::read_dir(data.parent().unwrap()).unwrap().count() == 3);
 
     let ran = run(&[&flag[..], &["--yes", "-o", "json"]].concat());
-    assert!(ran.err.contains("LOST: every write after entry"), "{ran:?}");
+    assert!(ran.err.contains("LOST: all writes after entry"), "{ran:?}");
     let recovered = json(&ran.ok());
     let old = PathBuf::from(recovered["old"].as_str().unwrap());
     assert!(old.join("log").exists() && old.join("REPLACED").exists());
@@ -253,7 +253,7 @@ fn what_cannot_be_recovered_is_refused_and_stays() {
     let half = dir.path().join("half");
     fs::create_dir(&half).unwrap();
     fs::write(half.join("RESTORING"), b"").unwrap();
-    recover(&half).failed(1, "is half made");
+    recover(&half).failed(1, "is incomplete: its RESTORING file");
 }
 
 #[test]

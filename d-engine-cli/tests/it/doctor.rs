@@ -40,8 +40,8 @@ fn examine_a_cluster_whose_node_hangs() -> Duration {
     let endpoints = cluster.addresses.join(",");
     eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
     let (found, _) = findings(&["--endpoints", &endpoints]);
-    assert_eq!(of(&found, "members"), ("ok", "all 3 answer and take part"));
-    assert_eq!(of(&found, "quorum"), ("ok", "node 1 leads; 1 more of the 3 nodes may fail"));
+    assert_eq!(of(&found, "members"), ("ok", "all 3 members are reachable and active"));
+    assert_eq!(of(&found, "quorum"), ("ok", "node 1 is the leader; 1 more of the 3 nodes may fail"));
     let is_wrong = |finding: &&Value| finding["verdict"] != "ok";
     let wrong = found.iter().filter(is_wrong).filter_map(|finding| finding["check"].as_str());
     // These verdicts depend on the load and the free space of the machine that runs the test.
@@ -90,15 +90,15 @@ fn a_machine_is_checked_before_a_node_is_started_there() {
     let taken = std::net::TcpListener::bind(&address).unwrap();
     let (found, code) = findings(&["--data", data, "--set", &listen, "--set", &peers]);
     assert_eq!(code, 1);
-    assert_eq!(of(&found, "port"), ("problem", &*format!("another program listens on {address}")));
-    assert!(of(&found, "names").1.starts_with(&format!("{unknown} is not found")), "{found:#?}");
+    assert_eq!(of(&found, "port"), ("problem", &*format!("{address} is in use by another program")));
+    assert!(of(&found, "names").1.starts_with(&format!("cannot resolve {unknown}")), "{found:#?}");
     drop(taken);
 
     let node = Server::alone(directory.path());
     let listen = format!("node.listen={}", node.address);
     eventually("it answers", || {
         findings(&["--data", data, "--set", &listen]).0.iter().any(|finding| {
-            finding["check"] == "port" && finding["found"].as_str().unwrap().starts_with("node 1 runs at")
+            finding["check"] == "port" && finding["found"].as_str().unwrap().starts_with("node 1 is already running at")
         })
     });
 }
@@ -115,7 +115,7 @@ fn a_directory_from_which_no_node_can_start_is_a_problem() {
     std::fs::write(directory.path().join("RESTORING"), "").unwrap();
     let (found, code) = findings(&arguments);
     assert_eq!((code, of(&found, "start").0), (1, "problem"));
-    assert!(of(&found, "start").1.contains("is half made"), "{found:#?}");
+    assert!(of(&found, "start").1.contains("is incomplete: its RESTORING file"), "{found:#?}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::common::{Server, free_address};
 #[test]
 fn a_build_without_an_engine_says_how_to_get_one_that_has_it() {
     for command in ["serve", "up", "demo"] {
-        let ran = run(&[command, "--engine", "rocksdb"]).failed(2, "was built without the storage engine rocksdb");
+        let ran = run(&[command, "--engine", "rocksdb"]).failed(2, "was built without the rocksdb storage engine");
         assert!(ran.err.contains("--features rocksdb"), "{ran:?}");
     }
     let ran = run(&["serve", "--engine", "paper"]);
@@ -31,8 +31,8 @@ fn serves(engine: &str) {
     assert_eq!(server.run(&["get", "k"]).ok(), "v");
     assert_eq!(server.terminate(), 0);
     let refused = run(&["serve", "--engine", "file", "--data", &text(&data), "--listen", &address]);
-    refused.failed(2, &format!("was made with the storage engine {engine}, not file"));
-    assert!(run(&["log", "check", &text(&data)]).ok().contains("sound"));
+    refused.failed(2, &format!("was created with the storage engine {engine}, not file"));
+    assert!(run(&["log", "check", &text(&data)]).ok().contains("no corruption found"));
 
     let (archive, moved) = (text(&path("archive")), path("moved"));
     run(&["snapshot", "save", &archive, "--dir", &text(&data)]).ok();
@@ -65,7 +65,7 @@ fn an_engine_that_must_not_vote_leaves_no_directory_of_its_own() {
     let place = tempfile::tempdir().unwrap();
     let data = place.path().join("n1");
     let ran = run(&["serve", "--engine", "sled", "--data", data.to_str().unwrap(), "--peers", "1=a:1,2=b:1"]);
-    ran.failed(2, "does not survive a loss of power");
+    ran.failed(2, "can lose data in a power failure");
     assert!(!data.exists());
 }
 
@@ -82,6 +82,6 @@ fn a_directory_of_etcd_is_not_served_as_an_empty_store() {
     std::fs::create_dir_all(data.path().join("member/snap")).unwrap();
     std::fs::write(data.path().join("member/snap/db"), "").unwrap();
     let ports = ["serve", "--listen=127.0.0.1:0", "--etcd-listen=127.0.0.1:0"];
-    run(&[&ports[..], &["--data", data.path().to_str().unwrap()]].concat()).failed(2, "is a data directory of etcd");
+    run(&[&ports[..], &["--data", data.path().to_str().unwrap()]].concat()).failed(2, "is an etcd data directory");
     assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 1);
 }

@@ -21,9 +21,9 @@ fn keys_are_set_read_changed_listed_and_removed() {
     assert_eq!(server.run(&["get", "colour"]).ok(), "blue");
     assert_eq!(server.run(&["get", "colour", "--local"]).ok(), "blue");
 
-    server.run(&["cas", "colour", "--expect", "red", "green"]).failed(3, "the key holds blue");
+    server.run(&["cas", "colour", "--expect", "red", "green"]).failed(3, "the current value is blue");
     server.run(&["cas", "colour", "--expect", "blue", "green"]).ok();
-    server.run(&["cas", "colour", "--absent", "grey"]).failed(3, "the key holds green");
+    server.run(&["cas", "colour", "--absent", "grey"]).failed(3, "the current value is green");
     server.run(&["cas", "shape", "--absent", "round"]).ok();
     server.run(&["cas", "shape", "--expect", "round", "--delete"]).ok();
     server.run(&["get", "shape"]).failed(3, "the key shape does not exist");
@@ -37,7 +37,7 @@ fn keys_are_set_read_changed_listed_and_removed() {
         "colour\ncolours"
     );
     let limited = server.run(&["range", "--limit", "1", "-o", "plain"]);
-    assert!(limited.err.contains("more than 1"), "{limited:?}");
+    assert!(limited.err.contains("showing the first 1 keys"), "{limited:?}");
     assert!(server.run(&["range"]).ok().starts_with("KEY"));
 
     assert!(server.run(&["del", "colour"]).ok().starts_with("deleted"));
@@ -51,8 +51,8 @@ fn transactions_leases_and_watches_have_their_commands() {
     let server = Server::temporary();
     let txn = |text: &str| server.run_with_input(&["txn"], text.as_bytes());
     let lock = "if\n absent lock\nthen\n put lock \"me too\"\nelse\n get lock\n";
-    assert!(txn(lock).ok().starts_with("carried out `then`, revision 1"));
-    let ran = txn(lock).failed(3, "`else` was carried out");
+    assert!(txn(lock).ok().starts_with("ran `then`, revision 1"));
+    let ran = txn(lock).failed(3, "the `else` branch ran");
     assert!(ran.out.contains("lock = me too"), "{ran:?}");
     let wrong = txn("then\n put lock\n").failed(2, "standard input:2:10: the value is missing");
     assert!(wrong.err.contains("\n   put lock\n           ^\n"), "{wrong:?}");
@@ -62,12 +62,12 @@ fn transactions_leases_and_watches_have_their_commands() {
     assert!(server.run(&["lease", "keep-alive", &lease]).ok().contains("60 s"));
     assert!(server.run(&["lease", "ttl", &lease, "--keys"]).ok().ends_with("  k"));
     assert_eq!(server.run(&["lease", "list", "-o", "plain"]).ok(), lease);
-    assert!(server.run(&["lease", "revoke", &lease]).ok().contains("1 keys removed"));
+    assert!(server.run(&["lease", "revoke", &lease]).ok().contains("1 keys deleted"));
     server.run(&["lease", "revoke", &lease]).failed(3, "does not exist");
     server.run(&["get", "k"]).failed(3, "does not exist");
 
     assert!(server.run(&["put", "k", "w", "--prev"]).ok().starts_with("ok, revision"));
-    assert!(server.run(&["put", "k", "x", "--prev"]).ok().ends_with("before: w"));
+    assert!(server.run(&["put", "k", "x", "--prev"]).ok().ends_with("previous value: w"));
     assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "2");
     let watched = server.run(&["watch", "k", "--from", "1", "--limit", "2", "-o", "plain"]).ok();
     assert!(watched.starts_with("put\t2\tk\tv\ndelete\t3\tk"), "{watched}");
@@ -126,7 +126,8 @@ fn any_node_of_a_cluster_answers_and_status_counts_who_may_fail() {
     cluster.servers.remove(0).kill();
     eventually("two answer", || {
         let status = cluster.run(&["status"]);
-        status.out.contains("unreachable") && status.err.contains("no further node may fail: 2 of 3 answer")
+        status.out.contains("unreachable")
+            && status.err.contains("one failure would stop writes: 2 of 3 voters available")
     });
     cluster.run(&["put", "k", "after"]).ok();
     let back = cluster.node(1);
@@ -168,7 +169,7 @@ fn keys_of_any_bytes_are_named_in_every_command_and_have_one_form_in_json() {
     server.run(&["get", "--hex", "0"]).failed(2, "hexadecimal");
     server.run(&["delete", "--hex", "00ff"]).ok();
     server.run(&["delete", "--hex", "00ff"]).failed(3, "does not exist");
-    assert!(server.run(&["range", "-o", "plain"]).err.contains("-o json tells them apart"));
+    assert!(server.run(&["range", "-o", "plain"]).err.contains("-o json for unambiguous output"));
 }
 
 #[test]
@@ -184,7 +185,7 @@ fn the_command_for_the_next_records_gives_them() {
         loop {
             assert_eq!(ran.code, 0, "{ran:?}");
             keys.push(ran.out.clone());
-            let Some((_, command)) = ran.err.trim().split_once("the next ones: d-engine ") else { break };
+            let Some((_, command)) = ran.err.trim().split_once("for the next page, run: d-engine ") else { break };
             let command = format!("\"$0\" {command} -o plain");
             let output =
                 std::process::Command::new("sh").args(["-c", &command, env!("CARGO_BIN_EXE_d-engine")]).output();
@@ -224,10 +225,10 @@ fn transactions_are_read_as_people_save_them() {
     txn("\u{feff}then\r\n put link http://x/page#top\r\n put name 'a b'\r\n".as_bytes()).ok();
     assert_eq!(server.run(&["get", "link"]).ok(), "http://x/page#top");
     assert_eq!(server.run(&["get", "name"]).ok(), "a b");
-    txn(b"if\n value name = a#b\nthen\n delete name\n").failed(3, "`else` was carried out");
+    txn(b"if\n value name = a#b\nthen\n delete name\n").failed(3, "the `else` branch ran");
     let utf16: Vec<u8> = "\u{feff}then\n put a 1\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     txn(&utf16).failed(2, "standard input is UTF-16 text; save it as UTF-8");
-    txn(b"then\n put a k\xe4se\n").failed(2, "line 2 holds the byte 0xe4");
+    txn(b"then\n put a k\xe4se\n").failed(2, "line 2 contains the byte 0xe4");
 }
 
 #[test]
@@ -245,7 +246,8 @@ fn an_archive_goes_through_pipes() {
         ["snapshot", "restore", "-", "--node-id", "1", "--members", &members, "--dir", data.to_str().unwrap()];
     let ran = run_with_input(&restore, &archive);
     // The command that it names starts the node, although a node listens on no name.
-    let command = ran.err.lines().next().unwrap().strip_prefix("start it: d-engine serve --data ").unwrap().to_owned();
+    let command =
+        ran.err.lines().next().unwrap().strip_prefix("start it with: d-engine serve --data ").unwrap().to_owned();
     let more: Vec<&str> = command.split(' ').collect();
     let listen = more[more.iter().position(|word| *word == "--listen").unwrap() + 1];
     let restored = Server::start(&data, 1, listen, &more[more.len() - 2..]);

@@ -65,11 +65,11 @@ fn a_sound_directory_is_shown_in_all_formats_and_checked() {
     let plain = look("inspect", dir.path(), &["-o", "plain"]).ok();
     assert!(plain.lines().any(|line| line.starts_with("segment\t1\tactive\t")), "{plain}");
 
-    assert!(look("check", dir.path(), &[]).ok().contains("is sound"));
+    assert!(look("check", dir.path(), &[]).ok().contains("no corruption found"));
     assert_eq!(look("check", dir.path(), &["-o", "plain"]).ok(), format!("sound\t1..={last}"));
     assert_eq!(json(&look("check", dir.path(), &["-o", "json"]).out)["sound"], true);
     let log = dir.path().join("log");
-    assert!(look("check", &log, &[]).ok().contains("is sound"), "the directory of the log itself will do");
+    assert!(look("check", &log, &[]).ok().contains("no corruption found"), "the directory of the log itself will do");
 }
 
 #[test]
@@ -87,9 +87,9 @@ fn damage_is_shown_with_its_place_and_entries_and_the_check_fails() {
     assert_eq!(shown["damage"][0]["first"], 1);
     assert!(shown["damage"][0]["place"].as_str().unwrap().contains("0000000000000001.wal offset 4096"), "{shown}");
     assert_eq!(shown["hard_state"]["voted_for"], 1, "what is sound is shown");
-    assert!(look("inspect", dir.path(), &[]).ok().contains("DAMAGE"));
+    assert!(look("inspect", dir.path(), &[]).ok().contains("CORRUPTION"));
 
-    let checked = look("check", dir.path(), &[]).failed(1, "is damaged in one place");
+    let checked = look("check", dir.path(), &[]).failed(1, "is corrupt in one place");
     assert!(
         checked.err.contains("entries 1..=") && checked.err.contains("never put an older copy back"),
         "{checked:?}"
@@ -116,12 +116,12 @@ fn a_running_node_and_a_directory_of_something_else_are_refused() {
     let server = Server::alone(dir.path());
     server.run(&["put", "k", "v"]).ok();
     let path = dir.path().to_str().unwrap();
-    run(&["log", "inspect", path]).failed(1, "belongs to a node that runs");
+    run(&["log", "inspect", path]).failed(1, "is in use by a running node");
     run(&["log", "check", path, "-o", "json"]);
     server.run(&["put", "k", "w"]).ok();
 
     let other = tempfile::tempdir().unwrap();
-    look("inspect", other.path(), &[]).failed(1, "holds no log of the file engine");
+    look("inspect", other.path(), &[]).failed(1, "does not contain a file engine log");
     let nowhere = other.path().join("nowhere");
     run(&["log", "check", nowhere.to_str().unwrap()]).failed(1, "nowhere");
 }
@@ -138,7 +138,7 @@ fn shows_a_directory_of<E: d_engine::storage::StorageEngine>(name: &str, open: i
     let entries = (1..=5).map(|index| Entry::new(index, 7, EntryKind::Noop, b"")).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(engine.log_store().persist_entries(entries)).unwrap();
-    run(&["log", "check", "--engine", name, dir.path().to_str().unwrap()]).failed(1, "belongs to a node that runs");
+    run(&["log", "check", "--engine", name, dir.path().to_str().unwrap()]).failed(1, "is in use by a running node");
     drop(engine);
     let shown = json(&look("inspect", dir.path(), &["--engine", name, "-o", "json"]).out);
     assert_eq!((&shown["hard_state"]["term"], &shown["log"]["last"]["index"]), (&7.into(), &5.into()));

@@ -6,14 +6,14 @@ use crate::common::{Cluster, Server, eventually, free_address, json, run};
 fn a_node_that_founds_a_cluster_of_one_says_so_once() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::alone(dir.path());
-    let said = server.wait_for_line("founds a NEW cluster");
+    let said = server.wait_for_line("is bootstrapping a NEW cluster");
     let status = server.json(&["status"]);
     assert!(said.contains(status["cluster"].as_str().unwrap()), "{said}");
     assert!(said.contains("member of an existing cluster"), "{said}");
     let address = server.address.clone();
     assert_eq!(server.terminate(), 0);
     let again = Server::leading(dir.path(), 1, &address);
-    assert!(!again.has_printed("founds") && !again.has_printed("WARNING"));
+    assert!(!again.has_printed("bootstrapping") && !again.has_printed("WARNING"));
 }
 
 #[test]
@@ -24,9 +24,9 @@ fn addresses_that_differ_from_the_membership_are_named() {
     let old = cluster.addresses.clone();
     cluster.addresses[2].clone_from(&moved);
     let third = cluster.node(3);
-    let note = third.wait_for_line("--peers change no member");
+    let note = third.wait_for_line("--peers does not change its membership");
     assert!(note.contains(&format!("node 3 is at {}, not {moved}", old[2])), "{note}");
-    let note = third.wait_for_line("The others follow it there");
+    let note = third.wait_for_line("Other nodes switch to the new address");
     assert!(note.contains(&old[2]) && note.contains(&moved), "{note}");
 
     let everyone = format!("{},{},{moved}", old[0], old[1]);
@@ -43,7 +43,7 @@ fn status_does_not_count_a_node_of_another_cluster() {
     eventually("two of three count", || {
         let status = cluster.run(&["status"]);
         assert_eq!(status.code, 1, "{status:?}");
-        status.out.contains("belongs to another cluster") && status.err.contains("2 of 3 answer, 2 are needed")
+        status.out.contains("belongs to another cluster") && status.err.contains("2 of 3 voters available, quorum is 2")
     });
     let status = cluster.run(&["status"]).failed(1, "different clusters");
     assert!(status.err.contains(&cluster.addresses[2]), "{status:?}");
@@ -63,6 +63,6 @@ fn status_says_when_another_node_answers_at_a_members_address() {
     second.wait_for_line("leads");
     eventually("status tells them apart", || {
         let status = cluster.servers[0].run(&["status"]);
-        status.out.contains("answers as node 2, member is node 3") && status.err.contains("2 of 3 answer")
+        status.out.contains("identifies as node 2, expected node 3") && status.err.contains("2 of 3 voters available")
     });
 }

@@ -88,7 +88,7 @@ fn a_json_log_is_nothing_but_json_and_names_start_leader_and_end() {
     let text = files.map(|path| read_to_string(path).unwrap()).concat();
     let lines: Vec<Value> = text.lines().map(json).collect();
     assert!(lines.iter().all(|line| line["timestamp"].as_str().is_some_and(|time| time.ends_with('Z'))), "{lines:?}");
-    for part in ["node 1 listens on", "founds a NEW cluster", "node 1 leads in term", "node 1 has ended"] {
+    for part in ["node 1 listens on", "is bootstrapping a NEW cluster", "node 1 leads in term", "node 1 has stopped"] {
         let said = |line: &Value| line["fields"]["message"].as_str().is_some_and(|text| text.contains(part));
         assert!(lines.iter().any(said), "{part:?} is not in {lines:?}");
     }

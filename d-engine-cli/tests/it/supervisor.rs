@@ -56,7 +56,7 @@ fn the_service_manager_learns_that_a_node_is_ready_lives_and_ends() {
     let mut manager = Manager::new();
     let node = manager.start(&[]);
     let start = manager.wait_for("READY=1");
-    assert_eq!(start[0], "STATUS=reads its data", "{start:?}");
+    assert_eq!(start[0], "STATUS=loading data", "{start:?}");
     manager.wait_for("STATUS=leads in term 2");
     for _ in 0..3 {
         manager.wait_for("WATCHDOG=1");
@@ -73,7 +73,7 @@ fn a_founder_is_ready_before_the_others_are_started() {
     let peers = members(&[own.clone(), others[0].clone(), others[1].clone()]);
     let _node = manager.start(&["--peers", &peers, "--advertise", &own]);
     manager.wait_for("READY=1");
-    manager.wait_for("STATUS=waits for these nodes to found the cluster: 2, 3");
+    manager.wait_for("STATUS=waiting for these nodes to bootstrap the cluster: 2, 3");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_member_is_ready_once_it_has_caught_up() {
     let mut manager = Manager::new();
     let _node = manager.start(&["--id", "4", "--join", &cluster.addresses[0]]);
     let start = manager.wait_for("READY=1");
-    assert!(!start.iter().any(|line| line.contains("knows no leader")), "{start:?}");
+    assert!(!start.iter().any(|line| line.contains("no leader")), "{start:?}");
 }
 
 #[test]

@@ -59,12 +59,12 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     let status = json(&common::Ran::from(command.output().unwrap()).ok());
     assert!(status["nodes"][0]["certificate_expires_at"].as_u64().is_some(), "{status}");
 
-    run(&["get", "k", "--endpoints", &address]).failed(1, "takes only connections with TLS");
+    run(&["get", "k", "--endpoints", &address]).failed(1, "requires TLS");
     let ca = set.join("nodes-ca.pem").display().to_string();
-    run(&["get", "k", "--endpoints", &address, "--tls-ca", &ca]).failed(1, "demands a certificate");
-    run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "asks for TLS");
+    run(&["get", "k", "--endpoints", &address, "--tls-ca", &ca]).failed(1, "requires a client certificate");
+    run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "uses TLS, which requires the CA");
     let again = run(&["certs", "dev", set.to_str().unwrap()]).ok();
-    assert!(again.contains("none was changed"), "{again}");
+    assert!(again.contains("nothing was changed"), "{again}");
     let more = run(&["certs", "dev", set.to_str().unwrap(), "node2"]).ok();
     assert!(more.contains("node2.pem, node2.key") && !more.contains("nodes-ca.pem, nodes-ca.key"), "{more}");
 
@@ -85,8 +85,8 @@ fn files_for_tls_that_cannot_be_used_keep_a_node_from_starting() {
         |flags: &[String]| run(&[&["serve", "--data", &data, "--listen", "127.0.0.1:0"], &strs(flags)[..]].concat());
     let mut flags = node_flags(&set);
     flags.swap(1, 3);
-    serve(&flags).failed(1, "are exchanged");
-    serve(&flags[..2]).failed(2, "tls.key is needed because tls.cert is set");
+    serve(&flags).failed(1, "may be swapped");
+    serve(&flags[..2]).failed(2, "tls.key is required because tls.cert is set");
     assert!(!Path::new(&data).join("node").exists());
 }
 

@@ -17,7 +17,7 @@ fn what_is_exported_is_imported_byte_by_byte() {
     let path = file.to_str().unwrap();
 
     let exported = one.run(&["export", "--file", path]);
-    assert!(exported.err.contains("1 keys with a lease are left out; --leased"), "{exported:?}");
+    assert!(exported.err.contains("skipped 1 keys that are attached to a lease; use --leased"), "{exported:?}");
     assert!(exported.ok().starts_with("4 keys, revision "));
     let text = read_to_string(&file).unwrap();
     assert!(text.contains("{\"key\":\"colour\",\"value\":\"blue\"}\n"), "{}", &text[..200]);
@@ -52,7 +52,7 @@ fn consul_reads_what_is_exported_for_it_and_the_other_way_round() {
     );
     assert_eq!(server.run(&["export", "none/", "--consul"]).out, "[]\n");
     server.run(&["put", "--hex", "ff", "00"]).ok();
-    server.run(&["export", "--consul"]).failed(1, "the key \\xff is no text");
+    server.run(&["export", "--consul"]).failed(1, "the key \\xff is not valid UTF-8");
 }
 
 #[test]
@@ -67,12 +67,12 @@ fn a_file_with_a_mistake_changes_nothing_and_the_line_is_named() {
         .failed(2, "the value is missing")
         .failed(2, "Nothing was imported");
     import(&format!("{good}{{\"key\":\"\",\"value\":\"\"}}"), &[]).failed(2, "the key is empty");
-    import(good, &["--strip-prefix", "b/"]).failed(2, "the key a does not begin with b/");
-    import("[{\"key\":\"a\",\"value\":\"1\"},", &[]).failed(2, "the rest of the file is missing");
+    import(good, &["--strip-prefix", "b/"]).failed(2, "the key a does not start with b/");
+    import("[{\"key\":\"a\",\"value\":\"1\"},", &[]).failed(2, "the file is truncated");
     run(&["import", "@values.json"]).failed(2, "try: d-engine import values.json");
     assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "0");
     let large = format!("{good}{{\"key\":\"b\",\"value\":\"{}\"}}", "x".repeat(3 << 20));
-    import(&large, &[]).failed(2, "the key b: the value has 3145728 bytes");
+    import(&large, &[]).failed(2, "the key b: the value is 3145728 bytes long");
     assert!(import(good, &[]).ok().starts_with("1 keys"));
 }
 
@@ -105,13 +105,13 @@ fn a_snapshot_of_etcd_is_imported_and_each_refusal_says_what_helps() {
         server.run_with_input(&[&["import", "etcd", "--snapshot", "-"], options].concat(), bytes)
     };
 
-    import(b"{}", &[]).failed(2, "not a snapshot of etcd");
+    import(b"{}", &[]).failed(2, "not an etcd snapshot");
     import(&snapshot[..9000], &[]).failed(1, "truncated").failed(1, "Nothing was imported");
-    server.run(&["import", "etcd", "--from", "unix://etcd"]).failed(2, "write http://HOST:PORT");
+    server.run(&["import", "etcd", "--from", "unix://etcd"]).failed(2, "use http://HOST:PORT");
     assert!(import(&snapshot, &["--dry-run"]).ok().contains("can be imported"));
     let imported = server.run(&["import", "etcd", "--snapshot", file.path().to_str().unwrap()]);
     assert!(imported.err.contains("restart the API servers"), "{imported:?}");
-    assert_eq!(imported.ok(), "1 keys and 0 leases imported, as of etcd's revision 9");
+    assert_eq!(imported.ok(), "1 keys and 0 leases imported, as of etcd revision 9");
     assert_eq!(server.run(&["get", key]).ok(), "1");
     import(&snapshot, &[]).failed(1, "try: d-engine import etcd --overwrite");
     import(&snapshot, &["--overwrite"]).ok();

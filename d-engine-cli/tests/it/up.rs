@@ -37,7 +37,7 @@ impl Up {
     /// Ctrl-C.
     fn interrupt(mut self) {
         assert_eq!(self.program.end_by("INT"), 0);
-        assert!(self.program.wait_for_line("all nodes have ended").contains("d-engine up --data"));
+        assert!(self.program.wait_for_line("all nodes have stopped").contains("d-engine up --data"));
     }
 }
 
@@ -51,13 +51,13 @@ fn a_cluster_comes_up_ends_cleanly_and_comes_up_again_with_its_data() {
     let pids = children_of(up.program.pid());
     assert_eq!(pids.len(), 3);
     let second = run(&["up", "--data", data.to_str().unwrap()]);
-    second.failed(1, "run already");
+    second.failed(1, "is already running");
     up.interrupt();
     assert!(pids.iter().all(|pid| !is_alive(*pid)), "no node is left");
 
     let data = data.to_str().unwrap();
     run(&["up", "--data", data, "--nodes", "5"]).failed(2, "has 3 nodes");
-    run(&["up", "--data", data, "--engine", "mem"]).failed(2, "has the engine file");
+    run(&["up", "--data", data, "--engine", "mem"]).failed(2, "has the file engine");
 
     let up = Up::start(Path::new(data), &[]);
     assert_eq!(up.run(&["get", "k"]).ok(), "v");
@@ -70,7 +70,7 @@ fn a_node_that_dies_is_reported_and_not_started_again() {
     let up = Up::start(directory.path(), &["--port", &first_port(), "--engine", "mem"]);
     let pids = children_of(up.program.pid());
     signal("KILL", &pids[..1]);
-    up.program.wait_for_line("is not started again");
+    up.program.wait_for_line("will not be restarted");
     eventually("the other two serve", || up.run(&["put", "k", "v"]).code == 0);
     assert_eq!(children_of(up.program.pid()).len(), 2);
     up.interrupt();
@@ -85,7 +85,7 @@ fn a_port_in_use_and_a_strange_directory_are_refused_before_anything_starts() {
     run(&["up", "--data", data.to_str().unwrap(), "--port", &port]).failed(1, "node 1 cannot listen on 127.0.0.1:");
     assert!(!data.join("n1").exists());
     std::fs::write(directory.path().join("mine"), "mine").unwrap();
-    run(&["up", "--data", directory.path().to_str().unwrap()]).failed(1, "something else than a cluster");
+    run(&["up", "--data", directory.path().to_str().unwrap()]).failed(1, "does not contain a cluster");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
 }
 

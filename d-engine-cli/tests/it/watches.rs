@@ -26,7 +26,7 @@ fn a_watch_of_compacted_revisions_names_the_command_to_go_on_and_a_timeout_ends_
     for _ in 0..20 {
         server.run_with_input(&["put", "a key"], &[b'x'; 1 << 20]).ok();
     }
-    let gone = server.run(&["watch", "a key", "--from", "1"]).failed(1, "not kept any more");
+    let gone = server.run(&["watch", "a key", "--from", "1"]).failed(1, "have been compacted");
     let next =
         gone.err.rsplit_once("try: d-engine watch 'a key' --from ").unwrap().1.split(' ').next().unwrap().to_owned();
     let found = server.run(&["watch", "a key", "--from", &next, "--limit", "1", "-o", "plain"]).ok();
@@ -46,7 +46,7 @@ fn a_slow_command_runs_for_each_change_in_order_however_much_waits_for_it() {
     let path = directory.path().to_str().unwrap();
     let command = ["watch", "--prefix", "k", "--prev", "--limit", "24", "--endpoints", &server.address, "--"];
     let mut watching = Program::start(d_engine(&[&command[..], &["sh", "-c", TOLD, path]].concat()));
-    watching.wait_for_line("watching from revision 1 on");
+    watching.wait_for_line("watching from revision 1;");
     server.run(&["put", "k", "1"]).ok();
     server.run(&["put", "k", "two words"]).ok();
     for _ in 0..20 {
@@ -83,5 +83,5 @@ fn a_command_that_fails_is_named_and_ends_the_watch_if_asked_to() {
     let some = watch(&["--until-failure"]).failed(1, "sh failed with exit code 9 for revision 2: put k");
     assert!(some.out == "1\n2\n" && some.err.contains("try: d-engine watch k --from 2 "), "{some:?}");
     let missing = ["watch", "k", "--from", "3", "--endpoints", &server.address, "--", "no-such-command"];
-    common::run(&missing).failed(127, "no-such-command cannot be started");
+    common::run(&missing).failed(127, "cannot start no-such-command");
 }

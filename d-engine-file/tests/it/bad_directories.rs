@@ -191,7 +191,7 @@ fn a_segment_of_another_log_is_named_as_such() {
     }
     let good = fs::read(&all[1]).unwrap();
     fs::copy(&all[0], &all[1]).unwrap();
-    refused_as_corrupt(dir.path(), &["0000000000000002.wal", "its header is the one of segment 1 of this log"]);
+    refused_as_corrupt(dir.path(), &["0000000000000002.wal", "its header belongs to segment 1 of this log"]);
     fs::write(&all[1], good).unwrap();
     assert_eq!(content(&open(dir.path())).1.len(), 100);
 }

@@ -251,7 +251,7 @@ fn advice_on_damage_names_the_entries_first_and_never_sends_for_a_copy() {
     let refused = refuses(dir.path()).to_string();
     let (found, advice) = refused.split_once("; ").unwrap();
     assert!(found.contains("entries 1..=1"), "{refused}");
-    assert!(advice.starts_with("the files are left as they are"), "{refused}");
+    assert!(advice.starts_with("no files were changed"), "{refused}");
     for wrong in ["rejoin", "learner", "bring", "restore", "remove it"] {
         assert!(!refused.contains(wrong), "{refused}");
     }

@@ -253,9 +253,9 @@ fn a_log_whose_directory_is_removed_under_it_soon_takes_no_more() {
         }
         std::thread::sleep(std::time::Duration::from_millis(5));
     };
-    assert!(error.contains("somebody has removed"), "{error}");
+    assert!(error.contains("was deleted while the node was running"), "{error}");
     let error = meta.save_hard_state(&HardState::new(2, None, None)).unwrap_err().to_string();
-    assert!(error.contains("somebody has removed"), "{error}");
+    assert!(error.contains("was deleted while the node was running"), "{error}");
 }
 
 #[test]

@@ -202,7 +202,7 @@ fn an_unknown_outcome_poisons() {
         let store = open(&disk).unwrap();
         put(&store, "a", "1");
         disk.burn_after(n);
-        matches!(store.flush(), Err(Error::Io { doing, .. }) if doing.contains("in place"))
+        matches!(store.flush(), Err(Error::Io { doing, .. }) if doing.contains("renaming the new checkpoint"))
     });
     disk.burn_after(renames_at.unwrap());
     store.flush().unwrap_err();

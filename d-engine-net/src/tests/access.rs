@@ -137,6 +137,6 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
     let admin = callers[5].request(stream::iter([offer]));
     let mut answers = SnapshotsClient::new(channel).send(admin).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap().answer;
-    assert!(matches!(&answer, Some(Answer::Refused(why)) if why.contains("only the nodes")), "{answer:?}");
+    assert!(matches!(&answer, Some(Answer::Refused(why)) if why.contains("only cluster nodes")), "{answer:?}");
     server.stop().await;
 }

@@ -52,7 +52,7 @@ async fn every_path_answers_on_both_ports() {
         assert_eq!((code(&unready), body(&unready)), (503, "the disk is full\n"));
         assert_eq!(code(&get("/healthz").await), 200, "a node that cannot serve must not be restarted for it");
         let leader = get("/leader").await;
-        assert_eq!((code(&leader), body(&leader)), (200, "node 1 leads in term 7, at 127.0.0.1:1\n"));
+        assert_eq!((code(&leader), body(&leader)), (200, "node 1 is the leader in term 7, at 127.0.0.1:1\n"));
         let status: serde_json::Value = serde_json::from_str(body(&get("/status.json").await)).unwrap();
         assert_eq!((&status["role"], &status["ready"]), (&"leader".into(), &false.into()));
         assert_eq!(status["not_ready_because"], "the disk is full");
@@ -71,7 +71,7 @@ async fn whoever_asks_for_something_else_learns_what_there_is() {
     let server = FakeServer::start().await;
     let lists = |answer: &str| ["/healthz", "/readyz", "/metrics"].iter().all(|path| answer.contains(path));
     let unknown = ask(&server.address, "GET /health", "").await;
-    assert!(code(&unknown) == 404 && unknown.contains("there is no /health here") && lists(&unknown), "{unknown}");
+    assert!(code(&unknown) == 404 && unknown.contains("/health was not found") && lists(&unknown), "{unknown}");
     let root = ask(&server.address, "GET /", "Accept: */*\r\n").await;
     assert!(code(&root) == 200 && root.contains("text/plain") && lists(&root), "{root}");
     let browser = ask(&server.address, "GET /", "Accept: text/html,*/*;q=0.8\r\n").await;
@@ -132,7 +132,7 @@ async fn with_access_control_all_but_health_takes_a_token() {
     assert!(code(&refused) == 401 && refused.contains("www-authenticate: Bearer"), "{refused}");
     let browser = ask(&server.address, "GET /status.json", "Accept: text/html\r\n").await;
     assert!(browser.contains("www-authenticate: Basic"), "a browser then asks its user: {browser}");
-    assert!(refused.contains("access control is on; send the token of a user"), "{refused}");
+    assert!(refused.contains("access control is on; send a user's token"), "{refused}");
     let basic = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, format!("any:{}", token.reveal()));
     for value in [format!("Bearer {}", token.reveal()), format!("Basic {basic}")] {
         let headers = format!("Authorization: {value}\r\n");
@@ -182,10 +182,10 @@ async fn with_tls_the_port_answers_by_tls_and_tells_others_what_they_lack() {
     let nameless = || open(ClientTls::new(files.path("ca.pem")));
     assert_eq!(code(&talk(nameless().await, GET[0]).await), 200);
     let refused = talk(nameless().await, GET[1]).await;
-    assert!(code(&refused) == 403 && refused.contains("demands a certificate"), "{refused}");
+    assert!(code(&refused) == 403 && refused.contains("requires a client certificate"), "{refused}");
     let plain = async || TcpStream::connect(&server.address).await.unwrap();
     assert_eq!(code(&talk(plain().await, GET[0]).await), 200);
     let refused = talk(plain().await, GET[1]).await;
-    assert!(code(&refused) == 403 && refused.contains("takes only connections with TLS"), "{refused}");
+    assert!(code(&refused) == 403 && refused.contains("requires TLS"), "{refused}");
     server.stop().await;
 }

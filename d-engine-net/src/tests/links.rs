@@ -180,10 +180,10 @@ async fn refusal(remote: Hello) -> String {
 async fn incompatible_peers_are_refused_by_name() {
     let cases = [
         (Hello { cluster: 0xbad, ..facts(2) }, "belongs to cluster"),
-        (facts(3), "dialled node 2 and reached node 3"),
-        (Hello { protocol_min: 7, protocol_max: 8, ..facts(2) }, "speaks protocol versions"),
+        (facts(3), "dialled node 2 but reached node 3"),
+        (Hello { protocol_min: 7, protocol_max: 8, ..facts(2) }, "supports protocol versions"),
         (Hello { incarnation: 5, ..facts(1) }, "two nodes claim the id 1"),
-        (facts(1), "reached itself"),
+        (facts(1), "connected to itself"),
     ];
     for (remote, text) in cases {
         let why = refusal(remote).await;
@@ -266,7 +266,7 @@ async fn malformed_frames_end_their_connection_only() {
 
     let short = v1::Hello { cluster: Bytes::from_static(b"short"), ..hello_to_wire(&facts(2), 1) };
     let short = Raw::open(&address, vec![Frame::Hello(short)]).await.refusal().await;
-    assert!(short.contains("5 bytes instead of 16"), "{short}");
+    assert!(short.contains("5 bytes long, expected 16"), "{short}");
 
     let body = Some(v1::raft_message::Body::Formation(Bytes::from_static(b"no entry")));
     let bad = v1::RaftMessage { body, ..Default::default() };
@@ -279,7 +279,7 @@ async fn malformed_frames_end_their_connection_only() {
     let mut raw = Raw::open(&address, vec![greeting(), Frame::Hello(hello_to_wire(&facts(3), 1))]).await;
     raw.greeted().await;
     let impostor = raw.refusal().await;
-    assert!(impostor.contains("became another"), "{impostor}");
+    assert!(impostor.contains("changed its identity"), "{impostor}");
 
     let good = v1::RaftMessage { body: Some(v1::raft_message::Body::FormationProbe(Empty {})), ..Default::default() };
     let good = Frame::Messages(v1::MessageBatch { messages: vec![v1::RaftMessage { term: 4, ..good }] });

@@ -58,7 +58,7 @@ async fn a_refused_snapshot_names_the_cause() {
     *lock(&server.node.snapshot) = Some(Vec::new());
     let foreign = Hello { cluster: 8, ..facts(2) };
     assert!(refusal(&server, foreign, 1).await.contains("belongs to cluster"));
-    assert!(refusal(&server, facts(2), 7).await.contains("meant node 7 and reached node 1"));
+    assert!(refusal(&server, facts(2), 7).await.contains("dialled node 7 but reached node 1"));
 
     let mut sink = accepted(&server).await;
     sink.write(2, Bytes::from_static(b"hole")).await.unwrap();
@@ -90,8 +90,8 @@ async fn a_snapshot_is_fetched_from_the_first_endpoint_that_makes_one() {
 async fn a_fetch_of_the_wrong_length_or_that_breaks_is_an_error() {
     let server = FakeServer::start().await;
     for (bytes, why) in [
-        (&b"abcd"[..], "ends after 4 of 6 bytes"),
-        (b"abcdefgh", "bytes 6 to 8 of a snapshot of 6 bytes"),
+        (&b"abcd"[..], "ended after 4 of 6 bytes"),
+        (b"abcdefgh", "(bytes 6 to 8) after 6 of 6 bytes"),
         (b"abc", "the disk is broken"),
     ] {
         *lock(&server.node.snapshot) = Some(bytes.to_vec());

@@ -189,30 +189,40 @@ async fn matrix_of_certificates_and_what_each_may_open() {
     const WELCOME: &str = "";
     let rows = [
         ("client", "calls", call(there, with("client")).await, WELCOME),
-        ("client", "frames between nodes", greet(there, files.client("client")).await, "no authority that it trusts"),
+        (
+            "client",
+            "frames between nodes",
+            greet(there, files.client("client")).await,
+            "not signed by a CA that the remote side trusts",
+        ),
         ("node", "frames between nodes", dial(files.node(true), there).await, WELCOME),
-        ("node", "calls as a client", call(there, with("node")).await, "no authority that it trusts"),
-        ("client, no certificate", "calls", call(there, without).await, "demands a certificate"),
-        ("client of a stranger", "calls", call(there, with("foreign")).await, "no authority that it trusts"),
+        (
+            "node",
+            "calls as a client",
+            call(there, with("node")).await,
+            "not signed by a CA that the remote side trusts",
+        ),
+        ("client, no certificate", "calls", call(there, without).await, "requires a client certificate"),
+        (
+            "client of a stranger",
+            "calls",
+            call(there, with("foreign")).await,
+            "not signed by a CA that the remote side trusts",
+        ),
         ("client, expired", "calls", call(there, with("expired")).await, "expired on 2020-01-31"),
         ("client, not yet valid", "calls", call(there, with("early")).await, "is not valid before 2090-01-31"),
         ("client, key of another", "calls", call(there, with("misfit")).await, "does not fit the certificate"),
-        ("client, files exchanged", "calls", call(there, with("swapped")).await, "are exchanged"),
-        ("client without TLS", "calls", call(there, None).await, "takes only connections with TLS"),
-        ("client", "calls to a plain node", call(to_plain, with("client")).await, "does not speak TLS"),
-        (
-            "client",
-            "calls to another name",
-            call(to_misnamed, with("client")).await,
-            "is for node9, and not for 127.0.0.1",
-        ),
+        ("client, files exchanged", "calls", call(there, with("swapped")).await, "may be swapped"),
+        ("client without TLS", "calls", call(there, None).await, "requires TLS"),
+        ("client", "calls to a plain node", call(to_plain, with("client")).await, "does not use TLS"),
+        ("client", "calls to another name", call(to_misnamed, with("client")).await, "is for node9, not for 127.0.0.1"),
         (
             "node of another cluster",
             "frames between nodes",
             dial(other.node(true), there).await,
-            "another authority of the same name",
+            "not by the CA of that name",
         ),
-        ("node", "frames to a plain node", dial(files.node(true), to_plain).await, "does not speak TLS"),
+        ("node", "frames to a plain node", dial(files.node(true), to_plain).await, "does not use TLS"),
         ("node", "frames to another name", dial(files.node(true), to_misnamed).await, "is for node9"),
     ];
     for (who, what, answer, _) in &rows {
@@ -239,7 +249,7 @@ async fn a_peer_without_tls_reads_why_it_is_refused() {
     let mut old = Node::start(2, None).await;
     old.dials(1, &server.address);
     let why = old.connected().await.unwrap_err();
-    assert!(why.contains("takes only connections with TLS"), "{why}");
+    assert!(why.contains("requires TLS"), "{why}");
     old.server.stop().await;
     server.stop().await;
 }

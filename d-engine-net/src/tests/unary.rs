@@ -146,7 +146,7 @@ async fn wrong_requests_are_invalid_arguments_that_name_the_limit() {
     assert_eq!(status_to_error(&status), Some(Reason::EmptyKey.into()));
     let status = kv.put(put("k", vec![0; VALUE_LEN_MAX + 1])).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("1048577 bytes; this server accepts at most 1048576"), "{status}");
+    assert!(status.message().contains("1048577 bytes long; the maximum on this server is 1048576"), "{status}");
     let status = kv.get(GetRequest { key: Bytes::from_static(b"k"), mode: 9 }).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
     server.stop().await;

@@ -317,7 +317,7 @@ fn a_wiped_node_under_the_same_id_is_not_counted_and_told_so() {
         assert!(!done(&world, request));
         let status = world.status(wiped).unwrap();
         assert_eq!(status.role, Role::Unformed);
-        assert!(status.failure.is_some_and(|why| why.contains("wiped")), "the operator learns why");
+        assert!(status.failure.is_some_and(|why| why.contains("lost its data")), "the operator learns why");
         world.restart(other).unwrap();
         assert!(write(&mut world, MINUTE).is_some(), "the two that remember go on");
     }

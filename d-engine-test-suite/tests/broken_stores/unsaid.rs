@@ -22,9 +22,9 @@ fn expect_advice(result: Result<()>, advice: &str) {
 #[tokio::test]
 async fn a_store_in_memory_is_told_to_say_so() {
     let run = StorageEngineTestSuite::run_all_tests_with(LogFault::SaysItIsDurable, &Child::none()).await;
-    expect_advice(run, "let `StorageEngine::is_volatile` return true");
+    expect_advice(run, "return true from `StorageEngine::is_volatile`");
     let run = KvStoreTestSuite::run_all_tests_with(KvFault::SaysItIsDurable, &Child::none()).await;
-    expect_advice(run, "let `KvStore::is_volatile` return true");
+    expect_advice(run, "return true from `KvStore::is_volatile`");
 }
 
 /// A list that takes commands of its own.
@@ -128,9 +128,9 @@ impl StateMachineBuilder for Said {
 #[tokio::test]
 async fn a_machine_is_told_what_its_builder_has_to_say() {
     for (said, advice) in [
-        (Said::Nothing, "override `StateMachineBuilder::command` and `key`"),
+        (Said::Nothing, "override `StateMachineBuilder::command`, `key`"),
         (Said::Commands, "override `key` as well"),
-        (Said::CommandsAndKeys, "let `StateMachineBuilder::is_volatile` return true"),
+        (Said::CommandsAndKeys, "return true from `StateMachineBuilder::is_volatile`"),
     ] {
         expect_advice(StateMachineTestSuite::run_all_tests_with(said, &Child::none()).await, advice);
     }

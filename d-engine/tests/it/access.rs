@@ -184,7 +184,7 @@ async fn a_refusal_names_what_is_needed_and_the_command_that_grants_it() {
     let client = client_of(&node).with_token(token.clone());
     let denied = client.put("app/colour", "blue").await.unwrap_err().to_string();
     for part in [
-        r#"it takes write on the key "app/colour""#,
+        r#"requires write on the key "app/colour""#,
         r#"app has read on the keys that begin with "app/""#,
         "d-engine access grant app --write=app/colour",
     ] {

@@ -238,7 +238,7 @@ async fn a_node_is_ready_while_it_follows_a_leader_and_then_says_why_not() {
     cluster.isolate(leader.id());
     until("the leader steps down", || leader.readiness().is_err()).await;
     let why = leader.readiness().unwrap_err();
-    assert!(why.contains("knows no leader in term") && why.contains("nodes 1, 2 and 3"), "{why}");
+    assert!(why.contains("has no known leader in term") && why.contains("nodes 1, 2 and 3"), "{why}");
     until("the others have another one", || {
         cluster.nodes().iter().filter(|node| node.readiness().is_ok()).count() == 2
     })

@@ -144,7 +144,10 @@ async fn a_full_disk_refuses_writes_with_the_cause_serves_reads_and_recovers_by_
         wait_until_refused(&node).await;
         assert!(node.read_key("key").await.is_ok(), "reads go on");
         let failure = node.status().failure.unwrap_or_default();
-        assert!(failure.starts_with("writes wait: no space left") && failure.contains("writing so much"), "{failure}");
+        assert!(
+            failure.starts_with("writes are blocked: no space left") && failure.contains("writing so much"),
+            "{failure}"
+        );
         trap.sprung.store(false, Ordering::SeqCst);
     });
     assert!(waited.is_ok(), "what waited for space is written: {waited:?}");

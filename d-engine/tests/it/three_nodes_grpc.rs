@@ -46,7 +46,11 @@ async fn an_address_in_use_is_named_and_the_directory_stays_untouched() {
     let address = taken.local_addr().unwrap().to_string();
     let error = on_files(NodeConfig::for_dir(dir.path()).listen(&address)).await.start().await.unwrap_err();
     assert!(matches!(error, StartupError::Listen { .. }), "{error}");
-    assert!(error.to_string().contains(&address) && error.to_string().contains("another process uses it"), "{error}");
+    assert!(
+        error.to_string().contains(&address)
+            && error.to_string().contains("stop the process that is using the address"),
+        "{error}"
+    );
     d_engine::start(dir.path()).await.unwrap();
 }
 
@@ -55,7 +59,7 @@ async fn the_last_of_three_names_those_it_cannot_reach() {
     let cluster = OverTcp::new(3);
     let node = on_files(cluster.founder(1).request_timeout_ms(1000)).await.start().await.unwrap();
     let ClientError::Unavailable { why } = node.put("a", "b").await.unwrap_err() else { panic!("not unavailable") };
-    assert!(why.contains("node 2 cannot be reached") && why.contains("node 3 cannot be reached"), "{why}");
+    assert!(why.contains("node 2 is unreachable") && why.contains("node 3 is unreachable"), "{why}");
     node.shutdown().await.unwrap();
 }
 

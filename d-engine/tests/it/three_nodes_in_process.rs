@@ -55,7 +55,7 @@ async fn an_isolated_leader_answers_nothing_and_follows_again_when_healed() {
     eventually(|| new.put("key", "new")).await;
     let read = old.get("key").await.unwrap_err();
     let ClientError::Unavailable { why } = read else { panic!("{read}") };
-    assert!(why.contains("no leader is known") || why.contains("no quorum has confirmed"), "{why}");
+    assert!(why.contains("no leader is known") || why.contains("no quorum confirmed"), "{why}");
     cluster.heal();
     cluster.digests_agree().await.unwrap();
     assert_eq!(eventually(|| old.get("key")).await.value.unwrap(), "new");
@@ -80,7 +80,7 @@ async fn call_without_a_quorum() -> Duration {
     let begun = std::time::Instant::now();
     for error in [node.put("a", "b").await.unwrap_err(), node.get("a").await.unwrap_err()] {
         let ClientError::Unavailable { why } = error else { panic!("{error}") };
-        assert!(why.contains("belongs to no cluster yet") && why.contains('2') && why.contains('3'), "{why}");
+        assert!(why.contains("does not belong to a cluster yet") && why.contains('2') && why.contains('3'), "{why}");
     }
     let took = begun.elapsed();
     assert_eq!(node.get_local("a").await.unwrap().value, None, "its own copy may be read");

@@ -221,7 +221,7 @@ mod tests {
         let expected = "\
 d-engine  cluster 8f3a2b1c
 
-May lose no more nodes
+Cannot tolerate another failure
 Node 1 leads in term 5; 2 of 3 voters are active, and a quorum needs 2
 
 Writes     -

@@ -36,8 +36,8 @@ fn the_page_shows_the_leader_then_a_killed_node_then_its_return() {
             page.text("#headline") == headline && row.contains(&format!("Node {node}")) && row.contains(role)
         });
     };
-    shows(&mut page, "May lose 1 more node", "2", "Leader");
-    shows(&mut page, "May lose 1 more node", "3", "Follower");
+    shows(&mut page, "Can tolerate 1 node failure", "2", "Leader");
+    shows(&mut page, "Can tolerate 1 node failure", "3", "Follower");
     eventually("the last events", || page.text("#events").contains("Node 2 leads in term"));
     if let Some(directory) = &pictures {
         std::thread::sleep(Duration::from_secs(LOAD_S));
@@ -46,17 +46,17 @@ fn the_page_shows_the_leader_then_a_killed_node_then_its_return() {
     }
 
     cluster.servers.remove(2).kill();
-    shows(&mut page, "May lose no more nodes", "3", "No answer");
+    shows(&mut page, "Cannot tolerate another failure", "3", "Unreachable");
     if let Some(directory) = &pictures {
         picture(&mut page, &directory.join("ui-phone.png"), 390, "dark");
     }
     let third = cluster.node(3);
-    shows(&mut page, "May lose 1 more node", "3", "Follower");
+    shows(&mut page, "Can tolerate 1 node failure", "3", "Follower");
     drop((third, load));
 
     // A page that is left open through a restart of its own node.
     cluster.servers.remove(0).kill();
-    eventually("the loss is said", || page.text("#headline") == "This node does not answer");
+    eventually("the loss is said", || page.text("#headline") == "This node is not responding");
     let first = cluster.node(1);
     eventually("the page goes on", || page.text("#pulse") == "live");
     drop(first);
@@ -77,7 +77,7 @@ fn the_page_asks_for_a_token_where_access_control_is_on() {
     give(&mut page, "admin.wrong");
     eventually("it refuses a wrong one", || page.text("#login-why").contains("does not accept"));
     give(&mut page, &token);
-    eventually("it shows the cluster", || page.text("#headline") == "May lose no node");
+    eventually("it shows the cluster", || page.text("#headline") == "Cannot tolerate a node failure");
     assert_eq!(page.value("localStorage.length"), 0, "the token stays in the tab's session");
 }
 

@@ -91,10 +91,12 @@ async fn with_tls_a_client_is_the_user_that_its_certificate_names() {
     let connect = async || TcpStream::connect(server.address()).await.unwrap();
     let (line, body) = ("POST /v3/kv/put", r#"{"key": "YQ=="}"#);
 
-    assert!(exchange(connect().await, line, "", body).await.contains("only connections with TLS"));
-    for (name, expected) in
-        [(Some("app"), r#""revision":"2""#), (Some("other"), "permission denied"), (None, "demands a certificate")]
-    {
+    assert!(exchange(connect().await, line, "", body).await.contains("this port requires TLS"));
+    for (name, expected) in [
+        (Some("app"), r#""revision":"2""#),
+        (Some("other"), "permission denied"),
+        (None, "requires a client certificate"),
+    ] {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.der().clone()).unwrap();
         #[allow(deprecated, reason = "the only provider of this build")]

@@ -122,5 +122,5 @@ async fn large_responses_take_turns_and_a_boundless_one_is_refused() {
     }
     stream::iter(0..8).for_each_concurrent(8, async |_| assert_eq!(etcd.range(all()).await.kvs.len(), 30)).await;
     let multiplied = txn(vec![RequestTxn(txn(vec![RequestRange(all()); 16])); 16]);
-    assert!(refusal(etcd.kv().txn(multiplied).await).starts_with("ResourceExhausted d-engine: the response is larger"));
+    assert!(refusal(etcd.kv().txn(multiplied).await).starts_with("ResourceExhausted d-engine: the response exceeds"));
 }

@@ -79,8 +79,8 @@ fn no_branch_has_a_single_child() {
 fn foreign_and_truncated_files_are_named() {
     assert_refused(b"", "it is empty");
     assert_refused(b"\x1f\x8b\x08", "gzip");
-    assert_refused(&[b'{'; 10_000], "does not begin as a bbolt database");
-    assert_refused(&SAVED_BY_ETCD[..3 * PAGE_LEN], "truncated: it has 12288 bytes");
+    assert_refused(&[b'{'; 10_000], "has no bbolt header");
+    assert_refused(&SAVED_BY_ETCD[..3 * PAGE_LEN], "truncated: it is 12288 bytes long");
     assert_refused(&SAVED_BY_ETCD[..SAVED_BY_ETCD.len() - 1], "31 bytes follow the database");
     let file = with_leaves(1);
     let name = file.windows(3).position(|bytes| bytes == b"key").unwrap();
@@ -100,8 +100,8 @@ fn damage_is_named() {
         (branch + 10, &[0], "a branch without children"),
         (leaf, &[9], "has the id 9 instead of 2"),
         (leaf + 8, &[0x10], "neither a branch nor a leaf"),
-        (leaf + 10, &[0xff; 2], "more elements than fit"),
-        (leaf + 12, &[0xff; 4], "claims a length of 4294967296 pages"),
+        (leaf + 10, &[0xff; 2], "element count that exceeds its size"),
+        (leaf + 12, &[0xff; 4], "has an invalid length of 4294967296 pages"),
         (leaf + 28, &[0xff; 4], "wrong position or length"),
     ] {
         assert_refused(&patched(&file, offset, bytes), cause);

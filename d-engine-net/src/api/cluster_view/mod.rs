@@ -45,7 +45,7 @@ impl NodeAnswer {
 /// let status = NodeStatus { node: 1, cluster: 7, members: vec![voter(1), voter(2), voter(3)], ..Default::default() };
 /// let view = ClusterView::of(&[NodeAnswer::new("h1:1", Ok(NodeReport::new(status)))]);
 /// assert_eq!((view.voters, view.voters_taking_part, view.quorum(), view.may_fail()), (3, 1, 2, None));
-/// assert_eq!(view.summary().unwrap_err(), "no node leads; 1 of 3 answer, 2 are needed");
+/// assert_eq!(view.summary().unwrap_err(), "there is no leader; 1 of 3 voters available, quorum is 2");
 /// ```
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]

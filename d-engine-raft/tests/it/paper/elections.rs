@@ -49,10 +49,13 @@ fn timeouts_that_contradict_each_other_are_refused() {
         }
     };
     let slow = Config { heartbeat_interval: millis(200), ..config() };
-    assert_eq!(refusal(slow), "raft.election_timeout_min_ms: must be at least 3 heartbeats: 500 ms < 3 × 200 ms");
+    assert_eq!(
+        refusal(slow),
+        "raft.election_timeout_min_ms: must be at least 3 heartbeat intervals: 500 ms < 3 × 200 ms"
+    );
     let fixed = Config { election_timeout_max: millis(500), ..config() };
-    assert!(refusal(fixed).contains("must be more than election_timeout_min_ms: 500 ms ≤ 500 ms"));
-    assert!(refusal(Config { heartbeat_interval: millis(0), ..config() }).contains("must be more than 0 ms"));
+    assert!(refusal(fixed).contains("must be greater than election_timeout_min_ms: 500 ms ≤ 500 ms"));
+    assert!(refusal(Config { heartbeat_interval: millis(0), ..config() }).contains("must be greater than 0 ms"));
 }
 
 /// §3.4: of three candidates in a row only those with a majority lead; a term has at most one leader.

@@ -59,7 +59,7 @@ fn a_second_change_is_refused_until_the_first_has_committed() {
     let mut node = leader_of(&voters(3));
     node.change(1, learner(4));
     let second = node.change(2, learner(5));
-    assert_eq!(second.refusals(), ["another membership change is in progress (entry 3); wait until it is finished"]);
+    assert_eq!(second.refusals(), ["another membership change is in progress (entry 3); wait for it to finish"]);
     node.persist();
     assert_eq!(node.accepts(2, 3).answers(), [&Answer::Changed { id: 1, index: 3 }]);
     assert_eq!(node.change(3, learner(5)).refusals(), [""; 0]);
@@ -71,7 +71,7 @@ fn a_leader_that_has_committed_nothing_yet_changes_nothing() {
     let mut node = Node::with_log(3, &[]);
     node.lead();
     let early = node.change(1, learner(4));
-    assert_eq!(early.refusals(), ["the leader is new and has not committed an entry yet; try again"]);
+    assert_eq!(early.refusals(), ["the new leader has not committed an entry yet; try again"]);
     node.persist();
     node.accepts(2, 1);
     node.accepts(2, 2);
@@ -83,10 +83,7 @@ fn a_leader_that_has_committed_nothing_yet_changes_nothing() {
 fn a_change_made_for_another_configuration_is_refused() {
     let mut node = leader_of(&voters(3));
     let out = node.input(Input::ChangeMembership { id: 1, base: Some(9), change: learner(4) });
-    assert_eq!(
-        out.refusals(),
-        ["the membership has changed meanwhile: it is the one of entry 1, not of 9; look again"]
-    );
+    assert_eq!(out.refusals(), ["the membership has changed: it is now at entry 1, not 9; check it and try again"]);
     let out = node.input(Input::ChangeMembership { id: 2, base: Some(1), change: learner(4) });
     assert_eq!(out.refusals(), [""; 0]);
 }
@@ -308,20 +305,20 @@ fn a_member_replaced_under_the_same_id_inherits_no_acknowledgements() {
 fn changes_that_cannot_be_are_refused_in_words() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Learner)]));
     let words = |out: super::node::Out| out.refusals().join("");
-    assert_eq!(words(node.change(1, Change::Promote { node: 9 })), "node 9 is no member");
-    assert_eq!(words(node.change(1, Change::SetVoters { voters: vec![1, 9] })), "node 9 is no member");
+    assert_eq!(words(node.change(1, Change::Promote { node: 9 })), "node 9 is not a member");
+    assert_eq!(words(node.change(1, Change::SetVoters { voters: vec![1, 9] })), "node 9 is not a member");
     let elsewhere = Change::AddLearner { node: 2, incarnation: incarnation(2), address: "elsewhere".into() };
-    let refused = "node 2 is a member already, but not as asked; remove or replace it first";
+    let refused = "node 2 is already a member with a different address or data directory; remove or replace it first";
     assert_eq!(words(node.change(1, elsewhere.clone())), refused);
-    let as_it_is = "nothing to change: the membership of entry 1 is as asked";
+    let as_it_is = "nothing to change: the membership at entry 1 already matches the request";
     for done in [learner(2), Change::Promote { node: 1 }, Change::Remove { node: 9 }] {
         assert_eq!(words(node.change(1, done)), as_it_is);
     }
-    let nobody = "no voter would be left; a cluster needs at least one";
+    let nobody = "the change would leave no voters; a cluster needs at least one";
     assert_eq!(words(node.change(1, Change::Remove { node: 1 })), nobody);
     assert_eq!(words(node.change(1, Change::SetVoters { voters: vec![] })), nobody);
     let level = node.change(1, Change::RaiseFeatureLevel { level: 2 });
-    assert_eq!(words(level), "node 1 understands feature level 1, the cluster uses 2; upgrade the node first");
+    assert_eq!(words(level), "node 1 supports feature level 1, but the cluster uses level 2; upgrade the node first");
     let mut follower = Node::with_log(3, &[]);
     let out = follower.change(1, learner(4));
     assert_eq!(out.rejections(), [&Rejection::NotLeader { leader: None }]);

@@ -205,7 +205,7 @@ fn a_forwarded_read_without_an_answer_is_asked_again_and_then_refused() {
         node.append(2, 1, append(id(1, 3), &[], 2));
         refused.extend(node.wait(millis(100)).refusals());
     }
-    assert_eq!(refused, ["this node does not lead"]);
+    assert_eq!(refused, ["this node is not the leader"]);
     let mut lonely = Node::with_log(3, &[]);
     assert_eq!(read(&mut lonely, 1).rejections(), [&Rejection::NotLeader { leader: None }]);
 }

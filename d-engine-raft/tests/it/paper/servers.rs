@@ -361,7 +361,7 @@ fn a_leader_whose_followers_lag_refuses_at_once_instead_of_growing() {
         let out = node.input(Input::Propose { id, command: command.clone() });
         match &out.answers()[..] {
             [Answer::Accepted { .. }] => taken += 1,
-            _ => assert_eq!(out.refusals(), ["too much is under way; try again"]),
+            _ => assert_eq!(out.refusals(), ["too many requests are in flight; try again"]),
         }
     }
     assert_eq!(taken, node.config.max_unapplied_bytes / node.config.max_command_bytes - 1, "with entry headers");

@@ -76,7 +76,7 @@ fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     assert_eq!(
         out.refusals(),
         [
-            "leadership was not transferred to node 2: it did not take over within an election timeout; this node goes on leading"
+            "leadership was not transferred to node 2: it did not take over within an election timeout; this node remains the leader"
         ]
     );
     assert!(matches!(node.propose(10).answers()[..], [Answer::Accepted { id: 10, .. }]));
@@ -95,7 +95,7 @@ fn a_transfer_is_answered_when_another_one_leads() {
 #[test]
 fn a_transfer_to_nobody_is_refused_in_words() {
     let mut node = Node::with_members(&membership(&[(1, Voter), (2, Voter), (4, Learner)]), &[]);
-    assert_eq!(transfer(&mut node, 2).refusals(), ["this node does not lead"]);
+    assert_eq!(transfer(&mut node, 2).refusals(), ["this node is not the leader"]);
     node.lead_and_commit();
     let stranger = transfer(&mut node, 9).refusals();
     assert_eq!(stranger, ["leadership was not transferred to node 9: it is not a voter of this cluster"]);
@@ -104,7 +104,7 @@ fn a_transfer_to_nobody_is_refused_in_words() {
     assert_eq!(transfer(&mut node, 1).answers(), [&Answer::Transferred { id: 1 }], "to itself: done");
     transfer(&mut node, 2);
     let second = transfer(&mut node, 2).refusals();
-    assert_eq!(second, ["leadership was not transferred to node 2: another transfer is under way"]);
+    assert_eq!(second, ["leadership was not transferred to node 2: another transfer is in progress"]);
 }
 
 /// §3.10: a node that is no voter does not campaign, even if asked to.
@@ -122,7 +122,7 @@ fn a_leader_with_a_full_disk_hands_over_and_refuses_writes_with_the_cause() {
     let mut node = Node::leader(3, &[]);
     let out = node.input(Input::StorageFull { why: "12 bytes left on /data".into() });
     assert_eq!(orders(&out).len(), 1, "to one that has everything");
-    let words = "the leader can store nothing just now: 12 bytes left on /data. Reads go on; writes are taken again as soon as it can";
+    let words = "the leader cannot write to its storage: 12 bytes left on /data. Reads still work, and writes resume automatically once this is resolved";
     assert_eq!(node.propose(1).refusals(), [words]);
     assert_eq!(node.change(2, d_engine_raft::Change::Remove { node: 3 }).refusals(), [words]);
     node.input(Input::Read { id: 3, by_lease: false });
@@ -154,7 +154,7 @@ fn a_node_whose_disk_failed_takes_no_part_and_says_why() {
     node.input(Input::Read { id: 1, by_lease: false });
     let out = node.input(Input::StorageFailed { why: "sync of /data failed".into() });
     assert_eq!(out.rejections().len(), 1, "the caller gets an answer");
-    let words = ["this node does not take part: sync of /data failed"];
+    let words = ["this node is not participating in the cluster: sync of /data failed"];
     assert_eq!(node.propose(2).refusals(), words);
     assert_eq!(node.input(Input::Read { id: 3, by_lease: false }).refusals(), words);
     assert_eq!(node.change(4, d_engine_raft::Change::Remove { node: 3 }).refusals(), words);
