@@ -90,6 +90,9 @@ struct Arguments {
     /// The binary of a released version: begins with it, and upgrades node by node instead of injecting random faults
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["sabotage", "only", "faults", "operations", "minutes"])]
     upgrade_from: Option<PathBuf>,
+    /// The feature level of that released version
+    #[arg(long, value_name = "LEVEL", default_value_t = 1, requires = "upgrade_from")]
+    released_level: u32,
 }
 
 impl Arguments {
@@ -173,7 +176,8 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     let client = caller.client_without_session(&nodes.addresses(), Duration::from_secs(5))?;
     let mut cluster = Cluster { nodes, network, client };
     let released = arguments.upgrade_from.as_deref();
-    let upgrade = released.map(|released| Upgrade::new(released.into(), program.clone(), &mut cluster));
+    let upgrade =
+        released.map(|released| Upgrade::new(released.into(), arguments.released_level, program.clone(), &mut cluster));
     if let Some(released) = released {
         report.commands = versions::check(released, &program, directory).await?;
     }

@@ -18,9 +18,13 @@ use crate::schedule::{Fault, Kind, Target};
 /// How long a node may take to hand over and to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE_MS: u64 = 400;
+/// How long revisions are kept, if both versions support history.
+const HISTORY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Upgrade {
     released: PathBuf,
+    /// The feature level of the released version.
+    level: u32,
     todays: PathBuf,
     /// The nodes that run today's version, in each round that is left.
     rounds: Vec<BTreeSet<Id>>,
@@ -28,11 +32,11 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     /// At first every node runs the released version.
-    pub(crate) fn new(released: PathBuf, todays: PathBuf, cluster: &mut Cluster) -> Self {
+    pub(crate) fn new(released: PathBuf, level: u32, todays: PathBuf, cluster: &mut Cluster) -> Self {
         let ids = cluster.nodes.ids();
         ids.iter().for_each(|id| cluster.nodes.set_program(*id, &released));
         cluster.nodes.need_snapshots();
-        Self { released, todays, rounds: rounds(&ids) }
+        Self { released, level, todays, rounds: rounds(&ids) }
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -53,7 +57,10 @@ impl Upgrade {
         }
         let (new, old): (Vec<Id>, Vec<Id>) = cluster.nodes.ids().into_iter().partition(|id| upgraded.contains(id));
         if !new.is_empty() && !old.is_empty() {
-            cluster.refuses_new_commands().await?;
+            match self.level {
+                1 => cluster.refuses_new_commands().await?,
+                _ => cluster.keeps_history().await?,
+            }
         }
         for (leaders, others) in [(&new, &old), (&old, &new)] {
             let Some(leader) = leaders.first() else { continue };
@@ -91,6 +98,12 @@ impl Cluster {
             Err(ClientError::Rejected { .. }) => Ok(()),
             other => Err(format!("access control, which the released version lacks, was not refused: {other:?}")),
         }
+    }
+
+    /// Versions that share feature level 2 accept its commands, and pass the history to each other in snapshots.
+    async fn keeps_history(&self) -> Result<(), String> {
+        let kept = self.client.keep_history(Some(HISTORY)).await;
+        kept.map(drop).map_err(|error| format!("history, which both versions support, was refused: {error}"))
     }
 
     /// Transfers leadership to a node until it leads.

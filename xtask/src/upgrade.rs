@@ -7,12 +7,13 @@ use std::process::{Command, Stdio};
 use crate::process::succeeds;
 use crate::{Failed, cargo_path, root, run, target};
 
-/// The commits of the released versions.
-const RELEASED: [&str; 2] = ["5db92834a41b6fa82e93870eec49e25d96aa4b4d", "4cd7b4377867f07bcef301e561a26fe1be9ae6cc"];
+/// The commit and the feature level of each released version.
+const RELEASED: [(&str, u32); 2] =
+    [("5db92834a41b6fa82e93870eec49e25d96aa4b4d", 1), ("4cd7b4377867f07bcef301e561a26fe1be9ae6cc", 2)];
 
 /// Whether the history has the released versions, which a shallow clone lacks.
 pub(crate) fn is_in_history() -> bool {
-    let exists = |commit: &&str| {
+    let exists = |(commit, _): &(&str, u32)| {
         succeeds(Command::new("git").args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).current_dir(root()))
     };
     RELEASED.iter().all(exists)
@@ -31,10 +32,15 @@ pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
     if !is_in_history() {
         return Err(Failed::Because("the git history lacks a released version; run git fetch --unshallow".to_owned()));
     }
-    for commit in RELEASED {
+    for (commit, level) in RELEASED {
         println!("upgrading from {}", &commit[..7]);
         let mut command = Command::new(&chaos);
-        command.arg("--upgrade-from").arg(build(commit, &target()?)?).args(arguments).stdin(Stdio::null());
+        command
+            .arg("--upgrade-from")
+            .arg(build(commit, &target()?)?)
+            .arg(format!("--released-level={level}"))
+            .args(arguments)
+            .stdin(Stdio::null());
         run(&format!("the upgrade from {}", &commit[..7]), &mut command)?;
     }
     Ok(())

@@ -270,8 +270,6 @@ fn named_paths(text: &str) -> Vec<&str> {
 
 #[test]
 fn the_documents_name_files_that_exist() {
-    // Paths of the published guides, which ARCHITECTURE.md sets beside ours.
-    let elsewhere = |path: &str| path.starts_with("src/storage/adaptors/");
     let mut missing = Vec::new();
     for document in [
         "README.md",
@@ -287,7 +285,7 @@ fn the_documents_name_files_that_exist() {
         // From the document, the root, or the sources of a crate that it describes.
         let crates = ["d-engine/src", "d-engine-net/src", "d-engine-raft/src", "d-engine-raft"];
         let places: Vec<_> = [here, root()].into_iter().chain(crates.map(|path| root().join(path))).collect();
-        for path in named_paths(&text).into_iter().filter(|path| !elsewhere(path)) {
+        for path in named_paths(&text) {
             if !places.iter().any(|place| place.join(path).exists()) {
                 missing.push(format!("{document} names {path}"));
             }

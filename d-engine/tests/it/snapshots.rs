@@ -36,9 +36,12 @@ async fn purged(node: &Node, index: u64) {
     until("the log is purged", || node.status().purged >= index).await;
 }
 
-fn len_of(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
-    entries.map(|entry| entry.metadata().unwrap().len()).sum()
+/// Total size of the files below `path`. A file that is deleted meanwhile counts as empty.
+fn len_of(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| len_of(&entry.unwrap().path())).sum(),
+        Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,13 +94,10 @@ async fn snapshots_are_made_by_policy_and_the_log_does_not_grow_for_ever() {
     config.snapshot.entries = 100;
     config.snapshot.kept = 1;
     let node = start(config).await;
-    fill(&node, 300).await;
-    let early = len_of(&dir.path().join("log"));
-    for _ in 0..5 {
-        fill(&node, 300).await;
-    }
+    fill(&node, 1800).await;
     purged(&node, 1500).await;
-    assert!(len_of(&dir.path().join("log")) < early * 3, "six times as much was written");
+    let (log, written) = (dir.path().join("log"), 1800 * 1024);
+    until("the log is less than half of what was written", || (64 << 10..written / 2).contains(&len_of(&log))).await;
     let names: Vec<_> = std::fs::read_dir(dir.path().join("snapshots")).unwrap().collect();
     assert!(names.len() <= 2, "one kept, one being built: {names:?}");
     node.shutdown().await.unwrap();

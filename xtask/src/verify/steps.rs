@@ -163,6 +163,14 @@ pub(super) const STEPS: &[Step] = &[
         "simulated clusters under faults, 9,000 more seeds",
         Programs(&["examples/simulate --first 2000 --seeds 9000"]),
     ),
+    step(
+        Soak,
+        "simulation-tests",
+        "the simulation tests with 1,000 seeds instead of 100",
+        Tests(
+            "--locked -p unify-features -p d-engine-raft --test=it --config=env.D_ENGINE_SEEDS='1000' -- simulation::",
+        ),
+    ),
     built(
         Soak,
         "chaos-long",

@@ -104,6 +104,9 @@ pub(crate) async fn demo(arguments: Demo) -> Result<(), Failure> {
     } else {
         report.print_table()
     }
+    if cfg!(debug_assertions) {
+        print_error("This is a debug build. For release figures, run: cargo run --release -p d-engine-cli -- demo");
+    }
     let written = arguments.report.as_ref().map_or(Ok(()), |path| report.write_page(path));
     if let Some(kept) = &report.kept {
         kept.how_to_go_on().iter().for_each(print_error);
