@@ -105,11 +105,13 @@ pub(crate) fn unseal<'a>(bytes: &'a [u8], subject: &'static str, known: u8) -> R
     let sum = reader.u32()?;
     let found = checksum(&[reader.rest()]);
     if found != sum {
-        return Err(Error::corrupt(format!("{subject}: checksum {found:08x}, expected {sum:08x}")));
+        return Err(Error::corrupt(format!("{subject}: checksum mismatch: expected {sum:08x}, found {found:08x}")));
     }
     let version = reader.u8()?;
     if version != known {
-        return Err(Error::unsupported(format!("{subject} version {version}; this build reads version {known}")));
+        return Err(Error::unsupported(format!(
+            "{subject} version {version}; this build supports only version {known}"
+        )));
     }
     Ok(reader)
 }

@@ -151,11 +151,13 @@ impl Entry {
         }
         let found = checksum(&[&bytes[4..]]);
         if found != sum {
-            return Err(Error::corrupt(format!("entry {term}.{index}: checksum {found:08x}, expected {sum:08x}")));
+            return Err(Error::corrupt(format!(
+                "entry {term}.{index}: checksum mismatch: expected {sum:08x}, found {found:08x}"
+            )));
         }
         if version != ENTRY_VERSION || flags != 0 {
             return Err(Error::unsupported(format!(
-                "entry version {version} with flags {flags:04x}; this build reads version {ENTRY_VERSION}"
+                "entry version {version} with flags {flags:04x}; this build supports only version {ENTRY_VERSION}"
             )));
         }
         let kind = EntryKind::from_byte(kind)?;
@@ -179,7 +181,7 @@ impl EntryKind {
             0 => Ok(Self::Command),
             1 => Ok(Self::Noop),
             2 => Ok(Self::Membership),
-            other => Err(Error::unsupported(format!("entry kind {other}; a newer version wrote it"))),
+            other => Err(Error::unsupported(format!("unknown entry kind {other}; it was written by a newer version"))),
         }
     }
 }

@@ -35,7 +35,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Data that was durable is corrupt. The store is left unmodified, to preserve the evidence.
-    #[error("damaged data{} at {place}", .indexes.as_ref().map(|r| format!(", entries {}..={},", r.start(), r.end())).unwrap_or_default())]
+    #[error("damaged data{} at {place}", .indexes.as_ref().map(|r| format!(" in entries {}..={}", r.start(), r.end())).unwrap_or_default())]
     Corrupt {
         /// File, offset and what did not match.
         place: String,
@@ -56,7 +56,7 @@ pub enum Error {
     },
     /// A batch does not continue the log: it leaves a gap, overlaps the log, or has indexes that do not increase. Nothing
     /// changed.
-    #[error("the batch does not continue the log: expected index {expected}, found {found}")]
+    #[error("the batch is not contiguous with the log: expected index {expected}, found {found}")]
     NotContiguous {
         /// The index that would have continued the log.
         expected: u64,
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn the_entries_that_are_damaged_come_before_where_and_what_to_do() {
         let error = Error::Corrupt { place: "f offset 7: no batch; leave it".into(), indexes: Some(3..=9) };
-        assert_eq!(error.to_string(), "damaged data, entries 3..=9, at f offset 7: no batch; leave it");
+        assert_eq!(error.to_string(), "damaged data in entries 3..=9 at f offset 7: no batch; leave it");
         assert_eq!(Error::corrupt("f").to_string(), "damaged data at f");
     }
 

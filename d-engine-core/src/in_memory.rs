@@ -149,7 +149,7 @@ impl<S: InMemoryState> Replica<S> {
 
     fn apply(&mut self, chunk: &[Entry]) -> Result<Vec<ApplyResult>> {
         if !chunk.is_sorted_by(|one, next| one.index < next.index) {
-            return Err(Error::invalid("the indexes in a chunk must increase"));
+            return Err(Error::invalid("the indexes in a chunk must be strictly increasing"));
         }
         self.sound()?;
         let (mut applied, mut commands) = (self.applied, self.commands);
@@ -218,7 +218,7 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
         if saved.header.last_included != last_included {
             let found = saved.header.last_included;
             return Err(Error::invalid(format!(
-                "a snapshot at entry {last_included} was requested, but the last applied entry is {found}"
+                "cannot create a snapshot at entry {last_included}: the last applied entry is {found}"
             )));
         }
         Box::new(saved).write(&dir)
@@ -317,14 +317,14 @@ impl Saved {
         for number in 0_u64.. {
             let Some((key, piece)) = reader.next_record()? else { break };
             if key[..] != number.to_be_bytes() {
-                return Err(corrupt("it was created by a different kind of state machine".into()));
+                return Err(corrupt("the snapshot was created by a different kind of state machine".into()));
             }
             state.extend_from_slice(&piece);
         }
         let header = reader.header();
         if header.last_included != metadata.last_included {
             return Err(corrupt(format!(
-                "it contains the state at entry {}, which does not match its metadata",
+                "the file contains the state at entry {}, which does not match the snapshot metadata",
                 header.last_included
             )));
         }

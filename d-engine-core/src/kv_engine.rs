@@ -51,7 +51,7 @@ impl<S: KvStore> KvStorageEngine<S> {
         let found = store.get(ENDS)?;
         if found.is_none() && !store.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty() {
             return Err(Error::corrupt(
-                "key-value store: it contains keys but no log metadata; the log requires a store of its own",
+                "key-value store: found keys but no log metadata; the log requires a dedicated store",
             ));
         }
         let ends = found.as_deref().map_or(Ok(Ends::default()), Ends::decode)?;
@@ -100,7 +100,7 @@ impl Ends {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self> {
-        let mut reader = unseal(bytes, "ends of the log", ENDS_VERSION)?;
+        let mut reader = unseal(bytes, "log bounds", ENDS_VERSION)?;
         let purged = LogId::new(reader.u64()?, reader.u64()?);
         let ends = Self { purged, last: reader.u64()? };
         reader.finish()?;
@@ -218,7 +218,7 @@ impl<S: KvStore> KvLog<S> {
         while next <= last {
             let page = self.scan(&(next..=last))?;
             if page.is_empty() {
-                return Err(damaged(next, "it is missing"));
+                return Err(damaged(next, "the entry is missing"));
             }
             for (_, encoded) in page {
                 let entry = decode(next, encoded)?;
@@ -250,7 +250,7 @@ fn damaged(index: u64, what: &str) -> Error {
 fn decode(index: u64, encoded: Bytes) -> Result<Entry> {
     match Entry::decode(encoded) {
         Ok(entry) if entry.index == index => Ok(entry),
-        Ok(entry) => Err(damaged(index, &format!("found entry {} in its place", entry.id()))),
+        Ok(entry) => Err(damaged(index, &format!("found entry {} instead", entry.id()))),
         Err(newer @ Error::Unsupported { .. }) => Err(newer),
         Err(error) => Err(damaged(index, &error.to_string())),
     }

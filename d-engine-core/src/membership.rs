@@ -149,7 +149,7 @@ impl Membership {
         }
         reader.finish()?;
         if members.windows(2).any(|pair| pair[0].node >= pair[1].node) {
-            return Err(Error::corrupt("membership: members are not in order of node id"));
+            return Err(Error::corrupt("membership: members are not sorted by node id"));
         }
         Ok(Self { cluster, members, settings })
     }
@@ -165,7 +165,7 @@ fn decode_member(reader: &mut Reader<'_>) -> Result<Member> {
         3 => MemberKind::Leaving,
         4 => MemberKind::Demoting,
         other => {
-            return Err(Error::unsupported(format!("member kind {other}; a newer version wrote it")));
+            return Err(Error::unsupported(format!("unknown member kind {other}; it was written by a newer version")));
         }
     };
     let address = std::str::from_utf8(reader.bytes()?)

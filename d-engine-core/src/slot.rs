@@ -120,9 +120,7 @@ pub fn load(tag: [u8; 4], file: &[u8]) -> Result<Slot> {
     }
     match newest {
         Some((generation, slot)) => Ok(Slot { generation, payload: payload(tag, slot)? }),
-        None => {
-            Err(Error::corrupt(format!("slot file '{}': none of its {SLOT_COUNT} slots is valid", tag.escape_ascii())))
-        }
+        None => Err(Error::corrupt(format!("slot file '{}': all {SLOT_COUNT} slots are invalid", tag.escape_ascii()))),
     }
 }
 
@@ -144,15 +142,15 @@ fn payload(tag: [u8; 4], slot: &[u8]) -> Result<Bytes> {
     let flags = reader.u16()?;
     if version != SLOT_VERSION || flags != 0 {
         return Err(Error::unsupported(format!(
-            "slot file '{}' has format version {version} with flags {flags:04x}; this build reads version \
-             {SLOT_VERSION}: use the build that wrote it, or a newer one",
+            "slot file '{}' has format version {version} with flags {flags:04x}, but this build supports only \
+             version {SLOT_VERSION}; use the build that wrote the file, or a newer one",
             tag.escape_ascii()
         )));
     }
     let found = reader.take(4)?;
     if found != tag {
         return Err(Error::corrupt(format!(
-            "slot file '{}': its content belongs to '{}'",
+            "slot file '{}': found a slot with the wrong tag '{}'",
             tag.escape_ascii(),
             found.escape_ascii()
         )));

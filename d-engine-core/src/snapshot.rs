@@ -91,9 +91,7 @@ impl SnapshotHeader {
 
     fn decode(bytes: &[u8; HEADER_LEN]) -> Result<Self> {
         if bytes[..8] != MAGIC {
-            return Err(Error::corrupt(
-                "snapshot header: wrong magic bytes; this is not a snapshot in d-engine's format",
-            ));
+            return Err(Error::corrupt("snapshot header: invalid magic number; the file is not a d-engine snapshot"));
         }
         let mut reader = Reader::new(&bytes[8..], "snapshot header");
         let (version, flags) = (reader.u16()?, reader.u16()?);
@@ -101,7 +99,7 @@ impl SnapshotHeader {
         expect_checksum("snapshot header", reader.u32()?, checksum(&[&bytes[..36]]))?;
         if version != VERSION || flags != 0 {
             return Err(Error::unsupported(format!(
-                "snapshot version {version} with flags {flags:04x}; this build reads version {VERSION}"
+                "snapshot version {version} with flags {flags:04x}; this build supports only version {VERSION}"
             )));
         }
         Ok(header)
@@ -203,7 +201,9 @@ fn encode_trailer(footer_at: u64) -> [u8; TRAILER_LEN] {
 /// Where the footer is.
 fn decode_trailer(bytes: &[u8; TRAILER_LEN], position: u64) -> Result<u64> {
     if bytes[12..] != END_MAGIC {
-        return Err(Error::corrupt(format!("snapshot, byte {position}: no trailer; the file is truncated or damaged")));
+        return Err(Error::corrupt(format!(
+            "snapshot, byte {position}: no trailer found; the file is truncated or corrupt"
+        )));
     }
     let mut reader = Reader::new(bytes, "snapshot trailer");
     let footer_at = reader.u64()?;
@@ -215,7 +215,7 @@ fn expect_checksum(place: &str, expected: u32, found: u32) -> Result<()> {
     if expected == found {
         return Ok(());
     }
-    Err(Error::corrupt(format!("{place}: checksum {found:08x}, expected {expected:08x}")))
+    Err(Error::corrupt(format!("{place}: checksum mismatch: expected {expected:08x}, found {found:08x}")))
 }
 
 fn read_array<const N: usize>(input: &mut impl Read, position: u64) -> Result<[u8; N]> {

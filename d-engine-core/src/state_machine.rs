@@ -127,7 +127,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns the value of a key. It may be called from any thread while entries are being applied, and must never see a partly
     /// applied chunk.
     fn get(&self, _key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Err(Error::unsupported("this state machine cannot read by key (StateMachine::get)"))
+        Err(Error::unsupported("this state machine does not support reads by key (StateMachine::get)"))
     }
 
     /// Like [`get`](StateMachine::get), but without copying the value.
@@ -138,7 +138,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
     /// for one disk read.
     fn read_at(&self, _query: Bytes) -> Result<(Bytes, LogId), Error> {
-        Err(Error::unsupported("this state machine does not handle queries (StateMachine::read_at)"))
+        Err(Error::unsupported("this state machine does not support queries (StateMachine::read_at)"))
     }
 
     /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.

@@ -191,7 +191,7 @@ impl LogSummary {
         }
         if entry.term < self.last.term {
             return Err(Error::Corrupt {
-                place: format!("log: entry {} follows an entry of term {}", entry.id(), self.last.term),
+                place: format!("log: entry {} cannot follow an entry from term {}", entry.id(), self.last.term),
                 indexes: Some(entry.index..=entry.index),
             });
         }

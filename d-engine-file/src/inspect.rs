@@ -102,7 +102,7 @@ pub fn inspect(dir: impl AsRef<Path>) -> Result<Inspection> {
     if ![HARD_STATE, LOG_STATE, WAL].iter().any(|known| names.iter().any(|name| name == known)) {
         let dir = paths.dir.display();
         return Err(Error::invalid(format!(
-            "{dir} does not contain a file engine log: neither {LOG_STATE} nor {WAL} exists"
+            "{dir} does not contain a log written by the file engine: neither {LOG_STATE} nor {WAL} exists"
         )));
     }
     let _lock = match paths.disk.try_lock(&paths.file(LOCK)).map_err(|error| paths.reading(error))? {

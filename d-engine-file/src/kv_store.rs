@@ -239,7 +239,7 @@ fn name_damage(path: &Path, error: Error) -> Error {
     let path = path.display();
     match error {
         Error::Corrupt { place, indexes } => {
-            let advice = "move the file out of the directory, and the node will rebuild its state from its log";
+            let advice = "move the file out of the directory so that the node rebuilds its state from the log";
             Error::Corrupt { place: format!("{path}: {place}; {advice}"), indexes }
         }
         Error::Unsupported { what } => Error::unsupported(format!("{path}: {what}")),

@@ -44,10 +44,10 @@ use vfs::{OsDisk, Vfs, VfsLock};
 
 /// The advice in errors about a damaged directory. An older copy of it is no remedy: a node that has forgotten what it
 /// acknowledged or whom it voted for makes the cluster lose writes.
-const RECOVERY: &str = "no files were changed, and the cluster keeps running without this node as long as it has a \
-    quorum; never put an older copy back, because it may lack entries that this node acknowledged or \
-    votes that it cast. Replace the member with one that has an empty data directory \
-    (`d-engine member replace`)";
+const RECOVERY: &str = "no files were changed. The cluster keeps running without this node as long as a quorum \
+    remains. Replace this member with a node that has an empty data directory (`d-engine member replace`); \
+    never put an older copy back, because the copy may be missing entries that this node \
+    acknowledged or votes that it cast";
 
 const LOCK: &str = "LOCK";
 const HARD_STATE: &str = "hard_state";
@@ -182,7 +182,7 @@ impl Paths {
     fn error(&self, doing: &str, error: std::io::Error) -> Error {
         Error::refused(
             format!(
-                "{doing} the data directory {} (it must be a directory that this user can write to)",
+                "{doing} the data directory {} (the path must be a directory that the current user can write to)",
                 self.dir.display()
             ),
             error,
@@ -230,8 +230,8 @@ impl Paths {
 /// The error of a file that was removed while the node writes to it.
 fn removed(path: &Path) -> Error {
     let doing = format!(
-        "writing to {}, which was deleted while the node was running; its contents will be lost when the \
-         process exits, so replace the member with one that has an empty data directory \
+        "writing to {}, which was deleted while the node was running; the file's contents will be lost \
+         when the process exits, so replace this member with a node that has an empty data directory \
          (`d-engine member replace`)",
         path.display()
     );

@@ -104,7 +104,7 @@ impl Access {
             AccessChange::Enable { user } => self.enable(user).map(|()| false),
             AccessChange::Role { role, change } => self.change_role(role, change).map(|()| false),
             _ => {
-                let what = "this state machine does not implement the access control change";
+                let what = "this state machine does not implement the requested access control change";
                 Err(Error::unsupported(what).into())
             }
         }
@@ -181,7 +181,7 @@ impl Access {
         if user.name.as_bytes() != name {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
-                "{SUBJECT}: the record stored for user {name} belongs to {}",
+                "{SUBJECT}: the record stored for user {name} contains the name {}",
                 user.name
             )));
         }
@@ -234,14 +234,16 @@ fn decode(bytes: &[u8]) -> Result<bool> {
     let mut reader = Reader::new(bytes, SUBJECT);
     let version = reader.u8()?;
     if version != VERSION {
-        return Err(Error::unsupported(format!("{SUBJECT}, version {version}; this build reads version {VERSION}")));
+        return Err(Error::unsupported(format!(
+            "{SUBJECT}, version {version}; this build supports only version {VERSION}"
+        )));
     }
     let is_on = reader.u8()?;
     reader.finish()?;
     match is_on {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(Error::unsupported(format!("{SUBJECT}: mode {other}; a newer version wrote it"))),
+        other => Err(Error::unsupported(format!("{SUBJECT}: unknown mode {other}; it was written by a newer version"))),
     }
 }
 

@@ -100,7 +100,7 @@ fn decode<'a>(chunk: &'a [Entry], last_applied: LogId, overlay: &mut Overlay<'_>
     for entry in chunk {
         if entry.index <= before {
             return Err(Error::invalid(format!(
-                "entry {} follows index {before} in a chunk; indexes must increase",
+                "entry {} follows index {before} in a chunk; indexes must be strictly increasing",
                 entry.id()
             )));
         }
@@ -181,7 +181,9 @@ fn run_in_session(
         Ok(Admission::Known(response)) => Ok(response),
         Ok(Admission::Stored) => store.get(&result_key(header.session, header.sequence))?.ok_or_else(|| {
             let SessionHeader { session, sequence, .. } = header;
-            Error::corrupt(format!("key-value state: result {sequence} of session {session} is missing"))
+            Error::corrupt(format!(
+                "key-value state: the result for sequence number {sequence} of session {session} is missing"
+            ))
         }),
         Ok(Admission::Fresh) => {
             let response = outcomes.encode(&run(work, index, overlay, tables)?);

@@ -85,8 +85,8 @@ impl Bookkeeping {
         let unopened = book == Self::default();
         if unopened && !view.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty() {
             return Err(Error::invalid(
-                "the store contains data that does not belong to a key-value state machine; give the state \
-                 machine a store of its own",
+                "the store contains data that was not written by a key-value state machine; the state machine \
+                 requires a dedicated store",
             ));
         }
         Ok(book)
@@ -115,7 +115,7 @@ impl Bookkeeping {
         let version = reader.u8()?;
         if version != VERSION {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build reads version {VERSION}"
+                "{SUBJECT}, version {version}; this build supports only version {VERSION}"
             )));
         }
         let last_applied = LogId::new(reader.u64()?, reader.u64()?);

@@ -55,7 +55,7 @@ impl Lease {
         let version = reader.u8()?;
         if !(1..=VERSION).contains(&version) {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build reads versions 1 to {VERSION}"
+                "{SUBJECT}, version {version}; this build supports versions 1 to {VERSION}"
             )));
         }
         let (ttl_ms, remaining_ms, renewals) = (reader.u64()?, reader.u64()?, reader.u64()?);
@@ -64,7 +64,9 @@ impl Lease {
         let flags = reader.u8()?;
         reader.finish()?;
         if flags & !OWNED != 0 {
-            return Err(Error::unsupported(format!("{SUBJECT} with flags {flags:#04x}; a newer version wrote it")));
+            return Err(Error::unsupported(format!(
+                "{SUBJECT} with flags {flags:#04x}; it was written by a newer version"
+            )));
         }
         Ok(Self { ttl_ms, remaining_ms, renewals, began, owned: flags & OWNED != 0, keys: 0 })
     }

@@ -346,7 +346,7 @@ impl StateMachine for KvStateMachine {
             let book = Bookkeeping::load(view)?;
             if book.last_applied != last_included {
                 return Err(Error::invalid(format!(
-                    "a snapshot at entry {last_included} was requested, but the last applied entry is {}",
+                    "cannot create a snapshot at entry {last_included}: the last applied entry is {}",
                     book.last_applied
                 )));
             }

@@ -254,7 +254,7 @@ impl<'a> Overlay<'a> {
         while let Some((key, _)) = scan.next_pair()? {
             let Some(Place::Leased { key, .. }) = Place::of(&key) else {
                 return Err(Error::corrupt(format!(
-                    "key-value state: unexpected key {} in the index of a lease's keys",
+                    "key-value state: unexpected key {} in the lease index",
                     key.escape_ascii()
                 )));
             };

@@ -65,7 +65,7 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery) -> 
             Ok(KvAnswer::Advertised { urls: view.get(&advertised_key(*node))?.unwrap_or_default() })
         }
         KvQuery::Access => access(view, revision),
-        _ => Err(Error::unsupported("this state machine does not implement the query")),
+        _ => Err(Error::unsupported("this state machine does not implement the requested query")),
     }
 }
 

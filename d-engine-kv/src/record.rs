@@ -40,7 +40,10 @@ impl Record {
     /// They lie side by side: a look at the key brings the record's numbers into the cache.
     fn new(key: &[u8], numbers: [u64; 4], value: &[u8], buffer: &mut RecordBuffer) -> (Bytes, Self) {
         let [create_revision, mod_revision, version, lease] = numbers;
-        debug_assert!(create_revision <= mod_revision, "a key is created before it is changed");
+        debug_assert!(
+            create_revision <= mod_revision,
+            "a key's creation revision must not be later than its modification revision"
+        );
         let mut header = [0; 1 + 4 * LONGEST_VARINT];
         header[0] = VERSION;
         let mut value_at = 1;
@@ -78,7 +81,9 @@ impl Record {
         match bytes.first() {
             Some(&VERSION) => {}
             Some(&newer) => {
-                return Err(Error::unsupported(format!("record version {newer}; this build reads version {VERSION}")));
+                return Err(Error::unsupported(format!(
+                    "record version {newer}; this build supports only version {VERSION}"
+                )));
             }
             None => return Err(damaged()),
         }

@@ -169,7 +169,7 @@ impl Run<'_, '_> {
                 kept_outcome(current, Some(*kept))
             }
             _ => {
-                return Err(Error::unsupported("this state machine does not implement the command").into());
+                return Err(Error::unsupported("this state machine does not implement the requested command").into());
             }
         })
     }
@@ -284,7 +284,7 @@ impl Run<'_, '_> {
                 Planned::Txn { succeeded, operations: self.plan_all(operations, prev_bytes)? }
             }
             _ => {
-                let what = "this state machine does not implement the operation";
+                let what = "this state machine does not implement the requested operation";
                 return Err(Error::unsupported(what).into());
             }
         })
@@ -344,7 +344,7 @@ impl Run<'_, '_> {
                 leases.grant(0, Granted { ttl_ms, owned: true, index: self.index }, &mut settings.next_lease)?
             }
             _ => {
-                let what = "this state machine does not implement the lease option";
+                let what = "this state machine does not implement the requested lease option";
                 return Err(Error::unsupported(what).into());
             }
         };
@@ -401,7 +401,7 @@ fn holds(test: &KvTest, record: Option<&Record>) -> Result<bool> {
         KvTest::Lease(relation, lease) => relation.holds(&number(|record| record.lease), lease),
         KvTest::Exists(exists) => record.is_some() == *exists,
         _ => {
-            let what = "this state machine does not implement the comparison";
+            let what = "this state machine does not implement the requested comparison";
             return Err(Error::unsupported(what));
         }
     })

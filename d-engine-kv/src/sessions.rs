@@ -165,7 +165,7 @@ impl Sessions {
         (session.lowest, session.used, session.ordered) = (lowest, used, used);
         for (sequence, response) in short {
             if !session.done.insert(sequence, Kept::of(response)) {
-                return Err(Error::corrupt(format!("{SUBJECT} {id}: two results for sequence number {sequence}")));
+                return Err(Error::corrupt(format!("{SUBJECT} {id}: duplicate result for sequence number {sequence}")));
             }
         }
         self.by_use.insert((used, id));
@@ -244,7 +244,7 @@ fn decode(bytes: &[u8]) -> Result<Stored<'_>> {
     let version = reader.u8()?;
     if !(1..=VERSION).contains(&version) {
         return Err(Error::unsupported(format!(
-            "{SUBJECT}, version {version}; this build reads versions 1 to {VERSION}"
+            "{SUBJECT}, version {version}; this build supports versions 1 to {VERSION}"
         )));
     }
     let (lowest, used) = (reader.u64()?, reader.u64()?);

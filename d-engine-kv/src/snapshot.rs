@@ -101,7 +101,10 @@ impl Verified {
         let file = File::open(path).map_err(opening)?;
         let len = file.metadata().map_err(opening)?.len();
         if len != metadata.size {
-            return Err(Error::corrupt(format!("snapshot {shown}: {len} bytes, expected {}", metadata.size)));
+            return Err(Error::corrupt(format!(
+                "snapshot {shown}: the file is {len} bytes long, expected {}",
+                metadata.size
+            )));
         }
         let mut input = ChecksumReader { input: file, digest: Sha256::new() };
         let mut reader = SnapshotReader::new(&mut input)?;
@@ -116,7 +119,7 @@ impl Verified {
         }
         if header.last_included != metadata.last_included {
             return Err(Error::invalid(format!(
-                "snapshot {shown} contains the state at entry {}, but its metadata says {}",
+                "snapshot {shown} contains the state at entry {}, but its metadata specifies entry {}",
                 header.last_included, metadata.last_included
             )));
         }
@@ -193,7 +196,7 @@ impl Content {
         if counted.eq(self.leased.iter().map(|(id, keys)| (*id, *keys))) {
             return Ok(());
         }
-        Err(Error::corrupt("key-value snapshot: its keys and leases are inconsistent"))
+        Err(Error::corrupt("key-value snapshot: the keys and leases are inconsistent"))
     }
 }
 
@@ -265,7 +268,7 @@ impl SnapshotView for HeldView {
 
     fn write(mut self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error> {
         let (Some(order), Some(thread)) = (self.order.take(), self.thread.take()) else {
-            unreachable!("both are there until write or drop, and each of them ends the view");
+            unreachable!("the snapshot view was used after it was written or dropped");
         };
         // A thread that has died answers through join.
         let _ = order.send(dir.to_path_buf());

@@ -77,7 +77,7 @@ impl Settings {
         let version = reader.u8()?;
         if ![VERSION, WITH_HISTORY].contains(&version) {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build reads versions {VERSION} and {WITH_HISTORY}"
+                "{SUBJECT}, version {version}; this build supports versions {VERSION} and {WITH_HISTORY}"
             )));
         }
         let mut settings = Self { session_limit: reader.u32()?, next_lease: reader.u64()?, history: None };
@@ -139,7 +139,9 @@ impl Tables {
             }
             Some(Place::User | Place::Version | Place::Revision(_)) | None => {
                 let key = key.escape_ascii();
-                return Err(Error::unsupported(format!("unknown key {key} in the store; a newer version wrote it")));
+                return Err(Error::unsupported(format!(
+                    "unknown key {key} in the store; it was written by a newer version"
+                )));
             }
         }
         Ok(())

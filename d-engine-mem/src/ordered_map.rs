@@ -69,7 +69,7 @@ impl OrderedMap {
         for pair in sorted {
             let (key, value) = pair?;
             if filling.last().is_some_and(|(before, _)| *before >= key) {
-                return Err(Error::invalid(format!("record {len} of a sorted load is out of key order")));
+                return Err(Error::invalid(format!("bulk load record {len} is not in ascending key order")));
             }
             if filling.len() == CHUNK_FILL {
                 chunks.push(chunk_of(&filling, &hashing));

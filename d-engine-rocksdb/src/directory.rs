@@ -165,7 +165,7 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
         return Ok(true);
     }
     Err(Error::unsupported(format!(
-        "{} says \"{}\", but this build expects \"{}\"",
+        "{} contains \"{}\", but this build expects \"{}\"",
         path.display(),
         String::from_utf8_lossy(&found).trim(),
         expected.trim()

@@ -208,7 +208,7 @@ fn read_pointer(dir: &Path) -> Result<u64> {
     let number = found.get(..16).and_then(|digits| u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
     match number.filter(|number| pointer(*number).as_bytes() == found) {
         Some(number) => Ok(number),
-        None => Err(Error::corrupt(format!("{}: its checksum does not match", path.display()))),
+        None => Err(Error::corrupt(format!("{}: checksum mismatch", path.display()))),
     }
 }
 

@@ -82,7 +82,7 @@ pub(crate) fn cut_torn_tail(dir: &Path) -> Result<()> {
         let is_proven = |evidence: Evidence| evidence.durable >= next.max(evidence.base + 1);
         if proof.any(is_proven) || follows(&files[number + 1..])? {
             let (place, bad) = (path.display(), torn.bad);
-            let what = "a record is damaged or missing, although later records show that it was durable";
+            let what = "a record is corrupt or missing, although later records show that it was synced to disk";
             return Err(Error::corrupt(format!(
                 "{place} offset {bad}: {what}; remove this node and add it again with an empty data directory"
             )));
@@ -109,8 +109,8 @@ pub(crate) fn check_beginning(dir: &Path, in_files: u64) -> Result<()> {
     let says = Fragment::read(&bytes, 0).and_then(BatchHead::read).and_then(|batch| batch.says);
     match says {
         Some(Evidence { base, .. }) if base > in_files => Err(Error::corrupt(format!(
-            "{} follows write {base}, but the earlier files end at write {in_files}; remove this node and add \
-             it again with an empty data directory",
+            "{} starts after write {base}, but the earlier files end at write {in_files}; remove this node \
+             and add it again with an empty data directory",
             path.display()
         ))),
         _ => Ok(()),

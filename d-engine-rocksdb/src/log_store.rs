@@ -64,16 +64,16 @@ impl State {
 
     /// Without the last index, which the entries tell.
     fn decode(bytes: &[u8]) -> Result<Self> {
-        let mut reader = Reader::new(bytes, "state of the log");
+        let mut reader = Reader::new(bytes, "log state");
         let sum = reader.u32()?;
         let found = checksum(&[reader.rest()]);
         if sum != found {
-            return Err(Error::corrupt(format!("state of the log: checksum {found:08x}, expected {sum:08x}")));
+            return Err(Error::corrupt(format!("log state: checksum mismatch: expected {sum:08x}, found {found:08x}")));
         }
         let version = reader.u8()?;
         if version != STATE_VERSION {
             return Err(Error::unsupported(format!(
-                "the log state has version {version}; this build reads version {STATE_VERSION}"
+                "the log state has version {version}; this build supports only version {STATE_VERSION}"
             )));
         }
         let (term, index) = (reader.u64()?, reader.u64()?);
@@ -217,7 +217,7 @@ impl RocksLogStore {
             }
             let entry = self.decode(index, here)?;
             if let Some(before) = entries.last().filter(|before| before.term > entry.term) {
-                let place = format!("entry {} follows entry {}, which has a later term", entry.id(), before.id());
+                let place = format!("entry {} follows entry {}, which has a higher term", entry.id(), before.id());
                 return Err(self.corrupt(index, &place));
             }
             bytes += entry.encoded_len();
@@ -262,13 +262,13 @@ fn iterate(database: &LogDatabase, from: u64, to: u64) -> Result<DBRawIterator<'
 /// The state as stored, with the last index.
 fn open_state(database: &LogDatabase) -> Result<State> {
     let stored = database.db().get_pinned_cf(database.meta()?, STATE);
-    let stored = database.failures().read("reading the state of the log", stored)?;
+    let stored = database.failures().read("reading the log state", stored)?;
     let mut state = stored.map(|bytes| State::decode(&bytes)).transpose()?.unwrap_or_default();
     let begin = state.purged.index + 1;
     let mut live = iterate(database, begin, u64::MAX)?;
     live.seek_to_first();
     let first = live.key().map(<[u8]>::to_vec);
-    database.failures().read("looking for the first entry", live.status())?;
+    database.failures().read("seeking to the first entry", live.status())?;
     let Some(first) = first else { return Ok(state) };
     if first != key(begin) {
         let place = database.failures().damage("the first entry of the log is missing");
@@ -276,8 +276,8 @@ fn open_state(database: &LogDatabase) -> Result<State> {
     }
     live.seek_to_last();
     let last = live.key().and_then(|key| key.try_into().ok()).map(u64::from_be_bytes);
-    database.failures().read("looking for the last entry", live.status())?;
-    let missing = || Error::corrupt(database.failures().damage("the key of the last entry is not an index"));
+    database.failures().read("seeking to the last entry", live.status())?;
+    let missing = || Error::corrupt(database.failures().damage("the key of the last entry is not a valid log index"));
     state.last = last.ok_or_else(missing)?;
     Ok(state)
 }

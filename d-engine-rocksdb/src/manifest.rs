@@ -52,11 +52,11 @@ impl Manifest {
         let synced = synced_length(dir, &path);
         let sound = unsound.map_or(bytes.len(), |unsound| unsound.record) as u64;
         let what = if synced.is_some_and(|synced| sound < synced) {
-            "a record that was synced is damaged or missing"
+            "a previously synced record is corrupt or missing"
         } else if unsound.is_some_and(|unsound| has_changed_length(&bytes, unsound.bad)) {
-            "the length of a record is damaged"
+            "a record has a corrupt length field"
         } else if synced.is_none() && unsound.is_some_and(|unsound| goes_on(&bytes, unsound.bad)) {
-            "a record is damaged, but intact records follow it"
+            "found a corrupt record followed by valid records"
         } else {
             // Without a note a bad last record is left to RocksDB.
             let torn = unsound.and(synced).map(|_| sound);

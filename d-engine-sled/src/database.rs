@@ -279,7 +279,7 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
     if found != content.format() {
         let (found, expected) = (found.trim(), content.format());
         return Err(Error::unsupported(format!(
-            "{} says \"{found}\", but this build expects \"{}\"",
+            "{} contains \"{found}\", but this build expects \"{}\"",
             path.display(),
             expected.trim()
         )));
@@ -301,7 +301,7 @@ fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
         Err(panic) => {
             let said = panic.downcast_ref::<String>().map(String::as_str);
             let said = said.or(panic.downcast_ref::<&str>().copied()).unwrap_or("nothing");
-            Err(Error::corrupt(format!("{}: sled panicked while opening it: {said}", dir.display())))
+            Err(Error::corrupt(format!("{}: sled panicked while opening the database: {said}", dir.display())))
         }
     }
 }

@@ -63,16 +63,16 @@ impl State {
 
     /// Without the last index, which the entries tell.
     fn decode(bytes: &[u8]) -> Result<Self> {
-        let mut reader = Reader::new(bytes, "state of the log");
+        let mut reader = Reader::new(bytes, "log state");
         let sum = reader.u32()?;
         let found = checksum(&[reader.rest()]);
         if sum != found {
-            return Err(Error::corrupt(format!("state of the log: checksum {found:08x}, expected {sum:08x}")));
+            return Err(Error::corrupt(format!("log state: checksum mismatch: expected {sum:08x}, found {found:08x}")));
         }
         let version = reader.u8()?;
         if version != STATE_VERSION {
             return Err(Error::unsupported(format!(
-                "the log state has version {version}; this build reads version {STATE_VERSION}"
+                "the log state has version {version}; this build supports only version {STATE_VERSION}"
             )));
         }
         let (epoch, term, index) = (reader.u64()?, reader.u64()?, reader.u64()?);
@@ -163,7 +163,7 @@ impl SledLogStore {
             let mut batch = Batch::default();
             let mut count = 0;
             for item in self.log.range(&[ENTRY][..]..&begin[..]).take(REMOVED_AT_ONCE) {
-                batch.remove(item.map_err(|error| self.database.error("looking for purged entries", error))?.0);
+                batch.remove(item.map_err(|error| self.database.error("scanning for purged entries", error))?.0);
                 count += 1;
             }
             if count == 0 {
@@ -213,7 +213,7 @@ impl SledLogStore {
 
 /// The state as stored, with the last index.
 fn open_state(log: &Tree, database: &Database) -> Result<State> {
-    let reading = |error| database.error("reading the state of the log", error);
+    let reading = |error| database.error("reading the log state", error);
     let stored = log.get(STATE).map_err(reading)?;
     let mut state = stored.map(|bytes| State::decode(&bytes)).transpose()?.unwrap_or_default();
     let mut live = log.range(state.key(state.purged.index + 1)..=state.key(u64::MAX));

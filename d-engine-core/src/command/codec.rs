@@ -292,8 +292,7 @@ impl Field for [u8; 32] {
 }
 
 fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    let len =
-        u32::try_from(bytes.len()).expect("fields are far below 4 GiB: commands are checked before they are sent");
+    let len = u32::try_from(bytes.len()).expect("cannot encode a field of 4 GiB or more");
     len.encode_into(out);
     out.extend_from_slice(bytes);
 }
@@ -361,7 +360,7 @@ impl<T: Item> Field for Vec<T> {
     }
 
     fn encode_into(&self, out: &mut Vec<u8>) {
-        u32::try_from(self.len()).expect("a list of a command or answer is far below 4 G items").encode_into(out);
+        u32::try_from(self.len()).expect("cannot encode a list with more than u32::MAX items").encode_into(out);
         self.iter().for_each(|item| item.encode_into(out));
     }
 

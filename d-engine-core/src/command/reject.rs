@@ -36,7 +36,10 @@ pub enum KvReject {
     },
     /// A transaction has more than [`MAX_TXN_OPS`](super::MAX_TXN_OPS) comparisons, or more than that many operations in one
     /// branch.
-    #[error("the transaction has {len} comparisons or operations in one list; the maximum is {limit}")]
+    #[error(
+        "the transaction has too many comparisons, or too many operations in one branch: found {len}, but \
+         the maximum is {limit}"
+    )]
     TxnTooLarge {
         /// Its length.
         len: u64,
@@ -44,13 +47,13 @@ pub enum KvReject {
         limit: u64,
     },
     /// A transaction would write a key twice.
-    #[error("the transaction writes a key twice: {}; use a separate transaction for each write", .key.escape_ascii())]
+    #[error("the transaction writes the same key twice: {}; use a separate transaction for each write", .key.escape_ascii())]
     DuplicateKey {
         /// The key.
         key: Bytes,
     },
     /// A put asked to keep the value or lease of a key that does not exist.
-    #[error("cannot keep the value or lease of key {}: the key does not exist", .key.escape_ascii())]
+    #[error("cannot keep the current value or lease of key {}: the key does not exist", .key.escape_ascii())]
     KeyNotFound {
         /// The key.
         key: Bytes,
@@ -62,7 +65,7 @@ pub enum KvReject {
         id: u64,
     },
     /// The requested lease id is already in use.
-    #[error("lease {id} already exists; choose another id, or pass 0 to have one assigned")]
+    #[error("lease {id} already exists; choose another id, or pass 0 to let the cluster assign one")]
     LeaseExists {
         /// The lease.
         id: u64,
@@ -84,7 +87,7 @@ pub enum KvReject {
         limit: u64,
     },
     /// The session was closed, evicted or never opened. It is no longer known whether its earlier commands were applied.
-    #[error("session {session} no longer exists; open a new one")]
+    #[error("session {session} no longer exists; open a new session")]
     SessionExpired {
         /// The session.
         session: u64,
@@ -92,8 +95,8 @@ pub enum KvReject {
     /// The command's sequence number is outside the session's window.
     #[error(
         "sequence number {sequence} is outside the session's window of {lowest} to {highest}; results \
-         below the window are no longer stored, and numbers above it require earlier results to be \
-         acknowledged first"
+         below the window have been discarded, and the window advances only when earlier results are \
+         acknowledged"
     )]
     OutOfWindow {
         /// The command's sequence number.
@@ -104,7 +107,10 @@ pub enum KvReject {
         highest: u64,
     },
     /// The previous records requested in the outcome exceed the size limit.
-    #[error("the previous records exceed {limit} bytes; do not request them, or select fewer keys")]
+    #[error(
+        "the previous records to return exceed the limit of {limit} bytes; retry without requesting \
+         previous records, or select fewer keys"
+    )]
     ResultTooLarge {
         /// The maximum total size, in bytes.
         limit: u64,

@@ -61,13 +61,16 @@ pub enum WatchEnd {
         first_revision: u64,
     },
     /// The watcher did not consume its messages fast enough.
-    #[error("the watcher consumed events too slowly; watch again from revision {next_revision}")]
+    #[error(
+        "the watch was cancelled because the watcher fell too far behind; start a new watch from revision \
+         {next_revision}"
+    )]
     Slow {
         /// The revision to resume from. Some of its changes may already have been delivered.
         next_revision: u64,
     },
     /// The node is no longer serving requests, because it stopped, failed or was removed from the cluster.
-    #[error("the node has stopped serving; watch on another node")]
+    #[error("the node has stopped serving requests; resume the watch on another node")]
     Stopped,
 }
 

@@ -47,7 +47,8 @@ impl Section {
         };
         if !is_known || reserved != 0 {
             return Err(Error::unsupported(format!(
-                "snapshot block of kind {kind} with flags {flags:02x} at byte {position}; a newer version wrote it"
+                "snapshot block of kind {kind} with flags {flags:02x} at byte {position}; it was written by a \
+                 newer version"
             )));
         }
         if flags & FLAG_LZ4 != 0 {
@@ -55,8 +56,8 @@ impl Section {
                 .map_err(|what| Error::corrupt(format!("snapshot block at byte {position}: {what}")))?;
         } else if raw_len != stored_len {
             return Err(Error::corrupt(format!(
-                "snapshot block at byte {position}: the block is uncompressed, but its stored and raw lengths \
-                 differ"
+                "snapshot block at byte {position}: the block is not compressed, but its stored length differs \
+                 from its uncompressed length"
             )));
         }
         Ok(Self { checksum: sum, kind, records, stored_len, body: body.into() })
@@ -73,18 +74,18 @@ fn decompress(stored: &[u8], raw_len: u32, records: u32) -> Result<Vec<u8>, Stri
     let limit = BLOCK_LEN_MAX - SECTION_HEADER_LEN;
     if raw_len as usize <= stored.len() || raw_len as usize > limit && records != 1 {
         return Err(format!(
-            "invalid compressed block: {records} records, {raw_len} bytes raw, {} bytes stored",
+            "invalid compressed block: {records} records, {raw_len} bytes uncompressed, {} bytes compressed",
             stored.len()
         ));
     }
     // Before so much is allocated.
     if u64::from(raw_len) > (stored.len() as u64).saturating_mul(LZ4_RATIO_MAX) {
-        return Err(format!("{} bytes of LZ4 cannot decompress to {raw_len} bytes", stored.len()));
+        return Err(format!("{} bytes of LZ4 data cannot decompress to {raw_len} bytes", stored.len()));
     }
     let mut raw = vec![0; raw_len as usize];
     match lz4_flex::block::decompress_into(stored, &mut raw) {
         Ok(len) if len == raw.len() => Ok(raw),
-        Ok(len) => Err(format!("decompressed to {len} bytes, expected {raw_len}")),
+        Ok(len) => Err(format!("the block decompressed to {len} bytes, expected {raw_len}")),
         Err(error) => Err(format!("cannot decompress LZ4 data to {raw_len} bytes: {error}")),
     }
 }

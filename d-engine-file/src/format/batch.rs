@@ -237,17 +237,17 @@ fn parse_header(bytes: &[u8]) -> d_engine_core::Result<Header> {
 /// Reads and verifies the batch at `offset`; the entries share the bytes of `segment`.
 pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, Flaw> {
     let bad = |what: &str| Flaw::Bad(what.to_owned());
-    let header = header_at(segment, offset, seed).ok_or_else(|| bad("no valid batch header"))?;
+    let header = header_at(segment, offset, seed).ok_or_else(|| bad("invalid or missing batch header"))?;
     if header.flags & !FLAG_LZ4 != 0 {
         return Err(Flaw::Unsupported(Error::unsupported(format!(
-            "a batch with flags {:04x}; a newer version wrote it",
+            "a batch with flags {:04x}; it was written by a newer version",
             header.flags
         ))));
     }
     let available = segment.len() as u64 - offset;
     let data_start = HEADER_LEN as u64 + RECORD_LEN as u64 * u64::from(header.records);
     if header.length > available || data_start > header.length {
-        return Err(bad("the batch is longer than the segment"));
+        return Err(bad("the batch extends past the end of the segment"));
     }
     let batch = segment.slice(offset as usize..(offset + header.length) as usize);
     let table = &batch[HEADER_LEN..data_start as usize];
@@ -274,7 +274,7 @@ fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, 
         let (len, sum, kind, value) = parse_record(record).map_err(|error| Flaw::Bad(error.to_string()))?;
         let end = at + len as usize;
         if end > body.len() {
-            return Err(Flaw::Bad("a record is longer than its batch".into()));
+            return Err(Flaw::Bad("a record extends past the end of its batch".into()));
         }
         let data = body.slice(at..end);
         at = end;
@@ -286,17 +286,19 @@ fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, 
             KIND_TRUNCATE_FROM if change.entries.is_empty() => change.truncate_from = Some(value),
             KIND_SEAL if header.records == 1 && d_engine_core::checksum(&[&data]) == sum => seal = Some(data),
             KIND_SEAL => {
-                return Err(Flaw::Bad("a seal has a wrong checksum or is not the only record in its batch".into()));
+                return Err(Flaw::Bad(
+                    "invalid seal record: checksum mismatch, or the batch contains other records".into(),
+                ));
             }
             other => {
                 return Err(Flaw::Unsupported(Error::unsupported(format!(
-                    "unexpected record of kind {other}; a newer version wrote it"
+                    "unknown record kind {other}; it was written by a newer version"
                 ))));
             }
         }
     }
     if at != body.len() {
-        return Err(Flaw::Bad("the records do not fill their batch".into()));
+        return Err(Flaw::Bad("the total length of the records does not match the batch length".into()));
     }
     Ok((change, seal))
 }
@@ -310,7 +312,7 @@ fn parse_record(record: &[u8]) -> d_engine_core::Result<(u32, u32, u8, u64)> {
 
 fn read_entry(data: Bytes, index: u64, term: u64, sum: u32) -> Result<Entry, Flaw> {
     if data.len() < 4 || own_checksum(&data) != sum {
-        return Err(Flaw::Bad(format!("entry {index} does not match the checksum recorded in its batch")));
+        return Err(Flaw::Bad(format!("checksum mismatch for entry {index}")));
     }
     match Entry::decode(data) {
         Ok(entry) if entry.index == index && entry.term == term => Ok(entry),

@@ -61,19 +61,19 @@ pub(crate) fn unpack(stored: &[u8], packed: Packed, seed: Option<&Seed>) -> Resu
         ));
     };
     if seed.is_some_and(|seed| seed.checksum(block) != u32::from_le_bytes(*sum)) {
-        return Err("the checksum of the compressed data does not match".into());
+        return Err("checksum mismatch in the compressed data".into());
     }
     // LZ4 makes at most 255 bytes of one: what claims more is damaged, and allocates nothing.
     if u64::from(packed.raw_len) > 255 * block.len() as u64 {
         return Err(format!(
-            "invalid raw length of {} bytes for {} bytes of compressed data",
+            "invalid uncompressed length of {} bytes for {} bytes of compressed data",
             packed.raw_len,
             block.len()
         ));
     }
     match lz4_flex::block::decompress(block, packed.raw_len as usize) {
         Ok(raw) if raw.len() == packed.raw_len as usize => Ok(raw.into()),
-        Ok(raw) => Err(format!("{} bytes after decompression, {} expected", raw.len(), packed.raw_len)),
+        Ok(raw) => Err(format!("the data decompressed to {} bytes, expected {}", raw.len(), packed.raw_len)),
         Err(error) => Err(format!("decompression failed: {error}")),
     }
 }

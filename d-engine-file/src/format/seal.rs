@@ -79,7 +79,9 @@ impl Seal {
         let mut reader = Reader::new(payload, "seal");
         let version = reader.u8()?;
         if version != VERSION {
-            return Err(Error::unsupported(format!("a seal of version {version}; this build reads version {VERSION}")));
+            return Err(Error::unsupported(format!(
+                "seal record version {version}; this build supports only version {VERSION}"
+            )));
         }
         let (sequence, end, first) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let mut runs = Vec::new();
@@ -140,12 +142,12 @@ impl Seal {
         {
             return Ok(());
         }
-        Err(Error::corrupt(format!("the seal of segment {} is inconsistent", self.sequence)))
+        Err(Error::corrupt(format!("the seal record of segment {} is inconsistent", self.sequence)))
     }
 }
 
 fn read_spans(reader: &mut Reader<'_>) -> Result<Vec<Span>> {
-    let wrong = || Error::corrupt("a seal contains an invalid entry position");
+    let wrong = || Error::corrupt("a seal record contains an invalid entry position");
     let count = reader.u32()? as usize;
     // Two bytes at least for each: a damaged count allocates nothing.
     let mut spans = Vec::with_capacity(count.min(reader.rest().len() / 2));
@@ -184,7 +186,7 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u64> {
             return Ok(value);
         }
     }
-    Err(Error::corrupt("a seal contains an unterminated varint"))
+    Err(Error::corrupt("a seal record contains an unterminated varint"))
 }
 
 #[cfg(test)]

@@ -135,19 +135,21 @@ impl SegmentHeader {
         if found != sum {
             return Err(Error::corrupt(match owner_of(page) {
                 Some((other, number)) if other != uuid => format!(
-                    "it belongs to another log: its header names segment {number} of log {other:032x}, but this is \
-                     log {uuid:032x}"
+                    "the segment belongs to another log: its header identifies it as segment {number} of log \
+                     {other:032x}, but this is log {uuid:032x}"
                 ),
-                Some((_, number)) => format!("its header belongs to segment {number} of this log"),
-                None => format!("header checksum {found:08x}, expected {sum:08x}"),
+                Some((_, number)) => format!(
+                    "the header identifies the file as segment {number} of this log, which does not match the file name"
+                ),
+                None => format!("header checksum mismatch: expected {sum:08x}, found {found:08x}"),
             }));
         }
         let version = reader.u16()?;
         let flags = reader.u16()?;
         if !(1..=WAL_VERSION).contains(&version) || flags != 0 {
             return Err(Error::unsupported(format!(
-                "segment format version {version} with flags {flags:04x}; this build reads versions 1 to \
-                 {WAL_VERSION}: use the build that wrote it, or a newer one"
+                "segment format version {version} with flags {flags:04x}; this build supports versions 1 to \
+                 {WAL_VERSION}, so use the build that wrote the segment, or a newer one"
             )));
         }
         let uuid = reader.u128()?;
@@ -174,12 +176,14 @@ impl SegmentHeader {
         }
         if header.seal_length > header.length.saturating_sub(FIRST_BATCH) || !header.seal_length.is_multiple_of(8) {
             return Err(Error::corrupt(format!(
-                "invalid seal length of {} bytes in a segment of {} bytes",
+                "invalid seal record length of {} bytes in a segment of {} bytes",
                 header.seal_length, header.length
             )));
         }
         if previous.index.checked_add(1) != Some(base) {
-            return Err(Error::corrupt(format!("base index {base} does not follow the previous id {previous}")));
+            return Err(Error::corrupt(format!(
+                "base index {base} does not immediately follow the previous entry {previous}"
+            )));
         }
         Ok(header)
     }

@@ -192,7 +192,11 @@ impl LogIndex {
     pub(crate) fn apply_seal(&mut self, seal: Seal) {
         self.truncate(seal.first);
         let Some(segment) = self.segments.back_mut() else { return };
-        debug_assert_eq!((segment.first, segment.spans.len()), (seal.first, 0), "a seal is all that its segment does");
+        debug_assert_eq!(
+            (segment.first, segment.spans.len()),
+            (seal.first, 0),
+            "a seal record must be applied to an empty segment index"
+        );
         segment.spans = seal.spans;
         segment.packs = seal.packs;
         for run in seal.runs {
@@ -212,7 +216,7 @@ impl LogIndex {
             self.truncate(from);
         }
         let Some(segment) = self.segments.back_mut() else {
-            debug_assert!(change.entries.is_empty(), "entries go into a segment");
+            debug_assert!(change.entries.is_empty(), "entries must be added to an existing segment");
             return;
         };
         let mut offset = body.offset;
@@ -223,7 +227,11 @@ impl LogIndex {
         }
         reserve(&mut segment.spans, change.entries.len());
         for entry in &change.entries {
-            debug_assert_eq!(entry.index, segment.first + segment.spans.len() as u64, "entries continue the log");
+            debug_assert_eq!(
+                entry.index,
+                segment.first + segment.spans.len() as u64,
+                "new entries must be contiguous with the log"
+            );
             let len = entry.encoded_len();
             segment.spans.push(Span { offset: offset as u32, len: len as u32 });
             offset += len as u64;

@@ -124,7 +124,7 @@ impl FileLogStore {
         let length = change.encoded_len();
         if length > batch::LENGTH_MAX {
             return Err(Error::invalid(format!(
-                "the batch is {length} bytes long; the log accepts at most {} per call",
+                "the batch is {length} bytes long; the log accepts at most {} bytes per call",
                 batch::LENGTH_MAX
             )));
         }

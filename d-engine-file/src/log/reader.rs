@@ -154,7 +154,7 @@ impl Run {
             let offset = (span.offset - start) as usize;
             let end = offset + span.len as usize;
             if end > bytes.len() {
-                return Err(self.corrupt(wal, at, "its batch is too short"));
+                return Err(self.corrupt(wal, at, "the batch that contains the entry is too short"));
             }
             let entry =
                 Entry::decode(bytes.slice(offset..end)).map_err(|error| self.corrupt(wal, at, &error.to_string()))?;

@@ -136,7 +136,7 @@ pub(crate) fn read_header(
     })?;
     if length < header.length {
         return Err(Error::corrupt(format!(
-            "{}: the file is {length} bytes long, but its header says {}; {}",
+            "{}: the file is {length} bytes long, but its header specifies {}; {}",
             path.display(),
             header.length,
             crate::RECOVERY
@@ -170,8 +170,10 @@ impl Scan<'_> {
         if last == previous && last_term.is_none_or(|last_term| last_term == term) {
             return Ok(());
         }
-        let why =
-            format!("the segment follows entry {}, but the previous segments end at {last}", self.header.previous);
+        let why = format!(
+            "the segment starts after entry {}, but the previous segments end at index {last}",
+            self.header.previous
+        );
         Err(self.corrupt(0, &why, last + 1, previous))
     }
 
@@ -188,7 +190,7 @@ impl Scan<'_> {
         let corrupt = |why: &str| self.corrupt(FIRST_BATCH, why, first, last);
         let bytes = self.load(file, self.header.first_batch())?;
         let batch = self.next_batch(&bytes, FIRST_BATCH)?.map_err(|(_, why)| corrupt(&why))?;
-        let payload = batch.seal.ok_or_else(|| corrupt("expected a seal, found a batch of entries"))?;
+        let payload = batch.seal.ok_or_else(|| corrupt("expected a seal record, found a batch of entries"))?;
         let seal = match Seal::decode(&payload) {
             Err(Error::Corrupt { place, .. }) => return Err(corrupt(&place)),
             decoded => decoded?,
@@ -197,7 +199,7 @@ impl Scan<'_> {
         if batch.end != bytes.len() as u64
             || (seal.sequence, seal.end, next) != (sealed, self.header.previous_end, self.header.previous.index + 1)
         {
-            return Err(corrupt("the seal does not match the previous segment"));
+            return Err(corrupt("the seal record does not match the previous segment"));
         }
         Ok(seal)
     }
@@ -205,8 +207,10 @@ impl Scan<'_> {
     /// Takes a segment as its seal describes it; reads its membership entries behind the boundary `purged`.
     fn sealed_segment(&self, index: &mut LogIndex, seal: Seal, purged: LogId) -> Result<()> {
         if seal.first > index.next_index() || seal.end > self.header.length {
-            let why =
-                format!("the segment's seal has an invalid range: first entry {}, end offset {}", seal.first, seal.end);
+            let why = format!(
+                "the segment's seal record has an invalid range: first entry {}, end offset {}",
+                seal.first, seal.end
+            );
             return Err(self.corrupt(0, &why, index.next_index(), seal.first));
         }
         let memberships = seal.memberships.clone();
@@ -228,7 +232,8 @@ impl Scan<'_> {
     ) -> Result<()> {
         let end = next.previous_end;
         if end < FIRST_BATCH || end > self.header.length {
-            let why = format!("the next segment records an invalid end offset of {end} for this one");
+            let why =
+                format!("the header of the next segment specifies an invalid end offset of {end} for this segment");
             return Err(self.corrupt(end, &why, index.next_index(), next.previous.index));
         }
         self.all_batches(index, file, end, next.previous.index, &mut |_| Ok(()))
@@ -313,7 +318,7 @@ impl Scan<'_> {
         for offset in [end, page_up(end)] {
             match batch::read(bytes, offset, &self.seed) {
                 Ok(batch) if batch.header.place.previous_end == end => return Ok(Ok(batch)),
-                Ok(_) => why = (end, format!("the batch before the one at offset {offset} is missing")),
+                Ok(_) => why = (end, format!("the batch preceding the batch at offset {offset} is missing")),
                 // Of the two places, the one where a batch was begun.
                 Err(Flaw::Bad(what)) if offset == end || batch::header_at(bytes, offset, &self.seed).is_some() => {
                     why = (offset, what);
@@ -322,7 +327,7 @@ impl Scan<'_> {
                 Err(Flaw::Unsupported(error)) => {
                     let path = self.wal.segment_path(self.header.sequence);
                     return Err(Error::unsupported(format!(
-                        "{} offset {offset}: {error}: use the build that wrote it, or a newer one",
+                        "{} offset {offset}: {error}; use the build that wrote the log, or a newer one",
                         path.display()
                     )));
                 }
@@ -358,9 +363,9 @@ impl Scan<'_> {
 pub(crate) fn check_follows(index: &LogIndex, change: &batch::Change) -> Result<(), String> {
     let next = index.next_index();
     let expected = match change.truncate_from {
-        Some(0) => return Err("a record truncates the log at index 0".into()),
+        Some(0) => return Err("invalid truncation record: cannot truncate the log at index 0".into()),
         Some(from) if from > next => {
-            return Err(format!("a record truncates the log at index {from}, but the next index is only {next}"));
+            return Err(format!("invalid truncation record: index {from} is past the next index, {next}"));
         }
         Some(from) => from,
         None => next,

@@ -60,7 +60,7 @@ impl LogState {
         let reserved = reader.u64()?;
         reader.finish()?;
         if group != 0 || reserved != 0 {
-            return Err(Error::unsupported("the log state has unknown fields; a newer version wrote it"));
+            return Err(Error::unsupported("the log state has unknown fields; it was written by a newer version"));
         }
         Ok(state)
     }

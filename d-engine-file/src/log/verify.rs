@@ -69,6 +69,6 @@ pub(crate) fn check_seal(scan: &Scan<'_>, found: &Seal, mut expected: Seal) -> R
     if *found == expected {
         return Ok(());
     }
-    let why = format!("the seal of segment {} does not match its batches", found.sequence);
+    let why = format!("the seal record of segment {} does not match the segment's batches", found.sequence);
     Err(scan.corrupt(FIRST_BATCH, &why, found.first, scan.header.previous.index))
 }

@@ -30,7 +30,7 @@ impl Access {
         if role.name.as_bytes() != name {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
-                "{SUBJECT}: the record stored for role {name} belongs to {}",
+                "{SUBJECT}: the record stored for role {name} contains the name {}",
                 role.name
             )));
         }
@@ -61,7 +61,7 @@ impl Access {
                 grants.remove(found.ok_or_else(|| AccessError::grant_not_found(&role, &span))?);
             }
             _ => {
-                let what = "this state machine does not implement the role change";
+                let what = "this state machine does not implement the requested role change";
                 return Err(Error::unsupported(what).into());
             }
         }

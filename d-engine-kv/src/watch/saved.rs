@@ -60,7 +60,7 @@ impl History {
         let version = reader.u8()?;
         if version != VERSION {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build reads version {VERSION}"
+                "{SUBJECT}, version {version}; this build supports only version {VERSION}"
             )));
         }
         let (last_applied, before) = (LogId::new(reader.u64()?, reader.u64()?), reader.u64()?);
@@ -105,7 +105,9 @@ fn encode_change(change: &Change, out: &mut Vec<u8>) {
 fn decode_change(source: &Bytes, reader: &mut Reader<'_>) -> Result<Change> {
     let (revision, flags) = (reader.u64()?, reader.u8()?);
     if flags & !(RECORD | PREV) != 0 {
-        return Err(Error::unsupported(format!("{SUBJECT} with flags {flags:#04x}; a newer version wrote it")));
+        return Err(Error::unsupported(format!(
+            "{SUBJECT} with flags {flags:#04x}; it was written by a newer version"
+        )));
     }
     let key = source.slice_ref(reader.bytes()?);
     let mut optional =

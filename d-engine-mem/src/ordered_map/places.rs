@@ -16,7 +16,10 @@ const LEFT: u16 = 1;
 const TAKEN: u16 = 1 << 15;
 const PLACE: u16 = 0xff;
 
-const _: () = assert!(SLOTS.is_power_of_two() && CHUNK_MAX <= PLACE as usize + 1, "a place has eight bits");
+const _: () = assert!(
+    SLOTS.is_power_of_two() && CHUNK_MAX <= PLACE as usize + 1,
+    "a position within a chunk must fit in eight bits"
+);
 
 /// A table from hashes to places below [`CHUNK_MAX`], updated for every pair that is added or removed.
 #[derive(Debug, Clone)]
@@ -69,7 +72,7 @@ impl Places {
     }
 
     pub(super) fn add(&mut self, hash: u64, place: usize) {
-        debug_assert!(place < CHUNK_MAX, "a chunk is split before it has more pairs");
+        debug_assert!(place < CHUNK_MAX, "a chunk must be split before it exceeds its capacity");
         if let Some(at) = probes(hash).find(|at| self.slots[*at] & TAKEN == 0) {
             self.used += usize::from(self.slots[at] == EMPTY);
             self.slots[at] = tag(hash) | place as u16;

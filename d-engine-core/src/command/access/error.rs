@@ -122,18 +122,18 @@ impl AccessError {
     pub fn cause(&self) -> String {
         match self {
             Self::NoToken => {
-                "access control is on, but the request has no token; pass a user's token with Client::with_token \
-                 in Rust, or in the gRPC metadata `authorization: Bearer TOKEN`"
+                "access control is on, but the request has no token; pass a token with Client::with_token in \
+                 Rust, or in the gRPC metadata as `authorization: Bearer TOKEN`"
                     .to_owned()
             }
             Self::WrongToken { user } if user.is_empty() => {
-                "the token is malformed: expected a user name, a dot and 64 hexadecimal digits; use exactly the \
-                 line that `d-engine access` printed"
+                "the token is malformed: expected a user name, a dot and 64 hexadecimal digits; use the token \
+                 exactly as `d-engine access` printed it"
                     .to_owned()
             }
             Self::WrongToken { user } => format!(
-                "the token is not valid for user {user}: it was replaced, the user was removed, or it belongs to \
-                 another cluster"
+                "the token is not valid for user {user}: the token was replaced or belongs to another cluster, or \
+                 the user was removed"
             ),
             Self::Denied { user, needed, has, .. } => {
                 format!("permission denied for user {user}: the request requires {needed}, but {user} has {has}")
@@ -146,13 +146,13 @@ impl AccessError {
             Self::RoleNotAssigned { user, role } => format!("user {user} does not have the role {role}"),
             Self::UserNotFound { user } => format!("user {user} does not exist"),
             Self::LastAdmin { user } => format!(
-                "{user} is the last admin and is needed to manage permissions while access control is on; add \
-                 another admin first, or turn access control off"
+                "{user} is the last admin, and access control requires at least one; add another admin first, or \
+                 turn access control off"
             ),
-            Self::GrantNotFound { user, keys } => format!("user {user} has no grant for exactly {keys}"),
+            Self::GrantNotFound { user, keys } => format!("user {user} has no grant that exactly matches {keys}"),
             Self::InvalidName { limit } => format!(
-                "invalid user name: use 1 to {limit} letters, digits or characters from -_.@ and do not start \
-                 with -"
+                "invalid user name: a name must consist of 1 to {limit} letters, digits or the characters -_.@ \
+                 and must not start with a hyphen"
             ),
             Self::TooMany { what, limit } => format!("too many {what}; the maximum is {limit}"),
         }

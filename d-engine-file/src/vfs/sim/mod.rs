@@ -210,10 +210,10 @@ impl State {
     fn spend(&mut self) -> io::Result<()> {
         self.operations += 1;
         match &mut self.fuse {
-            Some(0) => Err(io::Error::other("the power is out")),
+            Some(0) => Err(io::Error::other("simulated power failure: the disk is offline")),
             Some(left) => {
                 *left -= 1;
-                if *left == 0 { Err(io::Error::other("the power went out")) } else { Ok(()) }
+                if *left == 0 { Err(io::Error::other("simulated power failure during the operation")) } else { Ok(()) }
             }
             None => Ok(()),
         }
@@ -231,7 +231,7 @@ impl State {
             Some(fault) => fault.count = fault.count.saturating_sub(1),
         }
         self.faults.retain(|fault| fault.count > 0);
-        Err(io::Error::other(format!("injected error of a {operation:?}")))
+        Err(io::Error::other(format!("injected I/O error in a {operation:?} operation")))
     }
 
     fn change(&mut self, change: NameChange) {
