@@ -10,8 +10,8 @@ use tempfile::tempfile;
 use crate::suite::law::{Violation, Why};
 
 const WHY: Why =
-    Why("a cluster may mix backends, so a follower must be able to install a snapshot from a leader with \
-        another backend");
+    Why("a cluster may mix backends, so a follower must be able to install a snapshot from a leader that \
+        uses a different backend");
 /// Pairs read from a view at a time.
 const PAGE: usize = 100;
 
@@ -40,7 +40,7 @@ pub fn snapshot_matrix(stores: &[(&str, &dyn KvStore)]) -> Result<(), Violation>
             install(&what, &file, *to)?;
             let (_, shown) = write(to_name, *to)?;
             WHY.equal(&format!("the digest of {what}"), shown.digest, written.digest)?;
-            WHY.equal(&format!("the number of records of {what}"), shown.records, written.records)?;
+            WHY.equal(&format!("the number of records in {what}"), shown.records, written.records)?;
         }
     }
     Ok(())
@@ -80,7 +80,7 @@ fn write(name: &str, store: &dyn KvStore) -> Result<(File, SnapshotFooter), Viol
         // No views, and nobody writes meanwhile.
         written = Some(WHY.ok(&doing, write_view(&Now(store)))?);
     }
-    written.ok_or_else(|| WHY.violation("with_view() calls its function or returns false", "neither"))
+    written.ok_or_else(|| WHY.violation("with_view() either invokes its callback or returns false", "neither"))
 }
 
 fn write_view(view: &dyn KvView) -> Result<(File, SnapshotFooter), Error> {

@@ -29,14 +29,15 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
         for copy in 0..COPIES_PER_PROCESS {
             writer.let_run(random.u32(0..8), Duration::from_millis(60))?;
             std::thread::sleep(Duration::from_micros(random.u64(0..1000)));
-            why.ok("stopping the writing process", writer.process.stop().map_err(Error::from))?;
+            why.ok("pausing the writer process", writer.process.stop().map_err(Error::from))?;
             writer.drain()?;
             let copied = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
             why.ok("copying the directory", copy_dir(dir.path(), copied.path()).map_err(Error::from))?;
             let possible = writer.possible();
-            why.ok("resuming the writing process", writer.process.go_on().map_err(Error::from))?;
+            why.ok("resuming the writer process", writer.process.go_on().map_err(Error::from))?;
             let Some(copy_of) = setup.subject.at(copied.path()) else { return held() };
-            let when = format!("in copy {copy} of stopped process {process} (history with seed {seed})");
+            let when =
+                format!("in copy {copy} of the directory of paused process {process} (history with seed {seed})");
             setup.expect_state(&copy_of, &possible, &when).await?;
         }
         writer.kill()?;

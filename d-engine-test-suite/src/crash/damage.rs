@@ -66,13 +66,13 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
             // Disks decay under open files; nobody cuts or removes them.
             continue;
         }
-        announce(&format!("opening and reading with {}", damage.describe(&good)));
+        announce(&format!("opening and reading the store with {}", damage.describe(&good)));
         WHY.ok("copying the store", copy_anew(&good, &trial).map_err(Error::from))?;
-        let store = if below { Some(WHY.ok("opening an undamaged copy", damaged.open().await)?) } else { None };
+        let store = if below { Some(WHY.ok("opening an uncorrupted copy", damaged.open().await)?) } else { None };
         match damage.make(&good, &trial) {
             // The store has removed the file when it opened.
             Err(error) if below && error.kind() == std::io::ErrorKind::NotFound => continue,
-            made => WHY.ok("damaging a copy", made.map_err(Error::from))?,
+            made => WHY.ok("corrupting a copy", made.map_err(Error::from))?,
         }
         let shown = match store {
             Some(store) => damaged.read(&store).await,
@@ -85,7 +85,7 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
 
 /// Writes a short history, closes the store and checks that it opens with all of it.
 async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
-    let unreadable = |unreadable: Unreadable| WHY.violation("an undamaged store is readable", unreadable.describe());
+    let unreadable = |unreadable: Unreadable| WHY.violation("an uncorrupted store is readable", unreadable.describe());
     let store = WHY.ok("opening an empty store", subject.open().await)?;
     let state = subject.read(&store).await.map_err(unreadable)?;
     let mut ever = vec![state.clone()];
@@ -104,7 +104,7 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
     drop(store);
     let store = WHY.ok("reopening the store", subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    WHY.equal("the content after a reopen", subject.describe(&shown), subject.describe(&history.state))?;
+    WHY.equal("the store's contents after reopening", subject.describe(&shown), subject.describe(&history.state))?;
     Ok(Truth { exact: history.state, group_earlier, ever })
 }
 
@@ -133,7 +133,7 @@ fn judge_one<S: Subject>(
         Err(inconsistent) => inconsistent.describe(),
     };
     let expected = format!(
-        "with {} the store returns Corrupt or exactly its original contents: [{}]",
+        "with {}, the store either returns Corrupt or has exactly its original contents: [{}]",
         damage.describe(good),
         subject.describe(&truth.exact)
     );

@@ -64,16 +64,15 @@ async fn one_failure<S: Subject>(
     let why = setup.why;
     let Some(prepared) = prepare(setup).await? else { return Ok(false) };
     let (mut writer, trace) = start(setup, &prepared, paths, call, Some(place))?;
-    let what = format!("an EIO injected into {call} call number {place} of a thread");
+    let what = format!("an EIO injected into a thread's {call} call number {place}");
     let ended = hear_out(&mut writer, &what)?;
     let trace = why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     let mut failed = trace.lines().filter(|line| line.ends_with("(INJECTED)"));
     let had_before = |line: &str| prepared.files.iter().any(|file| line.contains(&format!("<{}>", file.display())));
     if ended && let Some(line) = failed.clone().find(|line| had_before(line)) {
         let expected = format!("{what} is reported as an error by the affected call or a later one");
-        return Err(
-            why.violation(expected, format!("all {CALLS} calls of the process succeeded; strace recorded: {line}"))
-        );
+        return Err(why
+            .violation(expected, format!("all {CALLS} calls made by the process succeeded; strace recorded: {line}")));
     }
     setup.expect_state(&prepared.subject, &writer.possible(), &format!("after {what}")).await?;
     Ok(failed.next().is_some())

@@ -16,7 +16,7 @@ const WHY: Why = Why("");
 const BYTES: u64 = 64 << 20;
 /// Growing calls, of at least 48 KiB each: more than the file system holds.
 const CALLS: u64 = 1500;
-const REMEDY: &str = "run the tests as root on Linux (in a container: --privileged)";
+const REMEDY: &str = "run the tests as root on Linux (in a container, use --privileged)";
 
 /// A full disk is refused with `NoSpace`, costs nothing and is over when there is space again.
 pub(crate) async fn full_disk<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
@@ -36,7 +36,7 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     let mut history = History::new(&subject, read(&subject, &store, "when it is new").await?, 9, false);
     for style in [Style::Unflushed, Style::Growing, Style::Flush] {
         let (call, _) = history.step(style);
-        WHY.ok("writing to a disk with space", subject.run(&store, call).await)?;
+        WHY.ok("writing to a disk with free space", subject.run(&store, call).await)?;
     }
     history.settle();
     let filler = Filler::take_the_rest(dir);
@@ -50,22 +50,22 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     }
     let before = history.state.clone();
     let shown = read(&subject, &store, "on a full disk").await?;
-    let when = "the store's contents after a call failed for lack of space";
+    let when = "the store's contents after a call failed because the disk was full";
     WHY.equal(when, subject.describe(&shown), subject.describe(&before))?;
     drop(filler);
-    announce("retrying the failed call after freeing space");
-    WHY.ok("retrying the failed call after freeing space", subject.run(&store, refused.clone()).await)?;
+    announce("retrying the failed call after freeing disk space");
+    WHY.ok("retrying the failed call after freeing disk space", subject.run(&store, refused.clone()).await)?;
     if let Some(state) = subject.effects(&before, &refused).pop() {
         history.state = state;
     }
     for style in [Style::Unflushed, Style::Flush] {
         let (call, _) = history.step(style);
-        WHY.ok("writing after freeing space", subject.run(&store, call).await)?;
+        WHY.ok("writing after freeing disk space", subject.run(&store, call).await)?;
     }
     drop(store);
     let store = WHY.ok("reopening the store", subject.open().await)?;
-    let shown = read(&subject, &store, "after a reopen").await?;
-    let when = "the store's contents after a full disk, more writes and a reopen";
+    let shown = read(&subject, &store, "after reopening").await?;
+    let when = "the store's contents after filling the disk, writing again and reopening";
     WHY.equal(when, subject.describe(&shown), subject.describe(&history.state))?;
     held()
 }
@@ -105,12 +105,13 @@ async fn write_until_refused<S: Subject>(
 async fn recovers<S: Subject>(subject: &S, store: S::Store, filler: Filler, possible: &[S::State]) -> LawResult {
     drop(store);
     drop(filler);
-    announce("opening the store after freeing space");
-    let store = WHY.ok("opening the store after freeing space", subject.open().await)?;
-    let shown = read(subject, &store, "after a full disk and a reopen").await?;
-    let expected = "after a full disk and a reopen the store contains all flushed writes and no partial call";
+    announce("reopening the store after freeing disk space");
+    let store = WHY.ok("reopening the store after freeing disk space", subject.open().await)?;
+    let shown = read(subject, &store, "after filling the disk and reopening").await?;
+    let expected = "after filling the disk and reopening, the store contains all flushed writes and no partially \
+        applied call";
     WHY.holds(expected, possible.contains(&shown), subject.describe(&shown))?;
-    WHY.ok("flush() after a full disk and a reopen", subject.run(&store, subject.flush()).await)?;
+    WHY.ok("flush() after filling the disk and reopening", subject.run(&store, subject.flush()).await)?;
     held()
 }
 

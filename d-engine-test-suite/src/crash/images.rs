@@ -101,7 +101,7 @@ async fn one_history<S: Subject>(
             }
         } else {
             let dead = disk.is_dead();
-            why.holds("the store opens on a working disk", dead, format!("an error, seed {seed}, life {life}"))?;
+            why.holds("the store opens on a working disk", dead, format!("an error (seed {seed}, run {life})"))?;
         }
         for _ in 0..IMAGES {
             look_at_image(subject, why, &*disk.after_power_cut(random.u64(..)), &possible, seed).await?;
@@ -151,8 +151,8 @@ async fn look<S: Subject>(
     }
     let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| subject.describe(state));
     let expected = format!(
-        "a crash image (seed {seed}) contains all flushed writes and no partial call: a state from [{}] \
-         to [{}]",
+        "a crash image (seed {seed}) contains all flushed writes and no partially applied call: a state \
+         between [{}] and [{}]",
         describe(possible.first()),
         describe(possible.last())
     );

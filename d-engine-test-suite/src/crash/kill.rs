@@ -28,12 +28,20 @@ pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
         state = setup.expect_state(&setup.subject, &writer.possible(), &when).await?;
         durable += writer.durable();
         if round % 3 == 0 {
-            let again = setup.open_and_read(&setup.subject, "on the second open").await?;
+            let again = setup.open_and_read(&setup.subject, "a second time").await?;
             let shown = setup.subject.describe(&again);
-            why.equal("the store's contents on the second open after a kill", shown, setup.subject.describe(&state))?;
+            why.equal(
+                "the store's contents when it is opened for the second time after kill -9",
+                shown,
+                setup.subject.describe(&state),
+            )?;
         }
     }
-    why.holds("the writing processes complete at least one durable call", durable > 0, "none in any round")?;
+    why.holds(
+        "the writer processes complete at least one durable call",
+        durable > 0,
+        "no durable call completed in any round",
+    )?;
     for flushes in 1..=FLUSHED_ROUNDS {
         let seed = random.u64(..);
         state = kill_after_flush(&setup, &state, seed, flushes).await?;

@@ -115,8 +115,8 @@ impl<'a, S: Subject> Setup<'a, S> {
         }
         let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| self.subject.describe(state));
         let expected = format!(
-            "{when} the store contains all flushed writes and no partial call: one of {} states from [{}] to \
-             [{}]",
+            "{when}, the store contains all flushed writes and no partially applied call: one of {} states \
+             between [{}] and [{}]",
             possible.len(),
             describe(possible.first()),
             describe(possible.last()),
@@ -126,8 +126,8 @@ impl<'a, S: Subject> Setup<'a, S> {
 }
 
 const VOLATILE: &str = "the store is volatile";
-const NO_CHILD: &str = "this law reruns the test binary and cannot determine which test to run; call `run_all_tests` \
-    on the thread of a `#[test]`, or use a macro such as `storage_engine_tests!`";
+const NO_CHILD: &str = "this law reruns the test binary, but cannot determine which test to run; call `run_all_tests` \
+    from the thread that runs the `#[test]`, or use a macro such as `storage_engine_tests!`";
 
 /// Has a law checked in another process, where a link can take the place of the builder's temporary directory: for builders
 /// without `at`.

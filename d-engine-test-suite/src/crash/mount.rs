@@ -55,7 +55,7 @@ impl Ext4 {
     /// # Errors
     /// Returns `Io` if the kernel cannot shut the file system down.
     pub fn cut(&self) -> Result<(), Error> {
-        let doing = "shutting the file system down";
+        let doing = "shutting down the file system";
         let dir = File::open(self.scratch.path().join("mounted")).map_err(|error| Error::io(doing, error))?;
         shut_down(&dir).map_err(|error| Error::io(doing, error))
     }
@@ -191,7 +191,7 @@ fn be_root() -> Result<(), String> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err("mounting a file system requires root".into())
+    Err("mounting a file system requires root privileges".into())
 }
 
 fn command(name: &str, line: &[&std::ffi::OsStr]) -> Result<(), String> {

@@ -10,8 +10,8 @@ use crate::suite::law::{Early, Outcome, held, missing};
 
 const CUTS: u64 = 8;
 
-const REMEDY: &str = "run the tests as root on Linux, with ext4 and loop devices (in a container: --privileged, and \
-                      install e2fsprogs and mount)";
+const REMEDY: &str = "run the tests as root on Linux with ext4 and loop device support (in a container, use \
+    --privileged and install e2fsprogs and mount)";
 
 /// After a power cut the store holds everything that was said to be durable, and whole calls only.
 pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
@@ -58,7 +58,7 @@ pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<
         second.kill()?;
         why.ok("remounting the file system", disk.remount())?;
         let when =
-            format!("after power cut {cut}, immediately after recovery from kill -9 of a writer with seed {seed}");
+            format!("after power cut {cut}, which immediately followed recovery from kill -9 (writer seed {seed})");
         state = setup.expect_state(&subject, &writer.history.possible, &when).await?;
         why.equal(&format!("the store's contents {when}"), setup.subject.describe(&state), shown)?;
     }

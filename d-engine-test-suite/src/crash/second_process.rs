@@ -17,6 +17,6 @@ pub(crate) async fn second_process<S: Subject>(law: CrashLaw<'_, S>) -> Result<O
     let is_locked = |error: &Error| matches!(error, Error::Locked { .. });
     why.refused("opening a store that another process has open", opened.map(drop), "Locked", is_locked)?;
     other.kill()?;
-    setup.expect_state(&setup.subject, &[state], "after the process that had it open was killed").await?;
+    setup.expect_state(&setup.subject, &[state], "after killing the process that had it open").await?;
     held()
 }

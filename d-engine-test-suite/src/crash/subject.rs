@@ -125,7 +125,7 @@ impl From<Error> for Unreadable {
 impl Unreadable {
     pub(crate) fn describe(&self) -> String {
         match self {
-            Self::Refused(error) => format!("reading it fails with \"{error}\""),
+            Self::Refused(error) => format!("reading the store fails with \"{error}\""),
             Self::Inconsistent(what) => what.clone(),
         }
     }

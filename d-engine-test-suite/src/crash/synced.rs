@@ -35,7 +35,7 @@ pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             expect_synced(&images, &replay.disk, replay.state(), &call).await?;
         }
     }
-    setup.why.holds("the writing process completes at least one durable call", durable > 0, "none")?;
+    setup.why.holds("the writer process completes at least one durable call", durable > 0, "none")?;
     held()
 }
 
@@ -58,10 +58,11 @@ async fn expect_synced<S: Subject>(
     }
     let guilty = if guilty.is_empty() { others } else { guilty }.join(", ");
     let subject = &images.setup.subject;
-    let shown = shown.map_or_else(|error| error, |shown| format!("it contains [{}]", subject.describe(&shown)));
+    let shown = shown.map_or_else(|error| error, |shown| format!("the store contains [{}]", subject.describe(&shown)));
     let expected = format!("when {call} returns, everything that the store depends on is synced");
     let should = subject.describe(state);
-    let found = format!("changed but not synced: {guilty}. After power loss {shown} instead of [{should}]");
+    let found =
+        format!("modified but not synced: {guilty}. After a power loss, {shown}; the expected state is [{should}]");
     Err(images.setup.why.violation(expected, found))
 }
 
@@ -101,13 +102,16 @@ async fn expect_usable<S: Subject>(
     let empty = subject.empty();
     setup.expect_state(&subject, std::slice::from_ref(&empty), when).await?;
     let again = open_patiently(|| subject.open()).await;
-    let store = setup.why.ok(&format!("opening a second time {when}"), again)?;
+    let store = setup.why.ok(&format!("opening the store a second time {when}"), again)?;
     let call = subject.call(&empty, Style::Unflushed, &mut fastrand::Rng::with_seed(2), 1);
     let after = subject.effects(&empty, &call).pop().unwrap_or(empty);
     setup.why.ok(&format!("writing {when}"), subject.run(&store, call).await)?;
     setup.why.ok(&format!("flush() {when}"), subject.run(&store, subject.flush()).await)?;
     drop(store);
-    setup.expect_state(&subject, &[after], &format!("{when}, a write, a flush and a reopen")).await.map(drop)
+    setup
+        .expect_state(&subject, &[after], &format!("{when}, followed by a write, a flush and a reopen"))
+        .await
+        .map(drop)
 }
 
 /// A crash at any system call of a history leaves the state after some prefix of its calls, with everything that was durable.

@@ -29,7 +29,7 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
     let (child, why) = (law.child, law.why);
     let setup = Setup::new(law).await?;
     if setup.durable_writes {
-        return not_checked("every write is durable on return, so there is no unflushed write to tear");
+        return not_checked("every write is durable when it returns, so a torn unflushed write cannot be simulated");
     }
     for seed in 0..ATTEMPTS {
         let work = why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
@@ -41,7 +41,7 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
             return Ok(judged_elsewhere(child, why, &["torn".as_ref(), S::NAME.as_ref(), work.as_os_str(), &seed])?);
         }
     }
-    not_checked(format!("no write in {ATTEMPTS} attempts changed exactly one file before it was flushed"))
+    not_checked(format!("none of the {ATTEMPTS} attempted writes modified exactly one file before being flushed"))
 }
 
 /// Leaves copies from before and after an unflushed call, in `before` and `after`.
@@ -99,11 +99,11 @@ pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawRe
             if started.elapsed() > TIME || (cut && new.len() <= old.len()) {
                 continue;
             }
-            let end = if cut { "the file is truncated" } else { "the old contents resume" };
+            let end = if cut { "the file is truncated" } else { "the rest of the file keeps its old contents" };
             let what = format!("a write to {} torn at byte {at} of {bytes:?}, where {end}", file.display());
-            announce(&format!("opening and reading with {what}"));
+            announce(&format!("opening and reading the store after {what}"));
             let content = tear(&old, &new, at, cut);
-            WHY.ok("making a torn copy", make(work, &trial, &file, &content).map_err(Error::from))?;
+            WHY.ok("creating a copy with a torn write", make(work, &trial, &file, &content).map_err(Error::from))?;
             judge_one(root, &trial, seed, &what).await?;
         }
     }
@@ -139,14 +139,14 @@ fn make(work: &Path, trial: &Path, file: &Path, content: &[u8]) -> std::io::Resu
 async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) -> Result<(), Violation> {
     let Some(subject) = root.at(trial) else { return Ok(()) };
     let unreadable = |unreadable: Unreadable| {
-        WHY.violation(format!("the store opens and is readable with {what}"), unreadable.describe())
+        WHY.violation(format!("the store opens and is readable after {what}"), unreadable.describe())
     };
-    let store = WHY.ok(&format!("opening with {what}"), subject.open().await)?;
+    let store = WHY.ok(&format!("opening the store after {what}"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     let (before, after) = expected(&subject, seed);
     if shown != before && shown != after {
         let expected = format!(
-            "with {what} the store contains all of that write or none of it: [{}] or [{}]",
+            "after {what}, the store contains either all of that write or none of it: [{}] or [{}]",
             subject.describe(&before),
             subject.describe(&after)
         );
@@ -158,7 +158,7 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
         WHY.ok(&format!("writing after {what}"), subject.run(&store, call).await)?;
     }
     drop(store);
-    let store = WHY.ok(&format!("reopening after {what} and a write"), subject.open().await)?;
+    let store = WHY.ok(&format!("reopening the store after {what} and another write"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     let when = format!("the store's contents after {what}, a flushed write and a reopen");
     WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))

@@ -29,10 +29,13 @@ pub fn judge(operations: &[Operation], changes: &[Change], steps_max: u64) -> Ve
     for (key, operations) in &of_keys {
         match black_box(operations, *key, steps_max) {
             Verdict::Linearizable => {}
-            Verdict::Violated => {
-                wrong.push(format!("key {key}: no order explains the responses that clients received"))
+            Verdict::Violated => wrong.push(format!(
+                "key {key}: the history is not linearizable; no order of operations explains the responses that \
+                 clients received"
+            )),
+            Verdict::Unknown => {
+                wrong.push(format!("key {key}: the linearizability check did not finish within {steps_max} steps"))
             }
-            Verdict::Unknown => wrong.push(format!("key {key}: no verdict within {steps_max} steps")),
         }
     }
     wrong

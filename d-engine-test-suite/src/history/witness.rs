@@ -59,7 +59,7 @@ impl<'a> Witness<'a> {
                 match action {
                     Action::Put(value) => {
                         if witness.writers.insert(*value, place).is_some() {
-                            witness.violations.push(format!("two puts have the value {value}"));
+                            witness.violations.push(format!("two puts wrote the same value, {value}"));
                         }
                     }
                     Action::Delete if operation.answer.is_none() => {
@@ -125,7 +125,7 @@ impl<'a> Witness<'a> {
     fn unacknowledged(&mut self, revision: u64, effects: Effects) {
         let writer = effects.iter().find_map(|(_, value)| *value);
         match writer.map(|value| (value, self.writers.get(&value).copied())) {
-            Some((value, None)) => self.violation(format!("revision {revision} sets {value}, which nobody wrote")),
+            Some((value, None)) => self.violation(format!("revision {revision} sets {value}, which no client wrote")),
             Some((value, Some(writer))) => self.place(writer, value, revision),
             // Revisions come here in their order: if any of several lost deletes can have been it, the one asked for first can,
             // and leaves the later ones to later revisions.
@@ -134,8 +134,9 @@ impl<'a> Witness<'a> {
                     let lost = self.lost_deletes.get_mut(key).and_then(VecDeque::pop_front);
                     match lost {
                         Some(delete) => drop(self.placed.insert(delete, revision)),
-                        None => self
-                            .violation(format!("revision {revision} deletes key {key}, but no client requested that")),
+                        None => self.violation(format!(
+                            "revision {revision} deletes key {key}, but no client requested that deletion"
+                        )),
                     }
                 }
             }
@@ -149,7 +150,9 @@ impl<'a> Witness<'a> {
         let known = match &operation.answer {
             Some(answer) if answer.succeeded => Some(answer.revision),
             Some(_) => {
-                return self.violation(format!("{value} is in the store, but its put was refused: {operation:?}"));
+                return self.violation(format!(
+                    "{value} is in the store, but the put that wrote it was rejected: {operation:?}"
+                ));
             }
             None => self.placed.get(&writer).copied(),
         };
@@ -189,7 +192,7 @@ impl<'a> Witness<'a> {
             for seen in &answer.seen {
                 let (Seen::Record(Some((value, _))) | Seen::Value(Some(value))) = seen else { continue };
                 let Some(writer) = self.writers.get(value).copied() else {
-                    self.violation(format!("{value} was read, which nobody wrote: {operation:?}"));
+                    self.violation(format!("a read returned {value}, which no client wrote: {operation:?}"));
                     continue;
                 };
                 if self.operations[writer].called > answer.answered {
@@ -253,8 +256,8 @@ impl<'a> Witness<'a> {
         let Operation { called, client, .. } = at.operation;
         let state = value.map_or("does not exist".to_owned(), |value| format!("is {value} from revision {revision}"));
         self.violation(format!(
-            "key {key} {state} at revision {}, but client {client} received {seen:?}; request at {called}, \
-             response at {}: {:?}",
+            "key {key} {state} at revision {}, but client {client} received {seen:?}; request sent at \
+             {called}, response received at {}: {:?}",
             at.until, at.answer.answered, at.operation
         ));
     }
@@ -322,8 +325,8 @@ impl<'a> Witness<'a> {
             };
             if is_old {
                 self.violation(format!(
-                    "index {index} and revision {revision} were returned before this operation started, but it is \
-                     ordered before them: {operation:?}, placed at {:?}",
+                    "index {index} and revision {revision} were returned before this operation started, but the \
+                     operation is ordered before them: {operation:?}, placed at {:?}",
                     self.placed.get(&place)
                 ));
             }
@@ -454,14 +457,14 @@ mod tests {
         assert_right(&cas(Some(6), Some(8), false, Seen::Value(Some(7)), 1), &[]);
         assert_violated(&cas(Some(6), Some(8), true, Seen::Nothing, 2), &[], "received Value(Some(6))");
         assert_violated(&cas(Some(7), Some(8), false, Seen::Value(Some(7)), 1), &[], "was reported as failed");
-        assert_violated(&cas(Some(6), Some(8), false, Seen::Value(Some(9)), 1), &[], "which nobody wrote");
+        assert_violated(&cas(Some(6), Some(8), false, Seen::Value(Some(9)), 1), &[], "which no client wrote");
     }
 
     #[test]
     fn a_watch_that_tells_something_else_is_found() {
         assert_violated(&[put(0, 7, 1)], &[set(1, 8)], "to a watch");
         assert_violated(&[put(0, 7, 1)], &[set(1, 7), set(2, 7)], "and again at 2");
-        assert_violated(&[put(0, 7, 1)], &[set(2, 9)], "which nobody wrote");
+        assert_violated(&[put(0, 7, 1)], &[set(2, 9)], "which no client wrote");
         let removed = Change { revision: 2, key: 1, value: None };
         assert_violated(&[put(0, 7, 1)], &[removed], "no client requested that");
     }

@@ -21,8 +21,9 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "key-value store";
 
-const FORGETFUL: &str = "the store loses all data when it is dropped. If it keeps its data in memory, return true from \
-    `KvStore::is_volatile`; otherwise, check what `build()` opens and what `flush()` writes";
+const FORGETFUL: &str = "the store loses all data when it is dropped. If the store is in-memory, return true from \
+    `KvStore::is_volatile`; otherwise, check that `build()` reopens the same location and that \
+    `flush()` persists the data";
 
 /// Opens the store under test.
 #[async_trait]

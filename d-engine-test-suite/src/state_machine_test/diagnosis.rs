@@ -12,14 +12,14 @@ use crate::reopen::open_again;
 use crate::suite::diagnosis::forgets_everything;
 use crate::suite::law::unwinding;
 
-const OWN_COMMANDS: &str = "len() does not increase by one after the built-in put. If the state machine has its own \
-    commands, override `StateMachineBuilder::command`, `key` and `failing_command`";
-const OWN_KEYS: &str = "`get()` finds no value for a command's built-in key. If you override \
-    `StateMachineBuilder::command`, override `key` as well, to return the key that the command sets \
-    or `None`";
-const FORGETFUL: &str = "the state machine loses its state when it is dropped. If it keeps its state in memory, return \
-    true from `StateMachineBuilder::is_volatile`; otherwise, check what `build()` opens and what \
-    `flush()` writes";
+const OWN_COMMANDS: &str = "len() does not increase by one after a built-in put command. If the state machine defines \
+    its own commands, override `StateMachineBuilder::command`, `key` and `failing_command`";
+const OWN_KEYS: &str = "`get()` returns no value for the default key of a command. If you override \
+    `StateMachineBuilder::command`, also override `key` to return the key that the command sets, or \
+    `None`";
+const FORGETFUL: &str = "the state machine loses its state when it is dropped. If the state machine is in-memory, \
+    return true from `StateMachineBuilder::is_volatile`; otherwise, check that `build()` reopens the same \
+    location and that `flush()` persists the state";
 
 /// What to do about it, if one cause is known.
 pub(super) async fn remedy<B: StateMachineBuilder>(builder: &B) -> Option<&'static str> {

@@ -127,7 +127,7 @@ macro_rules! __state_machine_laws {
                 a_full_disk_is_clean_and_retryable
             }
             unchecked {
-                a_newer_command_stops_the_replica: "not checked: needs a command of a newer version, which builders do not provide yet"
+                a_newer_command_stops_the_replica: "not checked: requires a command from a newer version, which builders cannot provide"
             }
         }
     };

@@ -117,7 +117,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             let Some(value) = store.get(&key)? else { continue };
             if is_built_in && value != entries::value(n) {
                 let text = format!(
-                    "get() of command {n} returns \"{}\", which was never written to that key",
+                    "get() for the key of command {n} returns \"{}\", which was never written to that key",
                     value.escape_ascii()
                 );
                 return Err(Unreadable::Inconsistent(text));

@@ -22,8 +22,9 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "storage engine";
 
-const FORGETFUL: &str = "the engine loses all data when it is dropped. If it keeps its data in memory, return true \
-    from `StorageEngine::is_volatile`; otherwise, check what `build()` opens and what `flush()` writes";
+const FORGETFUL: &str = "the engine loses all data when it is dropped. If the engine is in-memory, return true from \
+    `StorageEngine::is_volatile`; otherwise, check that `build()` reopens the same location and that \
+    `flush()` persists the data";
 
 /// Opens the engine under test.
 #[async_trait]

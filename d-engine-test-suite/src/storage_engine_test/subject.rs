@@ -109,7 +109,9 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         let entries = log.get_entries(first..=u64::MAX).await?;
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
         if indexes.iter().copied().ne(first..first + indexes.len() as u64) {
-            return Err(Unreadable::Inconsistent(format!("the log after {purged} has the indexes {indexes:?}")));
+            return Err(Unreadable::Inconsistent(format!(
+                "the log purged up to {purged} contains the indexes {indexes:?}"
+            )));
         }
         if last + 1 != first + entries.len() as u64 {
             let text = format!("last_index() is {last}, but there are {} entries after {purged}", entries.len());
@@ -123,7 +125,9 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         }
         let summary = log.summary().await?;
         if (summary.purged, summary.last.index) != (purged, last) {
-            return Err(Unreadable::Inconsistent(format!("summary() is {summary:?} for a log {purged}..={last}")));
+            return Err(Unreadable::Inconsistent(format!(
+                "summary() is {summary:?} for a log with the range {purged}..={last}"
+            )));
         }
         Ok(LogState { purged, entries })
     }

@@ -112,8 +112,8 @@ impl Why {
     ) -> Result<(), Violation> {
         match result {
             Err(error) if accepted(&error) => Ok(()),
-            Err(error) => Err(self.violation(format!("{doing} is refused with {wanted}"), format!("{error:?}"))),
-            Ok(_) => Err(self.violation(format!("{doing} is refused with {wanted}"), "it succeeded")),
+            Err(error) => Err(self.violation(format!("{doing} is rejected with {wanted}"), format!("{error:?}"))),
+            Ok(_) => Err(self.violation(format!("{doing} is rejected with {wanted}"), "the call succeeded")),
         }
     }
 }
@@ -158,8 +158,10 @@ pub(crate) fn not_checked<E>(why: impl Into<String>) -> Result<Outcome, E> {
 pub(crate) fn missing<E: From<Violation>>(why: Why, what: &str, remedy: &str) -> Result<Outcome, E> {
     let ci = std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1");
     if ci && rustix::process::geteuid().is_root() {
-        let expected =
-            format!("this law can be checked, which is required when CI is set and the tests run as root; {remedy}");
+        let expected = format!(
+            "the environment supports this law, because laws cannot be skipped when CI is set and the tests \
+             run as root; {remedy}"
+        );
         return Err(why.violation(expected, what).into());
     }
     not_checked(format!("{what}; {remedy}"))
@@ -193,9 +195,9 @@ fn brief(value: &impl Debug) -> String {
 pub fn run_as_test(law: &str, check: Pin<Box<dyn Future<Output = LawResult> + '_>>) {
     match on_a_runtime(check) {
         Ok(Outcome::Held) => {}
-        Ok(Outcome::NotChecked { why }) => say(&format!("law {law}: NOT CHECKED, {why}")),
-        Ok(Outcome::KnownFailure { evidence }) => say(&format!("law {law}: known failure, {evidence}")),
-        Err(violation) => panic!("the law `{law}` is broken{violation}"),
+        Ok(Outcome::NotChecked { why }) => say(&format!("law {law}: NOT CHECKED: {why}")),
+        Ok(Outcome::KnownFailure { evidence }) => say(&format!("law {law}: known failure: {evidence}")),
+        Err(violation) => panic!("the law `{law}` failed{violation}"),
     }
 }
 
@@ -212,7 +214,7 @@ pub(crate) async fn unwinding<T>(future: impl Future<Output = T>) -> Result<T, V
 /// What a panic says about the store. Its place was printed when it happened.
 pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Violation {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-    let why = Why("a panic in storage stops the node, and gives less information than an error");
+    let why = Why("a panic in the storage layer stops the node and is harder to diagnose than an error");
     why.violation(
         "the call returns a result or an error without panicking",
         format!("a panic: {}", text.unwrap_or("no message")),

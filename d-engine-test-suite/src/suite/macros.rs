@@ -79,7 +79,7 @@ macro_rules! __tests {
             )*)?
 
             #[test]
-            #[ignore = "timed; run with --ignored on a quiet machine"]
+            #[ignore = "timed; run with --ignored on an idle machine"]
             fn performance() {
                 $crate::check_performance::<$suite, _>(|| $builder);
             }

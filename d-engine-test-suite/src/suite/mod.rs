@@ -63,7 +63,7 @@ pub struct Law<B> {
 async fn check_by_name<S: Suite<B>, B: Sync>(name: &str, builder: &B, child: &Child) -> LawResult {
     match S::laws().into_iter().find(|law| law.name == name) {
         Some(law) => (law.check)(builder, child).await,
-        None => not_checked("this version of the suite does not know the law"),
+        None => not_checked("this version of the suite does not implement the law"),
     }
 }
 
@@ -132,10 +132,10 @@ fn check_in_parallel<L: Sync>(laws: &[L], check: impl Fn(&L) -> LawResult + Sync
         let at = next.fetch_add(1, Ordering::Relaxed);
         let Some(law) = laws.get(at) else { return };
         let result = catch_unwind(AssertUnwindSafe(|| check(law))).unwrap_or_else(|panic| Err(panicked(&*panic)));
-        results.lock().expect("nothing panics under this lock").insert(at, result);
+        results.lock().expect("lock poisoned").insert(at, result);
     };
     std::thread::scope(|scope| (0..AT_ONCE).for_each(|_| drop(scope.spawn(work))));
-    results.into_inner().expect("nothing panics under this lock").into_values().collect()
+    results.into_inner().expect("lock poisoned").into_values().collect()
 }
 
 /// The timed checks as the body of a `#[test]`.

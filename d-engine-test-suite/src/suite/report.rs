@@ -32,7 +32,7 @@ impl Report {
             },
             Ok(Outcome::KnownFailure { evidence }) => {
                 self.known_failures += 1;
-                say(&format!("law {law}: known failure, {evidence}"));
+                say(&format!("law {law}: known failure: {evidence}"));
             }
             Err(violation) => match self.broken.iter_mut().find(|known| known.violation.parts() == violation.parts()) {
                 Some(known) => known.laws.push(law),
@@ -56,7 +56,7 @@ impl Report {
         }
         let broken: usize = self.broken.iter().map(|finding| finding.laws.len()).sum();
         let (held, known) = (self.held, self.known_failures);
-        say(&format!("{suite}: {held} laws held, {not_checked} not checked, {known} known failures, {broken} broken"));
+        say(&format!("{suite}: {held} passed, {broken} failed, {not_checked} not checked, {known} known failures"));
         if self.broken.is_empty() { Ok(()) } else { Err(Error::backend(Broken { remedy, findings: self.broken })) }
     }
 }
@@ -73,7 +73,7 @@ impl fmt::Display for Broken {
             write!(f, "\nlikely cause: {remedy}")?;
         }
         for Finding { laws, violation } in &self.findings {
-            write!(f, "\nthe law `{}` is broken{violation}", laws[0])?;
+            write!(f, "\nthe law `{}` failed{violation}", laws[0])?;
             if laws.len() > 1 {
                 write!(f, "\n  also:     {}", laws[1..].join(", "))?;
             }

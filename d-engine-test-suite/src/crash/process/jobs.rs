@@ -82,7 +82,7 @@ pub(crate) fn answer(result: LawResult) {
     match result {
         Ok(Outcome::Held) => say_to_parent(&["held"]),
         Ok(Outcome::NotChecked { why }) => say_to_parent(&["not checked", &why]),
-        Ok(Outcome::KnownFailure { .. }) => unreachable!("only the builder's test knows of failures"),
+        Ok(Outcome::KnownFailure { .. }) => unreachable!("only the parent process reports known failures"),
         Err(violation) => {
             let (expected, found) = violation.parts();
             say_to_parent(&["broken", expected, found]);

@@ -110,7 +110,7 @@ impl Child {
         }
         let mut child = counted(|| command.spawn())?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            unreachable!("both were asked for as pipes");
+            unreachable!("the child process must have piped streams");
         };
         let scratch = [scratch, memory];
         Ok(Process { child, is_wrapped, input: Some(input), output, heard: Vec::new(), stderr, _scratch: scratch })

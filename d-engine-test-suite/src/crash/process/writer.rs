@@ -56,7 +56,11 @@ impl<S: Subject> Setup<'_, S> {
     ) -> Result<Writer<'_, S>, Violation> {
         let mut writer = self.writer(dir, state, seed, phases, &[])?;
         let shown = writer.wait_for("open")?;
-        self.why.equal("the state that another process reads on opening", shown, self.subject.describe(state))?;
+        self.why.equal(
+            "the state that another process reads when it opens the store",
+            shown,
+            self.subject.describe(state),
+        )?;
         Ok(writer)
     }
 }
@@ -87,7 +91,7 @@ impl<'a, S: Subject> Writer<'a, S> {
 
     /// Lets a process that has ended a phase make the calls of the next one.
     pub(crate) fn next_phase(&mut self) -> Result<(), Violation> {
-        self.why.ok("resuming the writing process", self.process.send_word().map_err(Error::from))?;
+        self.why.ok("resuming the writer process", self.process.send_word().map_err(Error::from))?;
         self.wait_for("end").map(drop)
     }
 
@@ -123,8 +127,8 @@ impl<'a, S: Subject> Writer<'a, S> {
 
     /// kill -9.
     pub(crate) fn kill(&mut self) -> Result<(), Violation> {
-        let killed = self.process.kill().map_err(|error| Error::io("killing the writing process", error));
-        self.why.ok("killing the writing process", killed)?;
+        let killed = self.process.kill().map_err(|error| Error::io("killing the writer process", error));
+        self.why.ok("killing the writer process", killed)?;
         self.drain()
     }
 
@@ -157,30 +161,30 @@ impl<'a, S: Subject> Writer<'a, S> {
         let said = self
             .process
             .listen(silence_max)
-            .map_err(|error| Error::io("reading the output of the writing process", error));
-        self.why.ok("reading the output of the writing process", said)
+            .map_err(|error| Error::io("reading the output of the writer process", error));
+        self.why.ok("reading the output of the writer process", said)
     }
 
     fn expect_no_failure(&self) -> Result<(), Violation> {
         match &self.failure {
             None => Ok(()),
-            Some(failure) => Err(self.why.violation("the calls of the writing process succeed", failure)),
+            Some(failure) => Err(self.why.violation("all calls made by the writer process succeed", failure)),
         }
     }
 
     pub(crate) fn died(&mut self) -> Violation {
         let found = self.failure.clone().unwrap_or_else(|| self.process.cause_of_death());
-        self.why.violation("the writing process runs until it is killed", found)
+        self.why.violation("the writer process runs until it is killed", found)
     }
 
     pub(crate) fn still_alive(&self, what: &str, call: &str) -> Violation {
-        let expected = format!("after {what} every later write fails until the store is reopened");
+        let expected = format!("after {what}, every write fails until the store is reopened");
         let failure = self.failure.as_deref().unwrap_or("an error");
-        self.why.violation(expected, format!("a later call succeeded, {call}; the first failure was: {failure}"))
+        self.why.violation(expected, format!("a later call succeeded ({call}); the first failure was: {failure}"))
     }
 
     pub(crate) fn hangs(&self) -> Violation {
         let found = format!("no output for {} s", SILENCE_MAX.as_secs());
-        self.why.violation("the writing process makes progress", found)
+        self.why.violation("the writer process makes progress", found)
     }
 }

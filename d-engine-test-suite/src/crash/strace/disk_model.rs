@@ -126,7 +126,7 @@ impl DiskModel {
     /// An error for a write by a call that the model does not know.
     fn expect_elsewhere(&self, call: &Call<'_>) -> std::result::Result<(), NotTraced> {
         if call.name.starts_with("io_") {
-            return Err(NotTraced(format!("the process writes with {}", call.name)));
+            return Err(NotTraced(format!("the process writes using {}", call.name)));
         }
         let inside = call.arguments.iter().find_map(|argument| self.file(argument));
         let writes = call.name != "mmap" || {
@@ -134,7 +134,7 @@ impl DiskModel {
             has("PROT_WRITE") && has("MAP_SHARED")
         };
         let Some(id) = inside.filter(|_| writes) else { return Ok(()) };
-        Err(NotTraced(format!("the store writes {} with {}", self.nodes[id].path.display(), call.name)))
+        Err(NotTraced(format!("the store writes to {} using {}", self.nodes[id].path.display(), call.name)))
     }
 
     fn open(&mut self, call: &Call<'_>) {
@@ -191,7 +191,7 @@ impl DiskModel {
             })
         };
         let Some(mut data) = call.arguments.get(1).and_then(|argument| bytes(argument)) else {
-            return Err(NotTraced(format!("the store writes {len} bytes at once")));
+            return Err(NotTraced(format!("the store writes {len} bytes in a single call")));
         };
         data.truncate(len as usize);
         self.change(call, id, Change::Write { at, data });
@@ -282,7 +282,7 @@ impl DiskModel {
 
     fn change(&mut self, call: &Call<'_>, id: Id, change: Change) {
         let what = match &change {
-            Change::Write { at, data } => format!("{} of {} bytes at {at}", call.name, data.len()),
+            Change::Write { at, data } => format!("{} of {} bytes at offset {at}", call.name, data.len()),
             Change::Length { bytes, .. } => format!("{} to {bytes} bytes", call.name),
             Change::Name { name, .. } => format!("{}, which created {}", call.name, name.display()),
             Change::Removal(name) => format!("{}, which removed {}", call.name, name.display()),

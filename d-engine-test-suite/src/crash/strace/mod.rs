@@ -22,7 +22,8 @@ use crate::suite::law::{Early, Violation, Why, missing, not_checked};
 
 const SEED: u64 = 31;
 
-const REMEDY: &str = "install strace (apt-get install strace) and allow tracing (in a container: --cap-add SYS_PTRACE)";
+const REMEDY: &str = "install strace (apt-get install strace) and allow tracing (in a container, use --cap-add \
+    SYS_PTRACE)";
 
 /// The law needs strace.
 pub(super) fn expect_strace(why: Why, dir: &Path) -> Result<(), Early> {
@@ -63,7 +64,7 @@ impl Traced {
         for _ in 1..phases.len() {
             writer.next_phase()?;
         }
-        why.ok("waiting for the writing process to exit", writer.process.let_end().map_err(Error::from))?;
+        why.ok("waiting for the writer process to exit", writer.process.let_end().map_err(Error::from))?;
         let seen = why.ok("reading the strace output", fs::read(&trace).map_err(Error::from))?;
         let lines = trace::lines(&String::from_utf8_lossy(&seen));
         let styles = phases.iter().flat_map(|(style, calls)| (0..*calls).map(|_| *style)).collect();
@@ -198,7 +199,7 @@ impl<'a, S: Subject> Images<'a, S> {
     ) -> Result<Result<S::State, String>, Violation> {
         let subject = self.make(disk, survivors)?;
         Ok(match open_patiently(|| subject.open()).await {
-            Err(error) => Err(format!("opening it fails with \"{error}\"")),
+            Err(error) => Err(format!("opening the store fails with \"{error}\"")),
             Ok(store) => subject.read(&store).await.map_err(|unreadable| unreadable.describe()),
         })
     }

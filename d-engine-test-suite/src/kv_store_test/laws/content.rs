@@ -11,46 +11,47 @@ use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 /// A new store is empty.
 pub async fn a_new_store_is_empty<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("leftover data would become part of this replica's state but not of any other replica's");
+    let why = Why("leftover data would become part of this replica's state and make it diverge from the other \
+        replicas");
     let store = fresh(builder, why).await?;
     expect_content(&*store, why, "of a new store", &[])?;
-    why.equal("get() of a new store", why.ok("get()", store.get(b"key"))?, None)?;
+    why.equal("get() on a new store", why.ok("get()", store.get(b"key"))?, None)?;
     held()
 }
 
 /// Keys and values are read back byte for byte. An empty value is distinct from a missing key.
 pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("if storage alters a value, this replica returns different results from the others");
+    let why = Why("if the store alters a value, this replica returns different results than the other replicas");
     let store = fresh(builder, why).await?;
     let written = of_every_kind();
     why.ok("write()", store.write(puts(&written)))?;
-    expect_content(&*store, why, "after writing it", &written)?;
-    why.equal("get() of a prefix of a key", why.ok("get()", store.get(b"empt"))?, None)?;
-    why.equal("get() of a longer key", why.ok("get()", store.get(b"empty\0"))?, None)?;
+    expect_content(&*store, why, "after writing the value", &written)?;
+    why.equal("get() with a prefix of a stored key", why.ok("get()", store.get(b"empt"))?, None)?;
+    why.equal("get() with a key that extends a stored key", why.ok("get()", store.get(b"empty\0"))?, None)?;
 
-    why.ok("write() of another value", store.write(puts(&[pair("empty", "full")])))?;
+    why.ok("write() with a new value for the same key", store.write(puts(&[pair("empty", "full")])))?;
     why.equal("get() after an overwrite", why.ok("get()", store.get(b"empty"))?, Some("full".into()))?;
     let mut removal = WriteBatch::new();
     removal.delete("empty");
     removal.delete("was never there");
-    why.ok("write() of deletes, including one of a missing key", store.write(removal))?;
+    why.ok("write() with deletes, one of them for a missing key,", store.write(removal))?;
     let left: Vec<Pair> = written.iter().filter(|(key, _)| key != "empty").cloned().collect();
     expect_content(&*store, why, "after a delete", &left)?;
 
     if store.copies_short_values() {
         let why =
-            Why("copies_short_values() is true, so pairs share an allocation, and retaining one would retain the \
-                memory of many");
+            Why("when copies_short_values() returns true, many pairs share one allocation, so retaining a single \
+                pair keeps the whole allocation alive");
         let block = Bytes::from(vec![b'b'; SHORT_VALUE_MAX]);
         why.ok("write()", store.write(puts(&[(block.slice(..8), block.clone()), (block.clone(), block.slice(..8))])))?;
-        why.equal("whether write() has dropped its keys and values", block.is_unique(), true)?;
+        why.equal("Bytes::is_unique() for the buffer passed to write()", block.is_unique(), true)?;
     }
     held()
 }
 
 /// If a batch writes a key twice, the later write wins.
 pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the state machine puts a chunk of commands into one batch, in log order");
+    let why = Why("the state machine writes each chunk of commands as one batch, so writes must be applied in order");
     let store = fresh(builder, why).await?;
     why.ok("write()", store.write(puts(&[pair("c", "old")])))?;
     let mut batch = WriteBatch::new();
@@ -62,10 +63,10 @@ pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResu
     batch.put("c", "new");
     batch.delete("d");
     batch.put("d", "");
-    why.ok("write() of a batch with repeated keys", store.write(batch))?;
+    why.ok("write() with duplicate keys in one batch", store.write(batch))?;
     let expected = [pair("a", "2"), pair("c", "new"), pair("d", "")];
     expect_content(&*store, why, "after the batch", &expected)?;
-    why.ok("write() of an empty batch", store.write(WriteBatch::new()))?;
+    why.ok("write() with an empty batch", store.write(WriteBatch::new()))?;
     expect_content(&*store, why, "after an empty batch", &expected)?;
     held()
 }
@@ -78,7 +79,7 @@ pub async fn scans_follow_byte_order<B: KvStoreBuilder>(builder: &B) -> LawResul
     let why = Why("a range read must return the same result on every replica, regardless of its backend");
     let store = fresh(builder, why).await?;
     let written: Vec<Pair> = KEYS.iter().map(|key| pair(*key, "value")).collect();
-    why.ok("write() in descending order", store.write(puts(written.iter().rev())))?;
+    why.ok("write() with keys in descending order", store.write(puts(written.iter().rev())))?;
     let both = |key: &'static [u8]| [Bound::Included(key), Bound::Excluded(key)];
     let ends = || KEYS.into_iter().chain(BETWEEN).flat_map(both).chain([Bound::Unbounded]);
     for start in ends() {
@@ -112,7 +113,8 @@ fn expect_scan<S: KvStore>(
 
 /// After `replace_all`, the store contains only the new pairs.
 pub async fn replace_all_replaces_everything<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("replace_all() installs snapshots; a leftover key would exist only on this replica");
+    let why = Why("replace_all() installs snapshots, so any key that it leaves behind would exist only on this \
+        replica");
     let store = fresh(builder, why).await?;
     why.ok("write()", store.write(puts(&numbered(500, "old"))))?;
     for n in [3000, 0, 1] {
@@ -128,7 +130,7 @@ pub async fn replace_all_replaces_everything<B: KvStoreBuilder>(builder: &B) -> 
 
 /// If the iterator yields an error, `replace_all` returns it and keeps the old contents.
 pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    const DAMAGE: &str = "made by the test suite";
+    const DAMAGE: &str = "error injected by the test suite";
     let why = Why("a snapshot whose last block turns out to be corrupt must not replace any data");
     let store = fresh(builder, why).await?;
     let old = numbered(50, "old");
@@ -137,8 +139,8 @@ pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B
         let mut pairs = numbered(good, "new").into_iter().map(Ok).chain([Err(Error::corrupt(DAMAGE))]);
         let accepted = |error: &Error| matches!(error, Error::Corrupt { place, .. } if place == DAMAGE);
         let doing = format!("replace_all() with an error after {good} pairs");
-        why.refused(&doing, store.replace_all(&mut pairs), "the iterator's own error", accepted)?;
-        expect_content(&*store, why, &format!("after a {doing}"), &old)?;
+        why.refused(&doing, store.replace_all(&mut pairs), "the error returned by the iterator", accepted)?;
+        expect_content(&*store, why, &format!("after {doing}"), &old)?;
     }
     why.ok("write() after a failed replace_all()", store.write(puts(&numbered(51, "old")[50..])))?;
     expect_content(&*store, why, "after further writes", &numbered(51, "old"))?;
@@ -147,13 +149,14 @@ pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B
 
 /// A view is unaffected by later writes, deletes and `replace_all`.
 pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot is written from a view while more entries are applied, and must match the view's log id");
+    let why = Why("a snapshot is written from a view while later entries are applied, so the view must keep the \
+        state at the snapshot's log id");
     let store = fresh(builder, why).await?;
     let old = numbered(1000, "old");
     why.ok("write()", store.write(puts(&old)))?;
     let (mut seen, mut counted) = (Vec::new(), None);
     let viewed = store.with_view(&mut |view| {
-        seen.push(("at first", content(view)?));
+        seen.push(("before any further writes", content(view)?));
         let mut batch = puts(&numbered(400, "new"));
         batch.delete(old[999].0.clone());
         batch.put("z", "added");
@@ -168,22 +171,22 @@ pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
         for (key, _) in &old {
             by_get.extend(view.get(key)?.map(|value| (key.clone(), value)));
         }
-        seen.push(("read with get()", by_get));
+        seen.push(("when read with get()", by_get));
         Ok(())
     });
     if !why.ok("with_view()", viewed)? {
         return not_checked("the store does not support views");
     }
     why.equal("the number of reads through the view", seen.len(), 5)?;
-    why.equal("count_keys() of the view", counted.unwrap_or(800), 800)?;
+    why.equal("count_keys() on the view", counted.unwrap_or(800), 800)?;
     for (when, found) in &seen {
-        why.equal(&format!("the view's content {when}"), found, &old)?;
+        why.equal(&format!("the view's contents {when}"), found, &old)?;
     }
     expect_content(&*store, why, "outside the view", &numbered(10, "replaced"))?;
 
-    let failing = store.with_view(&mut |_| Err(Error::invalid("made by the test suite")));
+    let failing = store.with_view(&mut |_| Err(Error::invalid("error injected by the test suite")));
     let accepted = |error: &Error| matches!(error, Error::Invalid { .. });
-    why.refused("with_view() with a function that fails", failing, "that function's error", accepted)?;
+    why.refused("with_view() with a callback that fails", failing, "the callback's error", accepted)?;
     held()
 }
 
@@ -196,7 +199,7 @@ pub async fn get_many_answers_in_order<B: KvStoreBuilder>(builder: &B) -> LawRes
     let value = |n: u64| Some(Bytes::from(format!("value {n}")));
     let found = why.ok("get_many()", store.get_many(&[key(3), "absent".into(), key(0), key(3)]))?;
     why.equal("get_many()", found, vec![value(3), None, value(0), value(3)])?;
-    why.equal("get_many() of no keys", why.ok("get_many()", store.get_many(&[]))?, Vec::new())?;
+    why.equal("get_many() with no keys", why.ok("get_many()", store.get_many(&[]))?, Vec::new())?;
     held()
 }
 
@@ -205,8 +208,8 @@ const ROUNDS: u64 = 400;
 
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a batch contains both data and the last applied id; a partial batch is a state that no replica \
-        was ever in");
+    let why = Why("a batch contains both the data and the last applied id, so a partially visible batch exposes an \
+        inconsistent state");
     let store = fresh(builder, why).await?;
     let of_round = |round: u64| -> Vec<Pair> {
         (0..PAIRS_OF_A_ROUND).map(|i| pair(crate::entries::key(i * 97), round.to_string())).collect()
@@ -240,9 +243,17 @@ fn read_until<S: KvStore>(store: &S, why: Why, race: &Race) -> Result<(), Violat
         let found =
             why.ok("scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
         let all = found.len() as u64 == PAIRS_OF_A_ROUND;
-        why.holds("scan() sees all keys that every batch sets", all, format!("{} of {PAIRS_OF_A_ROUND}", found.len()))?;
+        why.holds(
+            "scan() returns every key written by a batch",
+            all,
+            format!("{} of {PAIRS_OF_A_ROUND}", found.len()),
+        )?;
         let other = found.iter().find(|(_, value)| *value != found[0].1);
-        why.holds("scan() sees values from a single batch", other.is_none(), format!("{:?} and {other:?}", found[0]))?;
+        why.holds(
+            "all values returned by scan() come from the same batch",
+            other.is_none(),
+            format!("{:?} and {other:?}", found[0]),
+        )?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ async fn fresh<B: KvStoreBuilder>(builder: &B, why: Why) -> Result<Arc<B::Store>
     let store = why.ok("build()", open_again(|| {}, || builder.build()).await)?;
     if !why.ok("scan()", store.scan(KeyRange::ALL, 1, Direction::Forward))?.is_empty() {
         let emptied = store.replace_all(&mut std::iter::empty());
-        why.ok("replace_all() with no pairs, on a store that cleanup() did not empty", emptied)?;
+        why.ok("replace_all() with no pairs, on a store that cleanup() did not empty,", emptied)?;
     }
     Ok(store)
 }
@@ -34,7 +34,7 @@ async fn fresh<B: KvStoreBuilder>(builder: &B, why: Why) -> Result<Arc<B::Store>
 /// The same place again, after the store is gone.
 async fn reopen<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B::Store>) -> Result<Arc<B::Store>, Violation> {
     let reopened = open_again(|| drop(store), || builder.build()).await;
-    why.ok("build() right after the last handle was dropped", reopened)
+    why.ok("build() immediately after the last handle was dropped", reopened)
 }
 
 fn puts<'a>(pairs: impl IntoIterator<Item = &'a Pair>) -> WriteBatch {
@@ -75,11 +75,11 @@ fn of_every_kind() -> Vec<Pair> {
 
 /// Checks the whole content of a store by scans in both directions and by `get`.
 fn expect_content<S: KvStore>(store: &S, why: Why, when: &str, expected: &[Pair]) -> Result<(), Violation> {
-    let found = why.ok("scan() of everything", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
-    expect_pairs(why, &format!("scan() of everything {when}"), &found, expected)?;
-    let mut found = why.ok("scan() backward", store.scan(KeyRange::ALL, usize::MAX, Direction::Backward))?;
+    let found = why.ok("a full scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
+    expect_pairs(why, &format!("a full scan() {when}"), &found, expected)?;
+    let mut found = why.ok("a backward scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Backward))?;
     found.reverse();
-    expect_pairs(why, &format!("a backward scan() of everything, reversed, {when}"), &found, expected)?;
+    expect_pairs(why, &format!("the reversed result of a full backward scan() {when}"), &found, expected)?;
     for (key, value) in expected {
         let found = why.ok("get()", store.get(key))?;
         why.equal(&format!("get({key:?}) {when}"), found.as_ref(), Some(value))?;
@@ -95,11 +95,8 @@ fn expect_pairs(why: Why, doing: &str, found: &[Pair], expected: &[Pair]) -> Res
         Some((key, value)) => format!("{} with {}", short(key), short(value)),
         None => "no further items".to_owned(),
     };
-    let wanted = format!(
-        "{doing} returns {}, after {at} of {} pairs that match what was written",
-        tell(expected),
-        expected.len()
-    );
+    let wanted =
+        format!("{doing} returns {} next (the first {at} of {} pairs matched)", tell(expected), expected.len());
     Err(why.violation(wanted, tell(found)))
 }
 

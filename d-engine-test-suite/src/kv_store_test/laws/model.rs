@@ -15,7 +15,7 @@ const STEPS: usize = 80;
 /// Random sequences of calls produce the same contents as a reference model. The sequences include flushes and reopens unless the
 /// store is volatile.
 pub async fn random_histories_match_the_model<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check calls individually, but a state machine combines them in any order");
+    let why = Why("the other laws check each call in isolation, but a state machine can make these calls in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = fresh(builder, why).await?;

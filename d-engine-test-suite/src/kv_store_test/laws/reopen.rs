@@ -9,16 +9,16 @@ const VOLATILE: &str = "the store is volatile";
 
 /// Flushed writes survive a reopen.
 pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log may be purged up to what the state machine has flushed");
+    let why = Why("the log may be purged up to the last flushed entry, so flushed data must survive a restart");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);
     }
     let content = of_every_kind();
-    why.ok("write() of pairs of every kind", store.write(puts(&content)))?;
+    why.ok("write() with pairs of every kind", store.write(puts(&content)))?;
     why.ok("flush()", store.flush())?;
     store = reopen(builder, why, store).await?;
-    expect_content(&*store, why, "after writing pairs of every kind, flush() and a reopen", &content)?;
+    expect_content(&*store, why, "after writing pairs of every kind, flushing and reopening", &content)?;
     why.ok("replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for round in 1..=3u64 {
         let mut content = numbered(round * 1000, &format!("round {round}"));
@@ -27,15 +27,14 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
         why.ok("flush()", store.flush())?;
         why.ok("a second flush()", store.flush())?;
         store = reopen(builder, why, store).await?;
-        expect_content(&*store, why, "after flush() and a reopen", &content)?;
+        expect_content(&*store, why, "after flushing and reopening", &content)?;
     }
     held()
 }
 
 /// After a reopen without a flush, the store reflects a prefix of the writes, each applied in full, including all flushed ones.
 pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the state machine replays the log from the stored last applied id, so the data and that id must \
-        be consistent");
+    let why = Why("the log is replayed from the stored last applied id, so the data must be consistent with that id");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);
@@ -57,16 +56,18 @@ pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &
         store = reopen(builder, why, store).await?;
         let content = why.ok("scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
         shown = content.len().saturating_sub(1) as u64;
-        let expected = format!("a reopen shows at least the {last_flushed} writes before the last flush");
+        let expected = format!(
+            "after reopening, the store contains at least the {last_flushed} writes made before the last flush"
+        );
         why.holds(&expected, shown >= last_flushed, format!("{shown} writes"))?;
-        expect_content(&*store, why, &format!("after a reopen that shows {shown} writes"), &after(shown))?;
+        expect_content(&*store, why, &format!("after reopening with {shown} writes recovered"), &after(shown))?;
     }
     held()
 }
 
 /// `replace_all` is durable without a flush.
 pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged once a snapshot is installed, so a lost state cannot be rebuilt");
+    let why = Why("the log is purged once a snapshot is installed, so the installed state must survive a restart");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);
@@ -75,14 +76,14 @@ pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) ->
     for new in [numbered(2000, "new"), Vec::new(), of_every_kind(), numbered(30, "newer")] {
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
         store = reopen(builder, why, store).await?;
-        expect_content(&*store, why, &format!("after replace_all() with {} pairs and a reopen", new.len()), &new)?;
+        expect_content(&*store, why, &format!("after replace_all() with {} pairs and reopening", new.len()), &new)?;
     }
     held()
 }
 
 /// Opening a store that is already open returns `Locked`.
 pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("two processes writing to one store corrupt it");
+    let why = Why("concurrent writes from two processes corrupt a store");
     let store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);

@@ -7,15 +7,17 @@ use crate::suite::law::{LawResult, Why, held, not_checked};
 
 /// A new state machine is empty and has applied no entries.
 pub async fn a_new_machine_is_empty<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("leftover data would become part of this replica's state but not of any other replica's");
+    let why = Why("leftover data would become part of this replica's state and make it diverge from the other \
+        replicas");
     let machine = fresh(builder, why).await?;
-    expect_state(builder, why, &*machine, "of a new machine", &[], 3)?;
+    expect_state(builder, why, &*machine, "of a new state machine", &[], 3)?;
     held()
 }
 
 /// `is_running` returns true after `start` and false after `stop`.
 pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the node starts the machine before the first apply and stops it after the last");
+    let why = Why("the node starts the state machine before applying the first entry and stops it after applying \
+        the last");
     let machine = fresh(builder, why).await?;
     why.equal("is_running() after start()", machine.is_running(), true)?;
     apply(builder, why, &*machine, 1..=1).await?;
@@ -26,8 +28,8 @@ pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B)
 
 /// When `apply` returns, the effects are visible and `last_applied` identifies the last entry.
 pub async fn effects_and_marker_become_visible_together<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("reads wait for last_applied and then expect to see its effects, and a restart replays the log \
-        from there");
+    let why = Why("reads rely on the state including every entry up to last_applied, and log replay resumes from \
+        that entry after a restart");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=1).await?;
     expect_state(builder, why, &*machine, "after one command", &up_to(1), 5)?;
@@ -35,19 +37,19 @@ pub async fn effects_and_marker_become_visible_together<B: StateMachineBuilder>(
     expect_state(builder, why, &*machine, "after four commands", &up_to(4), 5)?;
     why.ok("another apply()", machine.apply(commands(builder, 5..=7)).await)?;
     expect_state(builder, why, &*machine, "after another apply()", &up_to(7), 9)?;
-    why.ok("apply() of an empty chunk", machine.apply(Vec::new()).await)?;
+    why.ok("apply() with an empty chunk", machine.apply(Vec::new()).await)?;
     expect_state(builder, why, &*machine, "after an empty chunk", &up_to(7), 9)?;
     held()
 }
 
 /// `apply` returns one result per entry, in order.
 pub async fn every_entry_gets_its_answer<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("each caller waits for the result of its own entry");
+    let why = Why("each caller waits for the result of its own entry, so results must match their entries");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=1).await?;
     apply(builder, why, &*machine, 2..=30).await?;
     apply(builder, why, &*machine, 31..=900).await?;
-    expect_state(builder, why, &*machine, "after a chunk of several hundred entries", &up_to(900), 901)?;
+    expect_state(builder, why, &*machine, "after applying a chunk of several hundred entries", &up_to(900), 901)?;
     held()
 }
 
@@ -71,10 +73,11 @@ pub async fn applied_entries_are_skipped<B: StateMachineBuilder>(builder: &B) ->
 
 /// A chunk whose indexes do not increase returns an error and changes nothing.
 pub async fn indexes_that_do_not_increase_are_refused<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("such a chunk indicates a bug in the caller, and applying part of it makes replicas diverge");
+    let why = Why("a chunk with out-of-order indexes indicates a bug in the caller, and applying part of the chunk \
+        would make replicas diverge");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=2).await?;
-    for (what, indexes) in [("a repeated index", [3, 3, 4]), ("a decreasing index", [3, 5, 4])] {
+    for (what, indexes) in [("a duplicate index", [3, 3, 4]), ("a decreasing index", [3, 5, 4])] {
         let chunk = indexes.map(|n| commands(builder, n..=n)).concat();
         why.refused(&format!("a chunk with {what}"), machine.apply(chunk).await, "an error", |_| true)?;
         expect_state(builder, why, &*machine, &format!("after a chunk with {what}"), &up_to(2), 6)?;
@@ -86,7 +89,7 @@ pub async fn indexes_that_do_not_increase_are_refused<B: StateMachineBuilder>(bu
 
 /// Indexes may have gaps, both within a chunk and between chunks.
 pub async fn indexes_may_skip<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the engine does not pass on no-op and membership entries, which leaves gaps");
+    let why = Why("no-op and membership entries are not passed to the state machine, so indexes can have gaps");
     let machine = fresh(builder, why).await?;
     let chunk = [commands(builder, 2..=3), commands(builder, 7..=7)].concat();
     why.ok("applying 2, 3, 7", machine.apply(chunk).await)?;
@@ -98,7 +101,7 @@ pub async fn indexes_may_skip<B: StateMachineBuilder>(builder: &B) -> LawResult 
 
 /// A history with repeated and failing commands produces the same state and results however it is split into chunks.
 pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replicas apply the same log in different chunks and must agree");
+    let why = Why("replicas split the same log into different chunks, but must reach the same state");
     let command = |n: u64| match builder.failing_command() {
         Some(failing) if n.is_multiple_of(5) => failing,
         _ => builder.command(n % 13),
@@ -118,14 +121,14 @@ pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawRes
         let answer = machine.read_at(builder.question()).ok();
         let outcome = (answers, values, machine.len(), machine.last_applied(), answer);
         let expected = first.get_or_insert_with(|| outcome.clone());
-        why.equal(&format!("the results and state with chunks of {size} instead of 40"), &outcome, expected)?;
+        why.equal(&format!("the results and state with a chunk size of {size} instead of 40"), &outcome, expected)?;
     }
     held()
 }
 
 /// A failing command produces a result and counts as applied. The entries around it take effect.
 pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("an error from apply() stops the replica, and the same command would stop every other replica");
+    let why = Why("an error from apply() stops the replica, so a command that caused one would stop every replica");
     let Some(failing) = builder.failing_command() else {
         return not_checked("the builder provides no failing command");
     };
@@ -134,9 +137,9 @@ pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builde
     chunk[1] = Entry::new(2, TERM, EntryKind::Command, failing.clone());
     let answers = why.ok("applying a chunk with a failing command", machine.apply(chunk).await)?;
     why.equal("the number of results", answers.len(), 3)?;
-    expect_state(builder, why, &*machine, "after a failing command between two others", &[1, 3], 4)?;
+    expect_state(builder, why, &*machine, "after a failing command between two successful commands", &[1, 3], 4)?;
     let alone = vec![Entry::new(4, TERM, EntryKind::Command, failing)];
-    why.ok("applying a failing command alone", machine.apply(alone).await)?;
+    why.ok("applying a chunk that contains only a failing command", machine.apply(alone).await)?;
     why.equal("last_applied() after a failing command", machine.last_applied(), LogId::new(TERM, 4))?;
     why.equal("len() after a failing command", machine.len(), 2)?;
     held()
@@ -144,12 +147,12 @@ pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builde
 
 /// `reset` returns the state machine to its initial state.
 pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that rejoins the cluster applies the log from the first entry");
+    let why = Why("a node that is reset to rejoin the cluster applies the log again from the first entry");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=20).await?;
     why.ok("reset()", machine.reset().await)?;
     expect_state(builder, why, &*machine, "after reset()", &[], 21)?;
     apply(builder, why, &*machine, 1..=2).await?;
-    expect_state(builder, why, &*machine, "after starting over", &up_to(2), 21)?;
+    expect_state(builder, why, &*machine, "after resetting and applying new commands", &up_to(2), 21)?;
     held()
 }

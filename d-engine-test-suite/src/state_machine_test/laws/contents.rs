@@ -52,7 +52,7 @@ impl Contents {
                 Some(value) => format!("\"{}\"", value.escape_ascii()),
                 None => "no value".to_owned(),
             };
-            let expected = format!("get() of the key of command {n} {when} returns {}", tell(then));
+            let expected = format!("get() for the key of command {n} {when} returns {}", tell(then));
             why.holds(&expected, now == then, tell(now))?;
         }
         why.equal(&format!("the response to question() {when}"), &now.digest, &self.digest)

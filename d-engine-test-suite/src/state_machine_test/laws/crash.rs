@@ -7,37 +7,40 @@ use crate::state_machine_test::subject::Machine;
 crash_laws! { StateMachineBuilder:
     /// A state machine is locked while another process has it open, and is unlocked when that process is killed.
     a_second_process_is_locked = second_process of Machine,
-        "two processes writing to one state corrupt it, and a lock that outlives its process prevents the \
-         node from restarting";
+        "concurrent writes from two processes corrupt the state, and a stale lock prevents the node from \
+         restarting";
     /// If a process dies at any point during the first open, the next process opens an empty state machine.
     a_crash_in_the_first_open_costs_nothing = first_open of Machine,
-        "a node that crashes while creating its files must restart without manual repair";
+        "a node that crashes while creating its files must be able to restart without manual repair";
     /// When `flush`, `reset` or a snapshot install returns, every file that the state depends on is synced.
     what_is_flushed_is_synced = synced of Machine,
-        "the log is purged up to the flushed or installed state, so lost data cannot be rebuilt";
+        "the log is purged after a flush or a snapshot installation, so lost data cannot be recovered \
+         from the log";
     /// After the process is killed, the state reflects exactly the entries up to `last_applied`.
     kill_nine_leaves_one_moment = kill of Machine,
-        "the log is replayed from last_applied, so later effects would be applied twice and missing \
-         earlier ones would be lost";
+        "the log is replayed from last_applied, so the recovered state must include every entry up to \
+         that point and none after it";
     /// A copy of a paused process's directory, equivalent to a kill at that moment, contains the state as of some entry.
     copies_of_a_stopped_process_hold_one_moment = copies of Machine,
-        "a crash can occur between any two system calls, including during a snapshot install";
+        "a crash can occur between any two system calls, including while a snapshot is being installed";
     /// Every state that a crash can leave on a simulated disk is the state as of some entry.
     crash_images_hold_one_moment = images of Machine,
         "a device may persist unsynced writes in any order";
     /// After power loss, the state is the one as of some entry, and is no older than the last flush, snapshot install or reset.
     power_cut_leaves_one_moment = power_cut of Machine,
-        "the log is purged up to the flushed or installed state, so lost data cannot be rebuilt";
+        "the log is purged after a flush or a snapshot installation, so lost data cannot be recovered \
+         from the log";
     /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_another_state = damage of Machine,
-        "a replica with undetected corruption returns different results from the other replicas";
+        "a replica with undetected corruption returns different results than the other replicas";
     /// If a file is corrupted while the state machine is open, a read of the affected data returns an error.
     damage_below_an_open_machine_is_noticed = damage_below of Machine,
-        "disks can corrupt data while a node runs; if that goes undetected, this replica returns \
-         different results from the others";
+        "data can become corrupt while a node is running, and a replica that does not detect the \
+         corruption returns incorrect results";
     /// A failed write or fsync is reported as an error by the call that depended on it.
     a_failed_write_or_sync_is_an_error = failed_calls of Machine,
-        "the log is purged up to the state that flush() reports as durable";
+        "the log is purged once flush() reports that the state is durable, so flush() must not hide a \
+         failure";
     /// A write to a full disk fails with `NoSpace` and succeeds when retried after space is freed. Reads keep working.
     a_full_disk_is_clean_and_retryable = full_disk of Machine,
         "disks fill up in normal operation, and a replica must resume automatically once space is freed";

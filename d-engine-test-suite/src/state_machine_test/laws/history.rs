@@ -16,7 +16,7 @@ const COMPACTED: u64 = 15;
 /// Every revision since the last compaction can be read unchanged, including after a reopen or a snapshot install. This law
 /// applies only to the built-in state machine.
 pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("clients read all pages of a list at the same revision, from any node");
+    let why = Why("a client reads every page of a list at the same revision, and any node may serve each page");
     let mut machine = fresh(builder, why).await?;
     if !machine.is_key_value() {
         return held();
@@ -26,13 +26,13 @@ pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder
         [on].into_iter().chain((1..=REVISIONS).map(command)).chain([KvCommand::Compact { revision: COMPACTED }]);
     let entry = |(index, command): (u64, KvCommand)| Entry::new(index, TERM, EntryKind::Command, command.encode());
     for chunk in (1..).zip(commands).map(entry).collect::<Vec<_>>().chunks(10) {
-        why.ok("applying with history on", machine.apply(chunk.to_vec()).await)?;
+        why.ok("applying commands with history enabled", machine.apply(chunk.to_vec()).await)?;
     }
     expect_history(why, &*machine, "after a compaction")?;
     if !builder.is_volatile() {
         why.ok("flush()", machine.flush())?;
         machine = reopen(builder, why, machine).await?;
-        expect_history(why, &*machine, "after flush() and a reopen")?;
+        expect_history(why, &*machine, "after flushing and reopening")?;
     }
     if let Some(snapshot) = take(why, &*machine).await? {
         why.ok("reset()", machine.reset().await)?;
@@ -74,7 +74,7 @@ fn expect_history(why: Why, machine: &dyn StateMachine, when: &str) -> Result<()
                 why.equal(&doing, found, expected)?;
             }
             other => {
-                let expected = format!("{doing} is refused only below {COMPACTED}");
+                let expected = format!("{doing} is rejected only if the revision is below {COMPACTED}");
                 return Err(why.violation(&expected, format!("{other:?}")));
             }
         }

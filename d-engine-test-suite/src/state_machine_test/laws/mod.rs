@@ -39,7 +39,7 @@ async fn fresh<B: StateMachineBuilder>(builder: &B, why: Why) -> Result<Arc<dyn 
     why.ok("cleanup()", builder.cleanup().await)?;
     let machine = open(builder, why).await?;
     if machine.last_applied() != LogId::default() || !machine.is_empty() {
-        why.ok("reset() of a machine that cleanup() did not empty", machine.reset().await)?;
+        why.ok("reset() on a state machine that cleanup() did not empty", machine.reset().await)?;
     }
     Ok(machine)
 }

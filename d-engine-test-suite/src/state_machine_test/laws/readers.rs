@@ -15,7 +15,8 @@ const CHUNKS: u64 = 100;
 
 /// Reads that run concurrently with `apply` never see a partial chunk, and see everything up to `last_applied`.
 pub async fn reads_never_see_half_a_chunk<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("reads run on the callers' threads; a partial chunk is a state that no replica was ever in");
+    let why = Why("reads run concurrently on the callers' threads, so a partially applied chunk exposes an \
+        inconsistent state");
     let Some(keys) = (1..=CHUNK * (CHUNKS + 1)).map(|n| builder.key(n)).collect::<Option<Vec<_>>>() else {
         return not_checked("the builder provides no keys");
     };
@@ -53,7 +54,7 @@ fn read_until(machine: &dyn StateMachine, why: Why, keys: &[Bytes], race: &Race)
         if seen > 0 {
             let there = why.ok("get() during apply()", has(seen - 1))?;
             why.holds(
-                "the effects of last_applied() are visible",
+                "the effects of all entries up to last_applied() are visible",
                 there,
                 format!("entry {seen} has no visible effect"),
             )?;
@@ -61,7 +62,7 @@ fn read_until(machine: &dyn StateMachine, why: Why, keys: &[Bytes], race: &Race)
         let next = [seen, seen + CHUNK as usize - 1];
         for [one, other] in [next, [next[1], next[0]]] {
             let whole = !why.ok("get() during apply()", has(one))? || why.ok("get() during apply()", has(other))?;
-            let found = format!("entry {} without entry {}", one + 1, other + 1);
+            let found = format!("entry {} is visible, but entry {} is not", one + 1, other + 1);
             why.holds("a chunk becomes visible atomically", whole, found)?;
         }
     }

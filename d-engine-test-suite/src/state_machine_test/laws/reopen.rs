@@ -4,11 +4,11 @@ use super::snapshot::{NO_SNAPSHOTS, install, take};
 use super::{Contents, StateMachineBuilder, apply, expect_state, fresh, overwrites, reopen, up_to};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
-const VOLATILE: &str = "the machine is volatile";
+const VOLATILE: &str = "the state machine is volatile";
 
 /// The flushed state and its `last_applied` survive a reopen.
 pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("entries up to the flushed state are not applied again");
+    let why = Why("flushed entries are not applied again after a restart, so their effects must be durable");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }
@@ -18,7 +18,7 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
         why.ok("flush()", machine.flush())?;
         why.ok("stop()", machine.stop())?;
         machine = reopen(builder, why, machine).await?;
-        let when = "after flush(), stop() and a reopen";
+        let when = "after flush(), stop() and reopening";
         expect_state(builder, why, &*machine, when, &up_to(round * 10), 40)?;
     }
     // A chunk of hundreds, and other values for what is there.
@@ -27,14 +27,15 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
     let then = Contents::of(builder, why, &*machine, 720)?;
     why.ok("flush_async()", machine.flush_async().await)?;
     machine = reopen(builder, why, machine).await?;
-    then.expect(builder, why, &*machine, "after flush_async() and a reopen")?;
+    then.expect(builder, why, &*machine, "after flush_async() and reopening")?;
     held()
 }
 
 /// After a reopen without a flush, the state reflects exactly the entries up to `last_applied`, and is no older than the last
 /// flush. Replaying the log from there restores the same state.
 pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is replayed from last_applied, so any later effects would be applied twice");
+    let why = Why("the log is replayed from last_applied, so any later entry that the state already includes would \
+        be applied twice");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }
@@ -46,8 +47,12 @@ pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(b
     machine = reopen(builder, why, machine).await?;
     let shown = machine.last_applied().index;
     let within = (10..=20).contains(&shown);
-    why.holds("last_applied() is between the flushed 10 and the applied 20", within, shown.to_string())?;
-    expect_state(builder, why, &*machine, "after a reopen without a flush", &up_to(shown), 21)?;
+    why.holds(
+        "last_applied() is between 10 (the last flushed entry) and 20 (the last applied entry)",
+        within,
+        shown.to_string(),
+    )?;
+    expect_state(builder, why, &*machine, "after reopening without a flush", &up_to(shown), 21)?;
     why.ok("applying 11..=20 again", machine.apply(super::commands(builder, 11..=20)).await)?;
     expect_state(builder, why, &*machine, "after applying 11..=20 again", &up_to(20), 21)?;
     held()
@@ -55,7 +60,7 @@ pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(b
 
 /// An installed snapshot is durable without a flush.
 pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged once a snapshot is installed, so a lost state cannot be rebuilt");
+    let why = Why("the log is purged once a snapshot is installed, so the installed state must survive a restart");
     if builder.is_volatile() {
         return not_checked(VOLATILE);
     }
@@ -70,7 +75,7 @@ pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(
     apply(builder, why, &*machine, 1..=2).await?;
     install(why, &*machine, &snapshot).await?;
     machine = reopen(builder, why, machine).await?;
-    then.expect(builder, why, &*machine, "after an install and a reopen")?;
+    then.expect(builder, why, &*machine, "after installing a snapshot and reopening")?;
     held()
 }
 
@@ -85,6 +90,6 @@ pub async fn reset_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> 
     why.ok("flush()", machine.flush())?;
     why.ok("reset()", machine.reset().await)?;
     machine = reopen(builder, why, machine).await?;
-    expect_state(builder, why, &*machine, "after reset() and a reopen", &[], 10)?;
+    expect_state(builder, why, &*machine, "after reset() and reopening", &[], 10)?;
     held()
 }

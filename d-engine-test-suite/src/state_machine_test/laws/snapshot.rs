@@ -34,9 +34,9 @@ fn collect(why: Why, dir: TempDir, label: LogId, checksum: SnapshotChecksum) -> 
     why.holds("the checksum of a snapshot is not zero", !checksum.is_zero(), "zero")?;
     let files = why.ok("listing the snapshot's directory", files(dir.path()))?;
     let [path] = &files[..] else {
-        return Err(why.violation("a snapshot is one file in its directory", format!("{files:?}")));
+        return Err(why.violation("a snapshot directory contains exactly one file", format!("{files:?}")));
     };
-    let size = why.ok("reading the snapshot's length", std::fs::metadata(path).map_err(Error::from))?.len();
+    let size = why.ok("reading the snapshot's size", std::fs::metadata(path).map_err(Error::from))?.len();
     let metadata = SnapshotMetadata::new(label, Membership::default(), checksum, size);
     Ok(Snapshot { metadata, path: path.clone(), _dir: dir })
 }
@@ -74,16 +74,16 @@ pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) 
 
         why.ok("reset()", machine.reset().await)?;
         install(why, &*machine, &snapshot).await?;
-        then.expect(builder, why, &*machine, &format!("after installing a snapshot of {count} items after a reset()"))?;
+        then.expect(builder, why, &*machine, &format!("after reset() and installing a snapshot of {count} items"))?;
         apply(builder, why, &*machine, next..=next + 2).await?;
-        why.equal("len() after an install and three more commands", machine.len(), then.len() + 3)?;
+        why.equal("len() after installing a snapshot and applying three more commands", machine.len(), then.len() + 3)?;
     }
     held()
 }
 
 /// `generate_snapshot_data` refuses an id that is not `last_applied`.
 pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is purged up to the snapshot's id, so any entries missing from the snapshot are lost");
+    let why = Why("the log is purged up to the snapshot's log id, so any entries missing from the snapshot are lost");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=5).await?;
     if take(why, &*machine).await?.is_none() {
@@ -92,15 +92,20 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     for label in [LogId::new(TERM, 4), LogId::new(TERM, 6), LogId::new(TERM + 1, 5), LogId::default()] {
         let result = machine.generate_snapshot_data(dir.path().to_path_buf(), label).await;
-        why.refused(&format!("a snapshot of {TERM}.5 labelled {label}"), result, "an error", |_| true)?;
+        why.refused(
+            &format!("a snapshot requested at entry {label} while the last applied entry is {TERM}.5"),
+            result,
+            "an error",
+            |_| true,
+        )?;
     }
     held()
 }
 
 /// A snapshot with a changed byte, a wrong length or a wrong checksum is refused, and the old state is kept.
 pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot can be corrupted in transit; installing part of one creates a state that no replica \
-        was ever in");
+    let why = Why("a snapshot can be corrupted in transit, and installing only part of it would leave the replica \
+        in an inconsistent state");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=30).await?;
     let Some(snapshot) = take(why, &*machine).await? else {
@@ -120,18 +125,18 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
     }
     damaged.push(("an extra byte".to_owned(), [&good[..], b"x"].concat()));
     for (what, bytes) in damaged {
-        why.ok("writing a damaged snapshot", std::fs::write(&snapshot.path, bytes).map_err(Error::from))?;
+        why.ok("writing a corrupt snapshot", std::fs::write(&snapshot.path, bytes).map_err(Error::from))?;
         expect_refused(builder, why, &*machine, &snapshot.metadata, &snapshot.path, &what).await?;
     }
-    why.ok("writing the snapshot back", std::fs::write(&snapshot.path, &good).map_err(Error::from))?;
+    why.ok("restoring the original snapshot file", std::fs::write(&snapshot.path, &good).map_err(Error::from))?;
     let SnapshotMetadata { last_included, membership, checksum, size, .. } = snapshot.metadata.clone();
     let other = SnapshotMetadata::new(last_included, membership.clone(), SnapshotChecksum::new([7; 32]), size);
-    expect_refused(builder, why, &*machine, &other, &snapshot.path, "a wrong checksum in its metadata").await?;
+    expect_refused(builder, why, &*machine, &other, &snapshot.path, "an incorrect checksum in its metadata").await?;
     let other = SnapshotMetadata::new(last_included, membership, checksum, size + 1);
-    expect_refused(builder, why, &*machine, &other, &snapshot.path, "a wrong length in its metadata").await?;
+    expect_refused(builder, why, &*machine, &other, &snapshot.path, "an incorrect length in its metadata").await?;
 
     install(why, &*machine, &snapshot).await?;
-    expect_state(builder, why, &*machine, "after installing the undamaged snapshot", &up_to(30), 31)?;
+    expect_state(builder, why, &*machine, "after installing the intact snapshot", &up_to(30), 31)?;
     held()
 }
 
@@ -145,26 +150,27 @@ async fn expect_refused<B: StateMachineBuilder>(
 ) -> Result<(), Violation> {
     let result = machine.apply_snapshot_from_file(metadata, path.to_path_buf()).await;
     why.refused(&format!("a snapshot with {what}"), result, "an error", |_| true)?;
-    expect_state(builder, why, machine, &format!("after a refused snapshot with {what}"), &up_to(4), 31)
+    expect_state(builder, why, machine, &format!("after rejecting a snapshot with {what}"), &up_to(4), 31)
 }
 
 /// If `begin_snapshot` returns a view, the view captures the current state and is unaffected by later entries.
 pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a view that includes later entries does not match its id, so those entries are applied twice \
-        after an install");
+    let why = Why("if a view includes entries after its log id, a replica that installs the snapshot applies those \
+        entries twice");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=200).await?;
     let then = Contents::of(builder, why, &*machine, 250)?;
     let Some(view) = why.ok("begin_snapshot()", machine.begin_snapshot())? else {
         return not_checked(
-            "the state machine does not support views; the engine pauses apply while it writes a snapshot",
+            "the state machine does not support views, so the engine stops applying entries while a snapshot \
+             is being written",
         );
     };
     apply(builder, why, &*machine, 201..=210).await?;
     why.ok("changing the values captured by the view", machine.apply(overwrites(builder, 211, 200)).await)?;
     let now = Contents::of(builder, why, &*machine, 250)?;
     let label = view.last_applied();
-    why.equal("the id of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
+    why.equal("the log id of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
     let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     let checksum = why.ok("writing the view", view.write(dir.path()))?;
     let snapshot = collect(why, dir, label, checksum)?;
@@ -175,6 +181,6 @@ pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> Law
     drop(unwritten);
     apply(builder, why, &*machine, 413..=414).await?;
     install(why, &*machine, &snapshot).await?;
-    then.expect(builder, why, &*machine, "after installing the view of 200 commands")?;
+    then.expect(builder, why, &*machine, "after installing a snapshot of the view taken after 200 commands")?;
     held()
 }

@@ -8,7 +8,8 @@ use crate::suite::law::{LawResult, Why, held};
 
 /// Purging up to an entry in the log keeps all later entries.
 pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot does not contain later entries, so dropping them loses acknowledged writes");
+    let why = Why("a snapshot does not include the entries after it, so a purge that removes them discards \
+        acknowledged writes");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
@@ -17,7 +18,7 @@ pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(
     expect_compacted(&*log, why, 1..=10, 5).await?;
     expect_compacted(&*log, why, 4..=4, 5).await?;
 
-    why.ok("purge(2.10), the last entry,", log.purge(LogId::new(2, 10)).await)?;
+    why.ok("purging up to the last entry (2.10)", log.purge(LogId::new(2, 10)).await)?;
     expect_log(&*log, why, "after purging everything", LogId::new(2, 10), &[]).await?;
     why.ok("persisting 11..=12", log.persist_entries(entries(11, 12, 3)).await)?;
     expect_log(&*log, why, "after further writes", LogId::new(2, 10), &entries(11, 12, 3)).await?;
@@ -27,40 +28,41 @@ pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(
 
 /// Purging up to an id that is not in the log drops the whole log. This happens when a snapshot is installed.
 pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a log that disagrees with an installed snapshot is not the committed history and must not be kept");
+    let why = Why("a log that conflicts with an installed snapshot has diverged from the committed history and must \
+        be discarded");
     for (what, up_to) in [
-        ("a newer term at an index of the log", LogId::new(5, 4)),
-        ("an older term at an index of the log", LogId::new(1, 4)),
-        ("an index beyond the end", LogId::new(2, 30)),
+        ("with a higher term than the stored entry", LogId::new(5, 4)),
+        ("with a lower term than the stored entry", LogId::new(1, 4)),
+        ("with an index past the end of the log", LogId::new(2, 30)),
     ] {
         let engine = fresh(builder, why).await?;
         let log = engine.log_store();
         why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
-        why.ok(&format!("purge({up_to}), {what},"), log.purge(up_to).await)?;
-        expect_log(&*log, why, &format!("after purge({up_to}), {what},"), up_to, &[]).await?;
+        why.ok(&format!("purge({up_to}) {what}"), log.purge(up_to).await)?;
+        expect_log(&*log, why, &format!("after purge({up_to}) {what}"), up_to, &[]).await?;
         expect_compacted(&*log, why, 1..=10, up_to.index + 1).await?;
         let next = entries(up_to.index + 1, up_to.index + 2, 6);
-        why.ok("persisting the entries after the boundary", log.persist_entries(next.clone()).await)?;
+        why.ok("persisting entries after the purge boundary", log.persist_entries(next.clone()).await)?;
         expect_log(&*log, why, "after further writes", up_to, &next).await?;
     }
 
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("purge(3.7) of an empty log", log.purge(LogId::new(3, 7)).await)?;
-    expect_log(&*log, why, "after a purge of an empty log", LogId::new(3, 7), &[]).await?;
+    why.ok("purge(3.7) on an empty log", log.purge(LogId::new(3, 7)).await)?;
+    expect_log(&*log, why, "after purging an empty log", LogId::new(3, 7), &[]).await?;
     held()
 }
 
 /// A purge at or below the boundary changes nothing, regardless of its term.
 pub async fn purge_below_the_boundary_does_nothing<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a late or repeated purge must not move the boundary back or drop the log");
+    let why = Why("a delayed or duplicate purge must not move the purge boundary backward or discard the log");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
     why.ok("purge(2.4)", log.purge(LogId::new(2, 4)).await)?;
     for late in [LogId::new(2, 4), LogId::new(2, 3), LogId::new(1, 1), LogId::new(9, 2), LogId::default()] {
-        why.ok(&format!("purge({late}) below the boundary"), log.purge(late).await)?;
-        let when = format!("after purge({late}) below the boundary");
+        why.ok(&format!("purge({late}) below the purge boundary"), log.purge(late).await)?;
+        let when = format!("after purge({late}) below the purge boundary");
         expect_log(&*log, why, &when, LogId::new(2, 4), &entries(5, 6, 2)).await?;
     }
     held()
@@ -68,7 +70,7 @@ pub async fn purge_below_the_boundary_does_nothing<B: StorageEngineBuilder>(buil
 
 /// A truncate at or below the boundary is refused with `Compacted` and changes nothing.
 pub async fn truncate_at_the_boundary_is_refused<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("entries up to the boundary are committed, so a call that truncates them indicates a bug in the \
+    let why = Why("entries up to the purge boundary are committed, so an attempt to truncate them is a bug in the \
         caller");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
@@ -77,16 +79,17 @@ pub async fn truncate_at_the_boundary_is_refused<B: StorageEngineBuilder>(builde
     for from in [1, 3] {
         let accepted = |error: &Error| matches!(error, Error::Compacted { .. });
         why.refused(&format!("truncate({from})"), log.truncate(from).await, "Compacted", accepted)?;
-        expect_log(&*log, why, "after a refused truncate", LogId::new(2, 3), &entries(4, 6, 2)).await?;
+        expect_log(&*log, why, "after a rejected truncate()", LogId::new(2, 3), &entries(4, 6, 2)).await?;
     }
-    why.ok("truncate(4), just above the boundary,", log.truncate(4).await)?;
+    why.ok("truncate(4), just above the purge boundary,", log.truncate(4).await)?;
     expect_log(&*log, why, "after truncate(4)", LogId::new(2, 3), &[]).await?;
     held()
 }
 
 /// A reset empties the log and clears its boundary, but keeps the term and vote.
 pub async fn reset_empties_the_log_and_keeps_the_vote<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a reset log restarts at index 1, but losing the vote would let the node vote twice in one term");
+    let why = Why("reset() must clear the log but keep the hard state; otherwise the node could vote twice in one \
+        term");
     let engine = fresh(builder, why).await?;
     let (log, meta) = (engine.log_store(), engine.meta_store());
     let state = HardState::new(7, Some(3), None);
@@ -97,6 +100,6 @@ pub async fn reset_empties_the_log_and_keeps_the_vote<B: StorageEngineBuilder>(b
     expect_log(&*log, why, "after reset()", LogId::default(), &[]).await?;
     why.equal("the hard state after reset()", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
     why.ok("persisting 1..=2", log.persist_entries(entries(1, 2, 9)).await)?;
-    expect_log(&*log, why, "after starting over", LogId::default(), &entries(1, 2, 9)).await?;
+    expect_log(&*log, why, "after resetting and writing new entries", LogId::default(), &entries(1, 2, 9)).await?;
     held()
 }

@@ -20,61 +20,67 @@ use crate::suite::law::{LawResult, Why, held, not_checked};
 crash_laws! { StorageEngineBuilder:
     /// A store is locked while another process has it open, and is unlocked when that process is killed.
     a_second_process_is_locked = second_process of Log,
-        "two processes writing to one log corrupt it, and a lock that outlives its process prevents the \
-         node from restarting";
+        "concurrent writes from two processes corrupt a log, and a stale lock prevents the node from \
+         restarting";
     /// If a process dies at any point during the first open, the next process opens an empty store.
     a_crash_in_the_first_open_costs_nothing = first_open of Log,
-        "a node that crashes while creating its files must restart without manual repair";
+        "a node that crashes while creating its files must be able to restart without manual repair";
     /// When `flush`, `purge` or `reset` returns, every file that the log depends on is synced.
     what_is_flushed_is_synced = synced of Log,
-        "flushed entries are acknowledged, but an unsynced write is lost when the power fails";
+        "flushed entries are acknowledged to the leader, so they must be synced to disk to survive a \
+         power loss";
     /// When `save_hard_state` returns, every file that contains the vote is synced.
     a_saved_vote_is_synced = synced of Vote,
-        "a vote is sent as soon as it is saved, and a node that loses it can vote twice";
+        "a vote is sent as soon as it is saved, so a node that loses a saved vote can vote twice in one \
+         term";
     /// Killing the process loses no flushed write and leaves no partly applied call.
     kill_nine_loses_nothing_flushed = kill of Log,
-        "flushed entries are acknowledged, so losing one or exposing a partial batch loses a committed \
-         write";
+        "flushed entries are acknowledged, so a missing entry or a partial batch can mean the loss of a \
+         committed write";
     /// Killing the process loses no saved vote.
     kill_nine_keeps_the_vote = kill of Vote,
-        "a node that loses its vote can vote twice, which allows two leaders in one term";
+        "a node that loses its saved vote can vote twice, which can elect two leaders in one term";
     /// A copy of a paused process's directory, equivalent to a kill at that moment, contains the state as of some entry.
     copies_of_a_stopped_process_hold_a_prefix = copies of Log,
-        "a crash can occur between any two system calls, and flushed entries have been acknowledged";
+        "a crash can occur between any two system calls, and flushed entries must survive because they \
+         have been acknowledged";
     /// Every state that a crash can leave on a simulated disk reflects a prefix of the calls.
     crash_images_hold_a_prefix = images of Log,
         "a device may persist unsynced writes in any order";
     /// Power loss loses no flushed write and leaves no partly applied call.
     power_cut_loses_nothing_flushed = power_cut of Log,
-        "flushed entries are acknowledged, but an unsynced write or directory entry is lost when the \
-         power fails";
+        "flushed entries are acknowledged, so both the data and its directory entry must be synced to \
+         survive a power loss";
     /// The most recently saved vote survives power loss.
     power_cut_keeps_the_vote = power_cut of Vote,
-        "a vote is sent as soon as it is saved, and a node that loses it can vote twice";
+        "a vote is sent as soon as it is saved, so a node that loses a saved vote can vote twice in one \
+         term";
     /// Everything that the store recovers after kill -9 survives a subsequent power cut.
     what_open_shows_is_durable = open_is_durable of Log,
-        "a node acknowledges the entries that it recovers, so they must not exist only in the page cache";
+        "a node acknowledges the entries that it recovers at startup, so those entries must be on disk, \
+         not just in the page cache";
     /// A partly written, unflushed write is discarded, and later writes survive the next restart.
     a_torn_tail_is_cut = torn of Log,
-        "a crash can leave any part of an unflushed write on disk, and the node must still be able to start";
+        "a crash can leave an unflushed write partially on disk, and the node must still be able to start";
     /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_a_hole = damage of Log,
-        "a silently truncated or altered log has lost acknowledged entries, but the node votes as if it \
-         were intact";
+        "a node whose log was silently truncated or altered is missing acknowledged entries, but still \
+         votes as if the log were intact";
     /// If a file is corrupted while the store is open, a read of the affected data returns an error.
     damage_below_an_open_store_is_noticed = damage_below of Log,
-        "disks can corrupt data while a node runs, and followers store whatever the leader reads as \
-         committed";
+        "data can become corrupt while a node is running, and a leader that does not detect the \
+         corruption replicates it to the followers";
     /// An unreadable or missing hard state file is an error. It is never reported as no state or as an older state.
     unreadable_hard_state_is_an_error = damage of Vote,
         "a node that treats a corrupt vote as no vote, or as an older vote, can vote twice in one term";
     /// After a failed write or fsync, no write succeeds until the store is reopened.
     a_failed_write_or_sync_poisons = failed_calls of Log,
-        "after a failed fsync, the kernel may mark unwritten pages as clean, so a successful retry proves \
-         nothing";
+        "after a failed fsync, the kernel may mark unwritten pages as clean, so a successful retry does \
+         not guarantee durability";
     /// After saving the hard state fails, no save succeeds until the store is reopened.
     a_failed_save_of_the_vote_poisons = failed_calls of Vote,
-        "after a failed fsync, it is unknown which vote is on disk, and a successful retry proves nothing";
+        "after a failed fsync, either the old or the new vote may be on disk, and a successful retry does \
+         not guarantee durability";
     /// A write to a full disk fails with `NoSpace` and succeeds when retried after space is freed. Reads keep working.
     a_full_disk_is_clean_and_retryable = full_disk of Log,
         "disks fill up in normal operation, and a node must resume automatically with its log intact once \
@@ -85,7 +91,8 @@ crash_laws! { StorageEngineBuilder:
 pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child: &Child) -> LawResult {
     const ENTRIES: u64 = 96;
     const LEN: usize = 256 << 10;
-    let why = Why("a log that never shrinks eventually fills the disk, however often snapshots are taken");
+    let why = Why("if purging does not free disk space, the log eventually fills the disk, no matter how often \
+        snapshots are taken");
     let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
     let Some(log) = Log(BuilderIn::OwnDirectory(builder)).at(dir.path()) else {
         return checked_elsewhere(child, why, SUITE, "purge_shrinks_disk_use");
@@ -107,23 +114,25 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
             why.ok("flush()", log.flush().await)?;
         }
     }
-    let before = why.ok("measuring the directory", settled_bytes(dir.path()).map_err(Error::from))?;
+    let before = why.ok("measuring the directory size", settled_bytes(dir.path()).map_err(Error::from))?;
     why.ok("purging all but the last entry", log.purge(LogId::new(1, ENTRIES - 1)).await)?;
     let written = ENTRIES * LEN as u64;
     let limit = before.saturating_sub(written / 4);
     let soon = Duration::from_millis(300);
-    let mut after = why.ok("measuring the directory", shrink(dir.path(), limit, soon).map_err(Error::from))?;
+    let mut after = why.ok("measuring the directory size", shrink(dir.path(), limit, soon).map_err(Error::from))?;
     let again = open_again(|| drop((log, engine)), || builder.build()).await;
     let engine = why.ok("reopening the store", again)?;
     if after > limit {
         let later = Duration::from_secs(5);
-        after = why.ok("measuring the directory", shrink(dir.path(), limit, later).map_err(Error::from))?;
+        after = why.ok("measuring the directory size", shrink(dir.path(), limit, later).map_err(Error::from))?;
     }
-    let expected =
-        format!("a purge reduces disk usage from {before} bytes ({written} of them entries) to at most {limit}");
+    let expected = format!(
+        "a purge reduces disk usage from {before} bytes (including {written} bytes of entries) to at most \
+         {limit} bytes"
+    );
     why.holds(&expected, after <= limit, format!("{after} bytes after several seconds"))?;
     let boundary = LogId::new(1, ENTRIES - 1);
-    expect_log(&*engine.log_store(), why, "after a purge and a reopen", boundary, &last).await?;
+    expect_log(&*engine.log_store(), why, "after purging and reopening", boundary, &last).await?;
     held()
 }
 

@@ -12,8 +12,8 @@ use crate::suite::law::{LawResult, Violation, Why, held};
 
 /// A new store has no entries and no boundary.
 pub async fn a_new_store_is_empty<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node uses its log to decide whether it is new, and leftover entries would give it an unrelated \
-        history");
+    let why = Why("a node with a non-empty log is not treated as new, so leftover entries would give it an \
+        unrelated history");
     let engine = fresh(builder, why).await?;
     expect_log(&*engine.log_store(), why, "of a new store", LogId::default(), &[]).await?;
     let both = engine.is_volatile() && engine.survives_power_loss();
@@ -34,38 +34,38 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     let none = LogId::default();
 
     let early = log.persist_entries(entries(2, 3, 1)).await;
-    why.refused("a first batch that begins at 2", early, "NotContiguous", refused)?;
-    expect_log(&*log, why, "after a refused batch", none, &[]).await?;
+    why.refused("a first batch that starts at index 2", early, "NotContiguous", refused)?;
+    expect_log(&*log, why, "after a rejected batch", none, &[]).await?;
 
     let good = entries(1, 3, 1);
     why.ok("persisting 1..=3", log.persist_entries(good.clone()).await)?;
     expect_log(&*log, why, "after persisting 1..=3", none, &good).await?;
     for (what, batch) in [
-        ("a batch after a gap, 5..=6,", entries(5, 6, 1)),
-        ("an overlapping batch, 3..=5,", entries(3, 5, 1)),
-        ("a batch that contains a gap, 4 and 6,", vec![create_test_entry(4, 1), create_test_entry(6, 1)]),
-        ("a batch that repeats an index, 4 and 4,", vec![create_test_entry(4, 1), create_test_entry(4, 1)]),
+        ("a batch that leaves a gap (5..=6)", entries(5, 6, 1)),
+        ("an overlapping batch (3..=5)", entries(3, 5, 1)),
+        ("a batch that contains a gap (4 and 6)", vec![create_test_entry(4, 1), create_test_entry(6, 1)]),
+        ("a batch with a duplicate index (4 and 4)", vec![create_test_entry(4, 1), create_test_entry(4, 1)]),
     ] {
         why.refused(what, log.persist_entries(batch).await, "NotContiguous", refused)?;
-        expect_log(&*log, why, &format!("after {what} was refused"), none, &good).await?;
+        expect_log(&*log, why, &format!("after {what} was rejected"), none, &good).await?;
     }
     why.ok("persisting an empty batch", log.persist_entries(Vec::new()).await)?;
-    why.ok("persisting 4, which continues the log,", log.persist_entries(entries(4, 4, 2)).await)?;
+    why.ok("persisting the next entry (index 4)", log.persist_entries(entries(4, 4, 2)).await)?;
     let all = [good, entries(4, 4, 2)].concat();
-    expect_log(&*log, why, "after persisting 4", none, &all).await?;
+    expect_log(&*log, why, "after persisting entry 4", none, &all).await?;
 
     let boundary = LogId::new(2, 4);
     why.ok("purge(2.4)", log.purge(boundary).await)?;
     let restart = log.persist_entries(entries(1, 1, 3)).await;
-    why.refused("persisting 1 after a purge up to 4", restart, "NotContiguous", refused)?;
-    why.ok("persisting 5 after a purge up to 4", log.persist_entries(entries(5, 5, 3)).await)?;
+    why.refused("persisting entry 1 after purging up to index 4", restart, "NotContiguous", refused)?;
+    why.ok("persisting entry 5 after purging up to index 4", log.persist_entries(entries(5, 5, 3)).await)?;
     expect_log(&*log, why, "after the purge", boundary, &entries(5, 5, 3)).await?;
     held()
 }
 
 /// Entries of every kind and size are read back byte for byte.
 pub async fn entries_come_back_as_they_were<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("if storage alters an entry, this replica applies a different command from the others");
+    let why = Why("if the store alters an entry, this replica applies a different command than the other replicas");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let mut written = of_every_kind(1, 1);
@@ -90,7 +90,7 @@ pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B)
     }
     expect_log(&*log, why, "after the purge", LogId::new(1, 2), &entries(3, 5, 1)).await?;
     for index in [6, 7, 1000, u64::MAX] {
-        let doing = format!("entry({index}) beyond the end");
+        let doing = format!("entry({index}) past the end of the log");
         why.equal(&doing, why.ok(&doing, log.entry(index).await)?, None)?;
     }
     held()
@@ -98,7 +98,8 @@ pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B)
 
 /// `get_entries` returns exactly the entries in its range, or fewer if the range extends past the end of the log.
 pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the leader sends what this returns, and a follower appends it");
+    let why = Why("the leader replicates the entries that get_entries() returns, so they must match the requested \
+        range exactly");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let written = entries(1, 20, 1);
@@ -107,7 +108,7 @@ pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> Law
     }
     for from in 1..=22u64 {
         for to in [from, from + 1, from + 6, 21.max(from), u64::MAX] {
-            let doing = format!("get_entries({from}..={to}) of a log 1..=20");
+            let doing = format!("get_entries({from}..={to}) on a log with entries 1..=20");
             let expected: Vec<_> = written.iter().filter(|e| (from..=to).contains(&e.index)).cloned().collect();
             why.equal(&doing, why.ok(&doing, log.get_entries(from..=to).await)?, expected)?;
         }
@@ -117,7 +118,8 @@ pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> Law
 
 /// `read_limited` returns a prefix of the range within the byte limit, and always at least one entry if the range has any.
 pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication batches have a size limit, but must still make progress when a single entry exceeds it");
+    let why = Why("replication batches are limited in size, but replication must still make progress when a single \
+        entry exceeds the limit");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let written = entries(1, 30, 1);
@@ -136,13 +138,13 @@ pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builde
         why.equal(&doing, &found[..], &range[..count])?;
     }
     let beyond = why.ok("read_limited(31..=40, 100)", log.read_limited(31..=40, 100).await)?;
-    why.equal("read_limited(31..=40, 100) of a log 1..=30", beyond, Vec::new())?;
+    why.equal("read_limited(31..=40, 100) on a log with entries 1..=30", beyond, Vec::new())?;
     held()
 }
 
 /// `summary` matches the result of reading the whole log.
 pub async fn summary_describes_the_log<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("at startup, the engine takes terms and membership from the summary alone");
+    let why = Why("at startup, the engine reads terms and membership only from the log summary");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let empty = why.ok("summary() of an empty log", log.summary().await)?;
@@ -170,36 +172,37 @@ async fn expect_summary<L: LogStore>(log: &L, why: Why, purged: LogId, entries: 
     for entry in entries {
         why.ok("building the expected summary", expected.push(entry))?;
     }
-    let doing = format!("summary() of the log after {purged}");
+    let doing = format!("summary() of a log purged up to {purged}");
     why.equal(&doing, why.ok(&doing, log.summary().await)?, expected)
 }
 
 /// `truncate` removes the entry at the index and all later ones, and does nothing past the end of the log.
 pub async fn truncate_removes_the_suffix<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a follower removes the entries that conflict with its leader's, and must keep all the others");
+    let why = Why("a follower must remove the entries that conflict with the leader's log and keep all other entries");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
     why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 1)).await)?;
     for from in [11, 12, u64::MAX] {
-        why.ok(&format!("truncate({from}) beyond the end"), log.truncate(from).await)?;
+        why.ok(&format!("truncate({from}) past the end of the log"), log.truncate(from).await)?;
     }
-    expect_log(&*log, why, "after truncating beyond the end", none, &entries(1, 10, 1)).await?;
+    expect_log(&*log, why, "after truncating past the end of the log", none, &entries(1, 10, 1)).await?;
     why.ok("truncate(7)", log.truncate(7).await)?;
     expect_log(&*log, why, "after truncate(7)", none, &entries(1, 6, 1)).await?;
-    why.ok("persisting 7..=8 of term 2", log.persist_entries(entries(7, 8, 2)).await)?;
+    why.ok("persisting 7..=8 in term 2", log.persist_entries(entries(7, 8, 2)).await)?;
     let joined = [entries(1, 6, 1), entries(7, 8, 2)].concat();
-    expect_log(&*log, why, "after writing over the truncated part", none, &joined).await?;
+    expect_log(&*log, why, "after overwriting the truncated entries", none, &joined).await?;
     why.ok("truncate(1)", log.truncate(1).await)?;
     expect_log(&*log, why, "after truncate(1)", none, &[]).await?;
-    why.ok("persisting 1 again", log.persist_entries(entries(1, 1, 3)).await)?;
-    expect_log(&*log, why, "after starting over", none, &entries(1, 1, 3)).await?;
+    why.ok("persisting entry 1 again", log.persist_entries(entries(1, 1, 3)).await)?;
+    expect_log(&*log, why, "after truncating the whole log and writing again", none, &entries(1, 1, 3)).await?;
     held()
 }
 
 /// `replace_from` replaces the whole suffix of the log, and refuses entries that would not be contiguous with it.
 pub async fn replace_from_replaces_the_suffix<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a follower overwrites its conflicting entries with the leader's, and the two must not be mixed");
+    let why = Why("a follower replaces conflicting entries with the leader's entries, and the log must never \
+        contain a mix of both");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
@@ -210,19 +213,19 @@ pub async fn replace_from_replaces_the_suffix<B: StorageEngineBuilder>(builder: 
     why.ok("replace_from(2, 2..=2)", log.replace_from(2, entries(2, 2, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 2, 3)].concat();
     expect_log(&*log, why, "after replacing with fewer entries", none, &joined).await?;
-    why.ok("replace_from(3, 3..=4) at the end", log.replace_from(3, entries(3, 4, 3)).await)?;
+    why.ok("replace_from(3, 3..=4) at the end of the log", log.replace_from(3, entries(3, 4, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 4, 3)].concat();
-    expect_log(&*log, why, "after replacing at the end", none, &joined).await?;
+    expect_log(&*log, why, "after replacing at the end of the log", none, &joined).await?;
 
     let beyond = log.replace_from(6, entries(6, 7, 4)).await;
     let hole = |error: &Error| matches!(error, Error::NotContiguous { .. });
-    why.refused("replace_from(6, …) of a log 1..=4", beyond, "NotContiguous", hole)?;
-    expect_log(&*log, why, "after a refused replace", none, &joined).await?;
+    why.refused("replace_from(6, …) on a log with entries 1..=4", beyond, "NotContiguous", hole)?;
+    expect_log(&*log, why, "after a rejected replace_from()", none, &joined).await?;
     why.ok("purge(3.2)", log.purge(LogId::new(3, 2)).await)?;
     let purged = log.replace_from(2, entries(2, 3, 5)).await;
     let compacted = |error: &Error| matches!(error, Error::Compacted { .. });
-    why.refused("replace_from(2, …) after a purge up to 2", purged, "Compacted", compacted)?;
-    expect_log(&*log, why, "after a refused replace", LogId::new(3, 2), &entries(3, 4, 3)).await?;
+    why.refused("replace_from(2, …) after purging up to index 2", purged, "Compacted", compacted)?;
+    expect_log(&*log, why, "after a rejected replace_from()", LogId::new(3, 2), &entries(3, 4, 3)).await?;
     held()
 }
 
@@ -235,7 +238,7 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     let none = LogId::default();
     let old = entries(1, 60, 1);
     why.ok("persisting 1..=60", log.persist_entries(old.clone()).await)?;
-    expect_log(&*log, why, "before anything is replaced", none, &old).await?;
+    expect_log(&*log, why, "before any entry is replaced", none, &old).await?;
 
     // More bytes than caches have room for, and more entries.
     let mut new: Vec<Entry> =
@@ -243,7 +246,7 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     new.extend(entries(31 + MEBIBYTES, 2100, 2));
     why.ok("replace_from(31) with 20 MiB and 2,000 more entries", log.replace_from(31, new.clone()).await)?;
     for from in [25, 45, 58] {
-        let doing = format!("get_entries({from}..={}), of which some were replaced,", from + 10);
+        let doing = format!("get_entries({from}..={}), which includes replaced entries,", from + 10);
         let found = why.ok(&doing, log.get_entries(from..=from + 10).await)?;
         let expected: Vec<Entry> = old[..30].iter().chain(&new).skip(from as usize - 1).take(11).cloned().collect();
         expect_entries(why, &doing, &found, &expected)?;
@@ -255,7 +258,7 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     }
     // The same by the two calls that are one here, and with what is shorter than before.
     why.ok("truncate(20)", log.truncate(20).await)?;
-    why.ok("persisting 20..=25 of term 3", log.persist_entries(entries(20, 25, 3)).await)?;
+    why.ok("persisting 20..=25 in term 3", log.persist_entries(entries(20, 25, 3)).await)?;
     let left = [&old[..19], &entries(20, 25, 3)].concat();
     expect_log(&*log, why, "after replacing with fewer entries", none, &left).await?;
     held()
@@ -263,7 +266,8 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
 
 /// If [`StorageEngine::never_waits`] returns true, writes complete on the first poll.
 pub async fn who_never_waits_is_ready_at_once<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the engine writes on a caller's or a socket's thread, which must not be blocked");
+    let why = Why("when never_waits() returns true, writes run on application or network threads, which must not \
+        block");
     let engine = fresh(builder, why).await?;
     if !engine.never_waits() {
         return held();
@@ -274,7 +278,7 @@ pub async fn who_never_waits_is_ready_at_once<B: StorageEngineBuilder>(builder: 
     at_once(why, "replace_from(3)", log.replace_from(3, entries(3, 5, 2)))?;
     at_once(why, "flush()", log.flush())?;
     let written = [entries(1, 2, 1), entries(3, 5, 2)].concat();
-    expect_log(&*log, why, "after writes that did not wait", LogId::default(), &written).await?;
+    expect_log(&*log, why, "after non-blocking writes", LogId::default(), &written).await?;
     held()
 }
 
@@ -283,6 +287,8 @@ fn at_once(why: Why, doing: &str, write: impl Future<Output = Result<(), Error>>
     let mut write = pin!(tokio::task::unconstrained(write));
     match write.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => why.ok(doing, result),
-        Poll::Pending => Err(why.violation(format!("{doing} completes on the first poll"), "it returned Pending")),
+        Poll::Pending => {
+            Err(why.violation(format!("{doing} completes on the first poll"), "the future returned Pending"))
+        }
     }
 }

@@ -30,7 +30,7 @@ async fn fresh<B: StorageEngineBuilder>(builder: &B, why: Why) -> Result<Arc<B::
     let engine = why.ok("build()", open_again(|| {}, || builder.build()).await)?;
     let log = engine.log_store();
     if log.last_index() != 0 {
-        why.ok("reset() of a log that cleanup() did not empty", log.reset().await)?;
+        why.ok("reset() on a log that cleanup() did not empty", log.reset().await)?;
     }
     Ok(engine)
 }
@@ -42,7 +42,7 @@ async fn reopen<B: StorageEngineBuilder>(
     engine: Arc<B::Engine>,
 ) -> Result<Arc<B::Engine>, Violation> {
     let reopened = open_again(|| drop(engine), || builder.build()).await;
-    why.ok("build() right after the last handle was dropped", reopened)
+    why.ok("build() immediately after the last handle was dropped", reopened)
 }
 
 /// Checks boundary, end and content of a log, by every way of reading.
@@ -65,21 +65,22 @@ async fn expect_log<L: LogStore>(
         let found = why.ok(&doing, log.entry(entry.index).await)?;
         expect_entries(why, &doing, found.as_slice(), std::slice::from_ref(entry))?;
     }
-    let beyond = why.ok(&format!("entry({}) beyond the end, {when}", last + 1), log.entry(last + 1).await)?;
-    why.equal(&format!("entry({}) beyond the end, {when}", last + 1), beyond, None)
+    let beyond = why.ok(&format!("entry({}) past the end of the log {when}", last + 1), log.entry(last + 1).await)?;
+    why.equal(&format!("entry({}) past the end of the log {when}", last + 1), beyond, None)
 }
 
 /// Compares entries, and names the first that differs: a list of thousands tells nobody anything.
 fn expect_entries(why: Why, doing: &str, found: &[Entry], expected: &[Entry]) -> Result<(), Violation> {
     let count = found.len().max(expected.len());
     let Some(at) = (0..count).find(|at| found.get(*at) != expected.get(*at)) else { return Ok(()) };
-    let so_far = format!("after {at} of {} entries that match what was written", expected.len());
+    let so_far = format!("after {at} of {} entries matched", expected.len());
     let wanted = expected.get(at).map_or("no further items".to_owned(), |entry| format!("{entry:?}"));
     let shown = match (found.get(at), expected.get(at)) {
         (None, _) => "no further items".to_owned(),
         (Some(found), Some(expected)) if found.id() == expected.id() && found.data.len() == expected.data.len() => {
             let byte = found.data.iter().zip(&expected.data).position(|(one, other)| one != other);
-            let byte = byte.map_or("a different kind".to_owned(), |byte| format!("different data from byte {byte} on"));
+            let byte =
+                byte.map_or("a different kind".to_owned(), |byte| format!("different data starting at byte {byte}"));
             format!("{found:?} with {byte}")
         }
         (Some(found), _) => format!("{found:?}"),
@@ -97,7 +98,7 @@ async fn expect_compacted<L: LogStore>(
     let accepted = |error: &Error| matches!(error, Error::Compacted { first } if *first == wanted);
     let name = format!("Compacted {{ first: {wanted} }}");
     let index = *range.start();
-    why.refused(&format!("entry({index}) of a purged index"), log.entry(index).await, &name, accepted)?;
-    let doing = format!("get_entries({range:?}), which begins at a purged index,");
+    why.refused(&format!("entry({index}) for a purged index"), log.entry(index).await, &name, accepted)?;
+    let doing = format!("get_entries({range:?}), which starts at a purged index,");
     why.refused(&doing, log.get_entries(range).await, &name, accepted)
 }

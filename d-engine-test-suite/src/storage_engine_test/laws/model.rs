@@ -15,7 +15,7 @@ const STEPS: usize = 60;
 /// Random sequences of calls produce the same log as a reference model. The sequences include reopens unless the engine is
 /// volatile.
 pub async fn random_histories_match_the_model<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check calls individually, but a cluster combines them in any order");
+    let why = Why("the other laws check each call in isolation, but a running node can make these calls in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut engine = fresh(builder, why).await?;
@@ -44,7 +44,7 @@ async fn one_step<B: StorageEngineBuilder>(
         0..45 => {
             let count = random.u64(1..=12);
             let batch = batch(random, last.index + 1, count, last.term.max(1), 300);
-            let what = format!("persist of {} entries", batch.len());
+            let what = format!("persisting {} entries", batch.len());
             why.ok(&what, log.persist_entries(batch.clone()).await)?;
             *model = std::mem::take(model).with(&batch);
             what

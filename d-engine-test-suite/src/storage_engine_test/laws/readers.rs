@@ -17,7 +17,8 @@ const LOOKS: u32 = 30;
 
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication reads while the disk thread writes, and a partial batch may never be completed");
+    let why = Why("replication reads the log while the disk thread writes to it, and must not see a partial batch \
+        that might never be completed");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let race = Arc::new(Race::new(BATCHES));
@@ -58,7 +59,7 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
         for _ in 0..LOOKS {
             last = expect_whole("last_index()", log.last_index(), last, why)?;
             let next = why.ok("get_entries() during concurrent writes", log.get_entries(last + 1..=u64::MAX).await)?;
-            last = expect_whole("the end of get_entries()", last + next.len() as u64, last, why)?;
+            last = expect_whole("the last index returned by get_entries()", last + next.len() as u64, last, why)?;
         }
         let from = last.saturating_sub(BATCH) + 1;
         let found = why.ok("get_entries() during concurrent writes", log.get_entries(from..=u64::MAX).await)?;
@@ -72,6 +73,6 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
 /// The end of the log is behind a whole batch, and not before where it was.
 fn expect_whole(what: &str, last: u64, before: u64, why: Why) -> Result<u64, Violation> {
     let whole = last.is_multiple_of(BATCH) && last >= before;
-    why.holds(&format!("{what} grows by whole batches of {BATCH}"), whole, format!("{last} after {before}"))?;
+    why.holds(&format!("{what} grows by whole batches of {BATCH}"), whole, format!("{last}, previously {before}"))?;
     Ok(last)
 }

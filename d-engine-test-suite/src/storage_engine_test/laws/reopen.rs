@@ -11,19 +11,19 @@ const VOLATILE: &str = "the engine is volatile";
 
 /// The log stays usable through its own handle after the engine is dropped.
 pub async fn handles_outlive_the_engine<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the node keeps the log's handle, not the engine's");
+    let why = Why("the node keeps only the log store handle, which must remain usable after the engine is dropped");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     drop(engine);
-    why.ok("persisting after the engine's handle was dropped", log.persist_entries(entries(1, 3, 1)).await)?;
-    why.ok("flush() after the engine's handle was dropped", log.flush().await)?;
-    expect_log(&*log, why, "through the log's own handle", LogId::default(), &entries(1, 3, 1)).await?;
+    why.ok("persisting after the engine was dropped", log.persist_entries(entries(1, 3, 1)).await)?;
+    why.ok("flush() after the engine was dropped", log.flush().await)?;
+    expect_log(&*log, why, "through the log store handle", LogId::default(), &entries(1, 3, 1)).await?;
     held()
 }
 
 /// Flushed entries survive a reopen, including entries appended after an earlier reopen.
 pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("flushed entries are acknowledged, so losing one loses a committed write");
+    let why = Why("flushed entries are acknowledged, so they must survive a restart or committed writes can be lost");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -41,7 +41,7 @@ pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: 
         why.ok("flush()", log.flush().await)?;
         drop(log);
         engine = reopen(builder, why, engine).await?;
-        expect_log(&*engine.log_store(), why, "after a reopen", LogId::default(), &all).await?;
+        expect_log(&*engine.log_store(), why, "after reopening", LogId::default(), &all).await?;
     }
     held()
 }
@@ -49,8 +49,8 @@ pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: 
 /// Entries of every kind and length survive a reopen, as do the entries after them. This includes empty entries and batches that
 /// span several terms.
 pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("every new leader appends an empty entry, so a log that treats one as its end loses all later \
-        entries");
+    let why = Why("every new leader appends an empty entry, so a store that mistakes an empty entry for the end of \
+        the log loses all later entries");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -66,18 +66,18 @@ pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(bui
     why.ok("flush()", engine.log_store().flush().await)?;
     let engine = reopen(builder, why, engine).await?;
     let log = engine.log_store();
-    expect_log(&*log, why, "after a reopen", LogId::default(), &all).await?;
+    expect_log(&*log, why, "after reopening", LogId::default(), &all).await?;
     let mut expected = LogSummary::new(LogId::default());
     for entry in &all {
         why.ok("building the expected summary", expected.push(entry))?;
     }
-    why.equal("summary() after a reopen", why.ok("summary()", log.summary().await)?, expected)?;
+    why.equal("summary() after reopening", why.ok("summary()", log.summary().await)?, expected)?;
     held()
 }
 
 /// Dropping the last handle flushes the store and releases its lock, so an immediate reopen finds every entry.
 pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("after a clean shutdown, a node must resume where it stopped");
+    let why = Why("after a clean shutdown, a node must restart with all of its log entries");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -92,8 +92,8 @@ pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(bui
 
 /// A purge is durable without a flush. Its boundary survives a reopen, even if the purge emptied the log.
 pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the boundary identifies the snapshot that the node needs, and without it a purged log looks like \
-        a new one");
+    let why = Why("the purge boundary identifies the snapshot that the node requires; without the boundary, a fully \
+        purged log is indistinguishable from a new log");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -104,19 +104,19 @@ pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     {
         why.ok(&format!("purge({up_to})"), engine.log_store().purge(up_to).await)?;
         engine = reopen(builder, why, engine).await?;
-        expect_log(&*engine.log_store(), why, &format!("after purge({up_to}) and a reopen"), up_to, &left).await?;
+        expect_log(&*engine.log_store(), why, &format!("after purge({up_to}) and reopening"), up_to, &left).await?;
     }
     why.ok("persisting 91..=92", engine.log_store().persist_entries(entries(91, 92, 6)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
-    let when = "after further writes and a reopen";
+    let when = "after further writes and reopening";
     expect_log(&*engine.log_store(), why, when, LogId::new(5, 90), &entries(91, 92, 6)).await?;
     held()
 }
 
 /// Entries removed by a flushed truncate or replace never reappear.
 pub async fn truncated_entries_stay_away<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a removed entry was never committed, but would be applied if it reappeared");
+    let why = Why("a truncated entry was never committed, but could be applied if it reappeared after a restart");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -127,19 +127,20 @@ pub async fn truncated_entries_stay_away<B: StorageEngineBuilder>(builder: &B) -
     why.ok("truncate(6)", engine.log_store().truncate(6).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
-    expect_log(&*engine.log_store(), why, "after truncate(6) and a reopen", none, &entries(1, 5, 1)).await?;
+    expect_log(&*engine.log_store(), why, "after truncate(6) and reopening", none, &entries(1, 5, 1)).await?;
 
     why.ok("replace_from(4, 4..=4)", engine.log_store().replace_from(4, entries(4, 4, 2)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
     let joined = [entries(1, 3, 1), entries(4, 4, 2)].concat();
-    expect_log(&*engine.log_store(), why, "after replace_from(4) and a reopen", none, &joined).await?;
+    expect_log(&*engine.log_store(), why, "after replace_from(4) and reopening", none, &joined).await?;
 
-    why.ok("persisting 5..=12 of term 3", engine.log_store().persist_entries(entries(5, 12, 3)).await)?;
+    why.ok("persisting 5..=12 in term 3", engine.log_store().persist_entries(entries(5, 12, 3)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
     let joined = [joined, entries(5, 12, 3)].concat();
-    expect_log(&*engine.log_store(), why, "after writing over it and a reopen", none, &joined).await?;
+    expect_log(&*engine.log_store(), why, "after overwriting the replaced entries and reopening", none, &joined)
+        .await?;
     held()
 }
 
@@ -154,17 +155,17 @@ pub async fn reset_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     why.ok("purge(1.3)", engine.log_store().purge(LogId::new(1, 3)).await)?;
     why.ok("reset()", engine.log_store().reset().await)?;
     engine = reopen(builder, why, engine).await?;
-    expect_log(&*engine.log_store(), why, "after reset() and a reopen", LogId::default(), &[]).await?;
+    expect_log(&*engine.log_store(), why, "after reset() and reopening", LogId::default(), &[]).await?;
     why.ok("persisting 1..=2", engine.log_store().persist_entries(entries(1, 2, 2)).await)?;
     engine = reopen(builder, why, engine).await?;
-    let when = "after starting over and a reopen";
+    let when = "after resetting, writing new entries and reopening";
     expect_log(&*engine.log_store(), why, when, LogId::default(), &entries(1, 2, 2)).await?;
     held()
 }
 
 /// Opening an engine that is already open returns `Locked`, whichever handle keeps it open.
 pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("two processes writing to one log corrupt it");
+    let why = Why("concurrent writes from two processes corrupt a log");
     let engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -173,7 +174,7 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
     why.refused("build() while the engine is open", builder.build().await, "Locked", accepted)?;
     let log = engine.log_store();
     drop(engine);
-    why.refused("build() while the log's handle is still alive", builder.build().await, "Locked", accepted)?;
+    why.refused("build() while a log store handle is still alive", builder.build().await, "Locked", accepted)?;
     let reopened = open_again(|| drop(log), || builder.build()).await;
     why.ok("build() after the last handle was dropped", reopened)?;
     held()
