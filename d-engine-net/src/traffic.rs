@@ -15,7 +15,7 @@ use crate::sync::lock;
 
 static REQUESTS: Metric = Metric::count(
     "d_engine_net_grpc_requests_total",
-    "gRPC requests handled, by method and status code; each pipelined request counts separately",
+    "gRPC requests handled, by method and status code; each pipelined request is counted separately",
 );
 static CONNECTIONS: Metric = Metric::count("d_engine_net_client_connections", "open client connections");
 static FROM_CLIENTS: Metric = Metric::bytes("d_engine_net_client_received_bytes_total", "bytes received from clients");

@@ -77,7 +77,9 @@ pub enum ChangeError {
         index: u64,
     },
     /// The caller looked at another configuration than the present one.
-    #[error("the membership has changed: it is now at entry {found}, not {expected}; check it and try again")]
+    #[error(
+        "the membership has changed: it is now at entry {found}, not {expected}; check the member list and try again"
+    )]
     BaseMoved {
         /// The index that the caller named.
         expected: u64,
@@ -106,10 +108,10 @@ pub enum ChangeError {
         index: u64,
     },
     /// Nobody could vote any more.
-    #[error("the change would leave no voters; a cluster needs at least one")]
+    #[error("the change would leave no voters; a cluster requires at least one voter")]
     NoVoters,
     /// The learner's log is not there yet.
-    #[error("node {node} has {matched} of {last} entries; promote it when it has caught up")]
+    #[error("node {node} has replicated only {matched} of {last} entries; promote it once it has caught up")]
     NotCaughtUp {
         /// The learner.
         node: NodeId,

@@ -100,17 +100,23 @@ impl Config {
             errors.push(ConfigError::new("raft.heartbeat_interval_ms", "must be greater than 0 ms"));
         }
         if min < beat * 3 {
-            let why =
-                format!("must be at least 3 heartbeat intervals: {} ms < 3 × {} ms", min.as_millis(), beat.as_millis());
+            let why = format!(
+                "must be at least 3 heartbeat intervals (3 × {1} ms), found {0} ms",
+                min.as_millis(),
+                beat.as_millis()
+            );
             errors.push(ConfigError::new("raft.election_timeout_min_ms", why));
         }
         if self.clock_drift_ppm > 400_000 {
-            let why = format!("must be at most 400000: {} leaves no time for a lease", self.clock_drift_ppm);
+            let why = format!(
+                "must be at most 400000, found {}; a larger drift leaves no time for a leader lease",
+                self.clock_drift_ppm
+            );
             errors.push(ConfigError::new("raft.clock_drift_ppm", why));
         }
         if max <= min {
             let why = format!(
-                "must be greater than election_timeout_min_ms: {} ms ≤ {} ms",
+                "must be greater than election_timeout_min_ms ({1} ms), found {0} ms",
                 max.as_millis(),
                 min.as_millis()
             );
@@ -119,7 +125,7 @@ impl Config {
         if self.max_inflight_messages == 0 || self.max_inflight_bytes == 0 || self.max_message_bytes == 0 {
             errors.push(ConfigError::new(
                 "raft.max_inflight_messages",
-                "must be greater than 0, as must max_inflight_bytes and max_message_bytes",
+                "must be greater than 0; the same applies to max_inflight_bytes and max_message_bytes",
             ));
         }
         if !self.founders.is_empty() && !self.founders.iter().any(|(node, _)| *node == self.node) {

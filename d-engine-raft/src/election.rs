@@ -105,7 +105,7 @@ impl Raft {
 
     /// Asks for votes in a new term (§3.4). The requests leave once the own vote is durable.
     pub(crate) fn campaign(&mut self, transfer: bool) {
-        assert!(self.may_campaign(), "only a voter campaigns");
+        assert!(self.may_campaign(), "only a voter may start an election");
         self.follow(None);
         self.reset_election_timer();
         self.term += 1;

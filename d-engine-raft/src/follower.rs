@@ -85,8 +85,8 @@ impl Raft {
         let at_boundary = append.entries.iter().find(|entry| entry.index == purged.index);
         if let Some(entry) = at_boundary.filter(|entry| entry.term != purged.term) {
             return Err(Refusal::Fork(format!(
-                "the leader of term {} has entry {}, which conflicts with this node's log, purged up to {purged}: the \
-                 logs have diverged. Stop the cluster and compare the logs",
+                "the logs have diverged: the leader of term {} has entry {}, which conflicts with this node's purge \
+                 boundary at {purged}. Stop the cluster and compare the logs",
                 self.term,
                 entry.id()
             )));
@@ -105,7 +105,8 @@ impl Raft {
             self.replace_from(end + 1, append.prev)?;
         }
         for entry in entries {
-            self.append_entry(entry).expect("memberships are readable, or the whole message is dropped");
+            self.append_entry(entry)
+                .expect("a message with an invalid membership entry must already have been dropped");
         }
         if self.config.breaks(Mutant::AcknowledgeOwnLastIndex) {
             return Ok(self.log.last().index);
@@ -118,8 +119,8 @@ impl Raft {
         if from <= self.commit {
             let commit = self.commit;
             return Err(Refusal::Fork(format!(
-                "the leader of term {} tried to overwrite entry {from} (after {prev}), but this node has committed all \
-                 entries up to {commit}: the logs have diverged. Stop the cluster and compare the logs",
+                "the logs have diverged: the leader of term {} tried to overwrite entry {from} (after {prev}), but \
+                 this node has committed all entries up to {commit}. Stop the cluster and compare the logs",
                 self.term
             )));
         }

@@ -61,7 +61,7 @@ impl Raft {
         );
         let membership = Membership::new(self.new_cluster, members, settings);
         let entry = formation_entry(&membership);
-        self.append_entry(entry).expect("a membership that was just encoded is readable");
+        self.append_entry(entry).expect("a membership that was just encoded must be decodable");
         self.store_formation(&membership);
     }
 

@@ -42,8 +42,8 @@ pub(crate) struct Leader {
 impl Raft {
     /// Won the election: append a no-op, so that this term may commit, and tell everybody.
     pub(crate) fn lead(&mut self) {
-        assert!(matches!(self.role, RoleState::Candidate(_)), "only a candidate wins an election");
-        assert!(self.voted_for == Some(self.config.node), "a leader has its own vote");
+        assert!(matches!(self.role, RoleState::Candidate(_)), "only a candidate may become the leader");
+        assert!(self.voted_for == Some(self.config.node), "a leader must have voted for itself");
         self.sessions += 1;
         self.elections_begun = 0;
         let last = self.log.last().index;
@@ -97,10 +97,10 @@ impl Raft {
 
     pub(crate) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> LogId {
         let index = self.log.last().index + 1;
-        let RoleState::Leader(leader) = &mut self.role else { panic!("only a leader creates entries") };
+        let RoleState::Leader(leader) = &mut self.role else { panic!("only a leader may create entries") };
         let entry = leader.maker.make(index, self.term, kind, &data);
         let id = entry.id();
-        self.append_entry(entry).expect("an entry made here is readable");
+        self.append_entry(entry).expect("a locally created entry must be decodable");
         id
     }
 

@@ -130,9 +130,12 @@ impl Log {
 
     /// Adds an entry that continues the log.
     pub(crate) fn append(&mut self, entry: &Entry, membership: Option<Membership>) {
-        assert!(entry.index == self.last.index + 1, "the log has no holes");
-        assert!(entry.term >= self.last.term, "terms in the log never go back");
-        assert!(membership.is_some() == (entry.kind == EntryKind::Membership), "memberships come with their entries");
+        assert!(entry.index == self.last.index + 1, "log indexes must be contiguous");
+        assert!(entry.term >= self.last.term, "terms in the log must not decrease");
+        assert!(
+            membership.is_some() == (entry.kind == EntryKind::Membership),
+            "a membership must be supplied for membership entries, and only for those"
+        );
         if self.runs.last().is_none_or(|run| run.term != entry.term) {
             self.runs.push(entry.id());
         }
@@ -164,7 +167,7 @@ impl Log {
 
     /// Removes the entries from `from` on, not the configurations among them.
     pub(crate) fn truncate_entries(&mut self, from: u64) {
-        assert!(from > self.purged.index, "the purged part of the log is committed and never truncated");
+        assert!(from > self.purged.index, "purged entries are committed and must not be truncated");
         while self.last.index >= from {
             let freed = self.size_at(self.last.index).unwrap_or(0);
             self.unapplied_bytes = self.unapplied_bytes.saturating_sub(freed);
@@ -179,7 +182,7 @@ impl Log {
     /// Drops the entries up to `up_to`; all of them if the log does not hold that one, and then `membership` is the
     /// configuration that stands for them.
     pub(crate) fn purge(&mut self, up_to: LogId, membership: Option<Membership>) {
-        assert!(up_to.index > self.purged.index, "the purge boundary only moves on");
+        assert!(up_to.index > self.purged.index, "the purge boundary must only advance");
         if self.id_at(up_to.index) != Some(up_to) {
             self.runs.clear();
             self.memberships.clear();

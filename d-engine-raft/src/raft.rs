@@ -347,7 +347,7 @@ impl Raft {
     }
 
     fn on_applied(&mut self, index: u64) {
-        assert!(index <= self.apply_sent, "only what was handed out can be applied");
+        assert!(index <= self.apply_sent, "the applied index must not exceed the last index sent to the state machine");
         self.applied = self.applied.max(index);
         self.log.applied(index);
         self.maybe_apply();
@@ -378,7 +378,7 @@ impl Raft {
 
     /// A newer term exists: follow in it (§3.3). Clears the vote.
     pub(crate) fn adopt_term(&mut self, term: u64) {
-        assert!(term > self.term, "terms only grow");
+        assert!(term > self.term, "the new term must be greater than the current term");
         self.term = term;
         self.voted_for = None;
         self.stage_hard_state();

@@ -39,7 +39,8 @@ pub enum Rejection {
     },
     /// The disk is full, or the system lacks something else that a write takes.
     #[error(
-        "the leader cannot write to its storage: {why}. Reads still work, and writes resume automatically once this is resolved"
+        "the leader cannot write to its storage: {why}. Reads are still served, and writes will resume automatically \
+         once the problem is resolved"
     )]
     StorageFull {
         /// What the storage said.

@@ -75,7 +75,7 @@ impl Raft {
             return;
         };
         if ok {
-            assert!(last_included.index > self.applied, "a snapshot is installed only over an older state");
+            assert!(last_included.index > self.applied, "a snapshot must be newer than the state that it replaces");
             let at = last_included.index;
             self.commit = self.commit.max(at);
             self.apply_sent = at;
@@ -97,7 +97,7 @@ impl Raft {
 
     /// A snapshot of the own state is durable: the log before it may go, but for what healthy followers still need.
     pub(crate) fn on_snapshot_made(&mut self, last_included: LogId) {
-        assert!(last_included.index <= self.applied, "a snapshot holds what was applied");
+        assert!(last_included.index <= self.applied, "a snapshot must include only applied entries");
         let needed = self.slowest_healthy_match().unwrap_or(last_included.index);
         let bound = last_included.index.saturating_sub(self.config.max_entries_behind_snapshot);
         let pinned = self.pinned_by_snapshots().unwrap_or(last_included.index);

@@ -160,14 +160,17 @@ pub enum StartError {
     },
     /// The log has entries, but the hard state is missing.
     #[error("the hard state is missing, but the log has entries up to {last}; the data directory is incomplete, and this \
-         node may have forgotten a vote. {advice}", advice = ADVICE)]
+         node may have lost the record of a vote. {advice}", advice = ADVICE)]
     HardStateLost {
         /// The last entry in the log.
         last: LogId,
     },
     /// The log has entries, but the hard state dates from before the node belonged to a cluster.
-    #[error("the hard state belongs to no cluster, but the log has entries up to {last}; the hard state was restored from \
-         an older copy, and this node may have forgotten a vote. {advice}", advice = ADVICE)]
+    #[error(
+        "the hard state has no cluster id, but the log has entries up to {last}; the hard state was restored from an \
+         older copy, and this node may have lost the record of a vote. {advice}",
+        advice = ADVICE
+    )]
     HardStateUnformed {
         /// The last entry in the log.
         last: LogId,
@@ -224,7 +227,10 @@ pub enum StartError {
         last: u64,
     },
     /// Neither the log nor a snapshot contains a membership.
-    #[error("neither the log nor a snapshot contains a membership; the data directory is incomplete. {advice}", advice = ADVICE)]
+    #[error(
+        "neither the log nor any snapshot contains the cluster membership; the data directory is incomplete. {advice}",
+        advice = ADVICE
+    )]
     NoMembership,
     /// The configuration is invalid.
     #[error("{0}")]

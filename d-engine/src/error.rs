@@ -12,7 +12,7 @@ use crate::config::Engine;
 #[non_exhaustive]
 pub enum StartupError {
     /// A required part was not passed to the builder.
-    #[error("the node has no {part}; set one with NodeBuilder::{method}(..)")]
+    #[error("no {part} is configured; set one with NodeBuilder::{method}(..)")]
     MissingPart {
         /// The missing part.
         part: &'static str,
@@ -35,7 +35,9 @@ pub enum StartupError {
         members: usize,
     },
     /// Another process has the data directory open.
-    #[error("the data directory {path} is in use by another process; stop it or choose another data directory")]
+    #[error(
+        "the data directory {path} is in use by another process; stop that process or choose another data directory"
+    )]
     Locked {
         /// The data directory.
         path: String,
@@ -50,9 +52,9 @@ pub enum StartupError {
     },
     /// The data directory was created with a different storage engine than the configured one.
     #[error(
-        "{path} was created with the storage engine {found}, not {wanted}, and its engine cannot be changed: omit \
-         storage.engine (--engine) or choose another data directory. To move this node to {wanted}, replace it with a \
-         node that has an empty data directory"
+        "{path} was created with the storage engine {found}, not {wanted}, and the engine cannot be changed; omit \
+         storage.engine (--engine) or choose another data directory. To switch to {wanted}, replace this node with \
+         one that has an empty data directory"
     )]
     OtherEngine {
         /// The data directory.
@@ -86,9 +88,9 @@ pub enum StartupError {
     },
     /// A recovery has replaced this data directory with that of a new cluster.
     #[error(
-        "{path} was replaced by a recovery; its REPLACED file names the new cluster. If the directory still has its \
-         original name, the recovery was interrupted: run it again. To return to the old cluster, abandon the new one \
-         and then delete that file"
+        "{path} was replaced during a recovery; its REPLACED file identifies the new cluster. If the directory still \
+         has its original name, the recovery was interrupted and must be run again. To return to the old cluster, \
+         abandon the new cluster and then delete the REPLACED file"
     )]
     Replaced {
         /// The data directory.
@@ -98,7 +100,7 @@ pub enum StartupError {
     #[error(
         "cannot listen on {address}: {source}{}",
         if .source.kind() == std::io::ErrorKind::AddrInUse {
-            "; stop the process that is using the address, or choose another node.listen"
+            "; stop the process that is using the address, or set node.listen to a different address"
         } else {
             ""
         }
@@ -140,8 +142,8 @@ pub enum StartupError {
     },
     /// The node has stopped, but some of its threads are still blocked on storage.
     #[error(
-        "the node has stopped, but its threads {threads} are still blocked on storage; the storage stays open until the \
-         process exits"
+        "the node has stopped, but its threads {threads} are still blocked on storage I/O; the storage will remain \
+         open until the process exits"
     )]
     StillRunning {
         /// The names of the threads.

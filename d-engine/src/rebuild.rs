@@ -89,8 +89,9 @@ pub enum RebuildError {
     },
     /// The new data directory is complete, but could not be swapped with the old one.
     #[error(
-        "the new cluster's data directory is complete in {made}, but could not be moved to {dir}: {source}. Start the \
-         node with {made} as its data directory, or move it into place manually; {dir} is still the old directory"
+        "the new cluster's data directory was created at {made}, but could not be moved to {dir}: {source}. Start the \
+         node with {made} as its data directory, or move the new directory into place manually; {dir} still contains \
+         the old data"
     )]
     NotInPlace {
         /// The new directory.
@@ -186,8 +187,8 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
     if let Some(found) = content(dir)?.into_iter().next() {
         return Err(RebuildError::NotEmpty { dir: dir.display().to_string(), found });
     }
-    let why = "A restore or recovery is creating this directory. If it is no longer running, it was interrupted.\n\
-               No node has used this directory; delete it and start again.\n";
+    let why = "A restore or recovery is creating this directory. No node has used the directory yet.\n\
+               If the operation is no longer running, it was interrupted: delete this directory and start again.\n";
     match marker::set(dir, RESTORING, why).map_err(RebuildError::storage("marking the new data directory"))? {
         true => Ok(()),
         // Another process was faster.
@@ -219,6 +220,10 @@ fn abandon(dir: &Path, has_existed: bool) {
         if has_existed { Ok(()) } else { std::fs::remove_dir(dir) }
     };
     if let Err(error) = remove() {
-        tracing::warn!(dir = %dir.display(), %error, "cannot remove an incomplete directory; it remains marked by its {RESTORING} file");
+        tracing::warn!(
+            dir = %dir.display(),
+            %error,
+            "failed to remove an incomplete directory; its {RESTORING} file still marks it as incomplete"
+        );
     }
 }

@@ -434,6 +434,6 @@ fn all_equal<E: PartialEq + std::fmt::Debug, T>(found: Vec<(NodeId, E, T)>) -> R
 
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Cluster of seed {}: {}", self.seed(), self.situation())
+        write!(f, "Cluster with seed {}: {}", self.seed(), self.situation())
     }
 }

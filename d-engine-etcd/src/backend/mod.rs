@@ -94,7 +94,7 @@ impl Backend {
         let mut has_warned = false;
         while let Err(error) = self.try_prepare(&urls).await {
             if matches!(error, ClientError::Rejected { .. }) && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!("the etcd API rejects writes until history is on: {error}");
+                tracing::warn!("the etcd API will reject writes until history is enabled: {error}");
             }
             self.prepared.send_modify(|prepared| *prepared = Err(self.status_of(error)));
             sleep(PREPARE_AGAIN).await;

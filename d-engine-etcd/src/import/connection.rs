@@ -81,7 +81,7 @@ impl<'a> Connection<'a> {
             Err(status) if status.message().ends_with("authentication is not enabled") => return Ok(None),
             response => response?.into_inner().token,
         };
-        token.parse().map(Some).map_err(|_| Status::internal("etcd issued a token that is not ASCII"))
+        token.parse().map(Some).map_err(|_| Status::internal("etcd issued a token that contains non-ASCII characters"))
     }
 
     /// The cause of a failure that another attempt may not meet; any other one is the error. Forgets an expired token.
@@ -90,7 +90,7 @@ impl<'a> Connection<'a> {
         let transport = std::iter::successors(status.source(), |&error| error.source()).last();
         match (transport.map(ToString::to_string), status.code()) {
             (Some(cause), Code::Unavailable) => Ok(cause),
-            (Some(cause), _) => Ok(format!("{cause} (etcd may expect https, or a client certificate)")),
+            (Some(cause), _) => Ok(format!("{cause} (etcd may require HTTPS or a client certificate)")),
             (None, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled) => Ok(status.message().to_owned()),
             (None, Code::Unauthenticated) => {
                 *self.login() = Arc::default();

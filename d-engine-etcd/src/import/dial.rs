@@ -53,7 +53,10 @@ fn tls_config(source: &Source) -> Result<ClientConfig, String> {
     let builder = if source.insecure_skip_tls_verify {
         builder.dangerous().with_custom_certificate_verifier(Arc::new(any_certificate))
     } else {
-        let ca = source.ca.as_ref().ok_or("TLS requires the CA that signed etcd's certificates (--cacert)")?;
+        let ca = source
+            .ca
+            .as_ref()
+            .ok_or("connecting to etcd over TLS requires the CA that signed etcd's certificates (--cacert)")?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(read_certificates(ca)?);
         builder.with_root_certificates(roots)

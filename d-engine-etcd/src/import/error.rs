@@ -41,7 +41,7 @@ pub enum ImportError {
     #[error("lease {0} already exists in the target")]
     LeaseExists(u64),
     /// The target has an unrelated lease with the id of one of etcd's.
-    #[error("lease {0} already exists in the target, with a different TTL than in etcd")]
+    #[error("lease {0} already exists in the target with a TTL that differs from its TTL in etcd")]
     LeaseDiffers(u64),
     /// A key or its value is beyond a limit of the target.
     #[error("cannot store the key {}: {why}", shown(.key))]

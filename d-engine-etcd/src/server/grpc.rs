@@ -65,7 +65,7 @@ impl<F: FnOnce(R) -> A, A: Future<Output = Result<T>>, R, T> Service<R> for Once
     }
 
     fn call(&mut self, request: R) -> A {
-        self.0.take().expect("tonic calls the service of a request once")(request)
+        self.0.take().expect("tonic must call the service only once per request")(request)
     }
 }
 

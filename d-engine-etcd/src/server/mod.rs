@@ -99,7 +99,7 @@ impl EtcdPort {
 }
 
 /// The running etcd port. It holds a handle of its node. Dropping it closes every connection at once.
-#[must_use = "the port is closed when this is dropped"]
+#[must_use = "dropping this value closes the port"]
 pub struct EtcdServer {
     address: SocketAddr,
     backend: Arc<Backend>,

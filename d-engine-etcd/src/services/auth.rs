@@ -171,7 +171,10 @@ async fn settings(call: &Call) -> Result<(Header, Vec<AccessUser>, Vec<AccessRol
 async fn secrets(call: &Call, user: &str, password: String, hashed: &str) -> Result<Vec<AccessSecret>> {
     call.check_admin().await?;
     if !hashed.is_empty() {
-        return Err(errors::own(Code::Unimplemented, "hashedPassword is not supported; send the password"));
+        return Err(errors::own(
+            Code::Unimplemented,
+            "hashedPassword is not supported; send the plaintext password instead",
+        ));
     }
     Ok(vec![password::secret(call, user, password).await?])
 }

@@ -56,8 +56,8 @@ pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::
         _ => {
             return Err(errors::own(
                 Code::Unimplemented,
-                "alarms cannot be raised or cleared manually; NOSPACE clears automatically once the disk has free \
-                 space",
+                "alarms cannot be raised or cleared manually; NOSPACE is cleared automatically when disk space \
+                 becomes available",
             ));
         }
     };
@@ -153,7 +153,7 @@ async fn on_disk<T: Send + 'static>(call: &Call, work: impl FnOnce() -> io::Resu
 }
 
 fn failed(error: io::Error) -> Status {
-    errors::own(Code::Internal, format!("cannot use the temporary file for the snapshot: {error}"))
+    errors::own(Code::Internal, format!("failed to access the temporary snapshot file: {error}"))
 }
 
 /// All of this node's records at one revision; holds the query of the next page.

@@ -11,8 +11,8 @@ pub enum ReadError {
     Io(#[from] std::io::Error),
     /// Another process has the database open for writing.
     #[error(
-        "the file is locked by a running etcd, which may modify it at any time; stop etcd, or save a snapshot and \
-         import that"
+        "the file is locked by a running etcd server and may change at any time; stop etcd, or save a snapshot and \
+         import the snapshot instead"
     )]
     Locked,
     /// The file is of another kind.

@@ -62,7 +62,10 @@ impl Reader {
         database.bucket(LEASE_BUCKET, &mut |element| {
             let Lease { id, ttl_seconds } = decode(element.value, element.offset)?;
             if id == 0 || element.key != id.to_be_bytes()[..] {
-                return Err(damaged_record(element.offset, "holds a lease whose id is zero or does not match its key"));
+                return Err(damaged_record(
+                    element.offset,
+                    "contains a lease whose id is zero or does not match its key",
+                ));
             }
             leases.insert(id, ttl_seconds);
             Ok(())
@@ -107,7 +110,7 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
         HASH_LEN => {}
         rest => {
             return Err(ReadError::damaged(format_args!(
-                "{rest} bytes follow the database, but a checksum is {HASH_LEN} bytes long"
+                "found {rest} trailing bytes after the database, expected a {HASH_LEN}-byte checksum"
             )));
         }
     }
@@ -116,7 +119,7 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
         hash.update(read_at(file, offset, chunk_len)?);
     }
     if hash.finalize()[..] != read_at(file, len - HASH_LEN, HASH_LEN as usize)? {
-        return Err(ReadError::damaged("its content does not match the SHA-256 checksum at its end"));
+        return Err(ReadError::damaged("SHA-256 checksum mismatch"));
     }
     Ok(true)
 }

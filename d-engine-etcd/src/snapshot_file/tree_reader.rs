@@ -61,7 +61,7 @@ impl<'a> TreeReader<'a> {
             Ok(())
         })?;
         let Some(Element { value, offset, .. }) = found else {
-            return Err(ReadError::foreign(format_args!("it is a bbolt database without the bucket \"{name}\"")));
+            return Err(ReadError::foreign(format_args!("it is a bbolt database, but it has no \"{name}\" bucket")));
         };
         match value.get(..BUCKET_LEN).map(|mut bucket| bucket.get_u64_le()) {
             None => Err(ReadError::damaged(format_args!("the bucket \"{name}\" has no root page"))),
@@ -88,12 +88,12 @@ impl<'a> TreeReader<'a> {
                         visit(element)?;
                     }
                 }
-                _ => return Err(page.damaged("is in a tree, but is neither a branch nor a leaf")),
+                _ => return Err(page.damaged("is referenced by a tree, but is neither a branch page nor a leaf page")),
             }
             let Some(id) = pending.pop() else { return Ok(()) };
             page = self.page(id)?;
             if !(id..=id + u64::from(page.header.overflow)).all(|id| seen.insert(id)) {
-                return Err(page.damaged("is reached twice: the tree has a cycle, or pages overlap"));
+                return Err(page.damaged("is referenced twice: the tree contains a cycle or overlapping pages"));
             }
         }
     }
@@ -102,7 +102,7 @@ impl<'a> TreeReader<'a> {
         let (pages, page_len) = (self.meta.pages, u64::from(self.meta.page_len));
         if !(META_PAGES..pages).contains(&id) {
             return Err(ReadError::damaged(format_args!(
-                "a tree refers to page {id}, but the database has {pages} pages"
+                "a tree refers to page {id}, but the database has only {pages} pages"
             )));
         }
         let read = |len: u64| Page::new(read_at(self.file, id * page_len, len as usize)?.into(), id * page_len);
@@ -139,7 +139,7 @@ fn describe_foreign(head: &[u8]) -> &'static str {
     match OTHER_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
         Some((_, what)) => what,
         None if head.is_empty() => "it is empty",
-        None => "it has no bbolt header; in an etcd data directory, the keys are in member/snap/db",
+        None => "it has no bbolt header; to import from an etcd data directory, specify the file member/snap/db",
     }
 }
 
@@ -158,7 +158,7 @@ impl Page {
 
     fn children(&self) -> Result<impl DoubleEndedIterator<Item = u64>, ReadError> {
         if self.header.count == 0 {
-            return Err(self.damaged("is a branch without children"));
+            return Err(self.damaged("is a branch page with no children"));
         }
         Ok(self.table()?.chunks_exact(ELEMENT_LEN).map(|element| (&element[8..]).get_u64_le()))
     }
@@ -174,7 +174,7 @@ impl Page {
             let end = value + u64::from(value_len);
             // bbolt leaves no gaps, so this also finds a damaged count or length in a file without a hash.
             if key != previous_end || end > self.bytes.len() as u64 {
-                return Err(self.damaged("has an element with a wrong position or length"));
+                return Err(self.damaged("has an element with an invalid offset or length"));
             }
             previous_end = end;
             elements.push(Element {
@@ -189,7 +189,7 @@ impl Page {
 
     fn table(&self) -> Result<&[u8], ReadError> {
         let table = self.bytes.get(Header::LEN..Header::LEN + usize::from(self.header.count) * ELEMENT_LEN);
-        table.ok_or_else(|| self.damaged("has an element count that exceeds its size"))
+        table.ok_or_else(|| self.damaged("is too small for the number of elements in its header"))
     }
 
     fn damaged(&self, what: &str) -> ReadError {

@@ -26,7 +26,7 @@ impl AccessToken {
         check_user_name(user)?;
         let mut secret = [0; SECRET_LEN];
         getrandom::fill(&mut secret).map_err(|error| {
-            ClientError::unavailable(format!("cannot get random numbers from the operating system: {error}"))
+            ClientError::unavailable(format!("failed to get random numbers from the operating system: {error}"))
         })?;
         let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(Self(format!("{user}.{digits}")))

@@ -89,8 +89,8 @@ pub enum MembershipError {
     },
     /// The node is already a member, either at a different address or in addition to the member it should replace.
     #[error(
-        "node {node} is already a member, either at a different address or in addition to the member it should \
-         replace; check the member list"
+        "node {node} is already a member: either its address differs, or the node it should replace is also still a \
+         member; check the member list"
     )]
     AlreadyMember {
         /// The node.
@@ -98,23 +98,23 @@ pub enum MembershipError {
     },
     /// The node is already a member with a different data directory.
     #[error(
-        "node {node} is already a member with another data directory; if the original directory is lost, replace node \
-         {node} with node {node}"
+        "node {node} is already a member with another data directory; if the original directory is lost, replace the \
+         member, keeping the id {node}"
     )]
     OtherDirectory {
         /// The node.
         node: u64,
     },
     /// The change would remove the last voter.
-    #[error("node {node} is the last voter; a cluster needs at least one")]
+    #[error("node {node} is the last voter; a cluster requires at least one voter")]
     LastVoter {
         /// The node.
         node: u64,
     },
     /// Too few of the remaining voters are reachable to form a quorum.
     #[error(
-        "removing node {node} would leave {answering} of {voters} voters reachable, but a quorum needs {needed}; \
-         restore or remove an unreachable voter first"
+        "removing node {node} would leave {answering} of {voters} voters reachable, but a quorum requires {needed}; \
+         restart or remove an unreachable voter first"
     )]
     QuorumLost {
         /// The node.
@@ -146,7 +146,7 @@ pub enum MembershipError {
     #[error("there is nothing to change")]
     NoChange,
     /// The node does not support the cluster's feature level.
-    #[error("node {node} supports feature level {offers}, but the cluster uses {needs}; upgrade the node first")]
+    #[error("node {node} supports feature level {offers}, but the cluster uses level {needs}; upgrade the node first")]
     TooOld {
         /// The node.
         node: u64,

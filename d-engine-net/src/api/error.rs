@@ -28,7 +28,7 @@ pub enum ClientError {
     Busy,
     /// The outcome of the write is unknown: it may have been applied, may be applied later, or may never be applied.
     #[error(
-        "the outcome is unknown: the request may or may not have been applied; read the current state before you retry"
+        "the outcome is unknown: the request may or may not have been applied; check the current state before retrying"
     )]
     Unknown,
     /// The request is invalid or not allowed, so retrying it unchanged will not help.
@@ -38,7 +38,7 @@ pub enum ClientError {
         why: Reason,
     },
     /// No node could serve the request. It had no effect and can be retried.
-    #[error("the request failed and had no effect: {why}; retry, or use another node")]
+    #[error("the request failed and had no effect: {why}; retry on this node or another one")]
     Unavailable {
         /// A description of the cause.
         why: String,
@@ -123,7 +123,7 @@ pub enum Reason {
         key: Bytes,
     },
     /// A put asks to keep the value or lease of a key that does not exist.
-    #[error("the key {} does not exist, so it has no value or lease to keep", .key.escape_ascii())]
+    #[error("the key {} does not exist, so its value or lease cannot be preserved", .key.escape_ascii())]
     KeyNotFound {
         /// The key.
         key: Bytes,
@@ -141,7 +141,7 @@ pub enum Reason {
         id: u64,
     },
     /// The lease's time to live (TTL) is out of range.
-    #[error("a lease TTL of {ttl_ms} ms is invalid; it must be between 1 and {limit_ms} ms")]
+    #[error("invalid lease TTL of {ttl_ms} ms; it must be between 1 and {limit_ms} ms")]
     InvalidTtl {
         /// The requested TTL in milliseconds.
         ttl_ms: u64,
@@ -180,8 +180,8 @@ pub enum Reason {
     },
     /// The revision to read or watch from has been compacted.
     #[error(
-        "revisions before {first_revision} have been compacted; read the keys again and watch from the revision of \
-         that read"
+        "revisions before {first_revision} have been compacted; read the keys again and watch from the revision \
+         returned by that read"
     )]
     Compacted {
         /// The earliest revision that may still be available.
@@ -196,7 +196,7 @@ pub enum Reason {
         current: u64,
     },
     /// History is off, so past revisions cannot be read.
-    #[error("history is off, so past revisions cannot be read; to turn it on, run: d-engine history on")]
+    #[error("cannot read past revisions because history is off; to turn it on, run: d-engine history on")]
     NoHistory,
     /// The request cannot be decoded, or its fields contradict each other.
     #[error("malformed request: {why}")]
@@ -326,7 +326,7 @@ mod tests {
             (ClientError::NotLeader { leader: Some(hint) }, "send the request to node 2 at b:2"),
             (ClientError::NotLeader { leader: None }, "retry after the election"),
             (ClientError::Busy, "retry later"),
-            (ClientError::Unknown, "read the current state before you retry"),
+            (ClientError::Unknown, "check the current state before retrying"),
             (Reason::EmptyKey.into(), "at least one byte"),
             (ClientError::unavailable("no route"), "no route"),
             (ClientError::ShuttingDown, "use another node"),

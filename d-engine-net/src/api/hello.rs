@@ -55,7 +55,7 @@ impl Hello {
         let remote = self;
         let (here, there) = (local.node, remote.node);
         if remote.node == 0 {
-            return Some("the peer has node id 0, but ids start at 1".to_owned());
+            return Some("the peer has the invalid node id 0; node ids start at 1".to_owned());
         }
         if remote.node == local.node && remote.incarnation == local.incarnation {
             return Some(format!(
@@ -64,7 +64,7 @@ impl Hello {
         }
         if remote.node == local.node {
             return Some(format!(
-                "two nodes claim the id {here}: data directories {:032x} and {:032x}; give each node its own id",
+                "two nodes claim the id {here} (data directories {:032x} and {:032x}); assign a unique id to each node",
                 local.incarnation, remote.incarnation
             ));
         }

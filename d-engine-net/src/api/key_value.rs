@@ -329,7 +329,7 @@ impl fmt::Debug for KeyValue {
 pub fn check_is_for_callers(command: &KvCommand) -> Result<()> {
     match command {
         KvCommand::LeaseExpire { .. } | KvCommand::LeaseCheckpoint { .. } => {
-            let why = "only the leader can expire or checkpoint a lease; use LeaseRevoke".to_owned();
+            let why = "only the leader can expire or checkpoint a lease; use LeaseRevoke to revoke it".to_owned();
             Err(Reason::Unsupported { why }.into())
         }
         _ => Ok(()),
@@ -387,13 +387,15 @@ pub(crate) fn unless_rejected((at, answer): (LogId, KvAnswer)) -> Result<(LogId,
 
 /// The error of a command that was applied with an outcome of an unexpected kind.
 pub(crate) fn another_outcome() -> ClientError {
-    tracing::warn!("a key-value command returned an unexpected result type; the state machine may be a newer version");
+    tracing::warn!(
+        "a key-value command returned an unexpected result type; the state machine may be from a newer version"
+    );
     ClientError::Unknown
 }
 
 /// The error of a query with an answer of an unexpected kind.
 pub(crate) fn another_answer() -> ClientError {
-    let why = "the state machine returned an unexpected response type; it may be a newer version".to_owned();
+    let why = "the state machine returned an unexpected response type; it may be from a newer version".to_owned();
     Reason::Unsupported { why }.into()
 }
 

@@ -36,7 +36,7 @@ impl NodeStatus {
         }
         match self.commit.max(committed).saturating_sub(self.applied) {
             behind if behind > BEHIND_MAX => {
-                Err(format!("node {node} is {behind} entries behind and still catching up"))
+                Err(format!("node {node} is {behind} entries behind and is still catching up"))
             }
             _ => Ok(()),
         }
@@ -73,7 +73,7 @@ mod tests {
         };
         assert_eq!(ready.readiness(0), Ok(()));
         assert_eq!(ready.readiness(59_000), Ok(()));
-        assert_eq!(ready.readiness(59_001), Err("node 2 is 10001 entries behind and still catching up".to_owned()));
+        assert_eq!(ready.readiness(59_001), Err("node 2 is 10001 entries behind and is still catching up".to_owned()));
         let unready = |change: fn(&mut NodeStatus)| {
             let mut status = ready.clone();
             change(&mut status);

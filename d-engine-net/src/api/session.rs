@@ -136,7 +136,7 @@ impl SessionCalls {
                 Ok(Some(open))
             }
             Ok((_, other)) => {
-                tracing::warn!(?other, "opening a session returned an unexpected result");
+                tracing::warn!(?other, "received an unexpected response when opening a session");
                 Err(late())
             }
             Err(ClientError::Rejected { why: Reason::Unsupported { .. } }) => {

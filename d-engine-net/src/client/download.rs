@@ -75,14 +75,15 @@ impl Download {
                 if offset != self.received || data.is_empty() || end > size {
                     let at = self.received;
                     return Err(broken(format!(
-                        "received an unexpected snapshot chunk (bytes {offset} to {end}) after {at} of {size} bytes"
+                        "received an unexpected snapshot chunk (bytes {offset} to {end}) after receiving {at} of \
+                         {size} bytes"
                     )));
                 }
                 self.received = end;
                 Ok(Some(data))
             }
             Part::End(_) if self.received == size => Ok(None),
-            Part::End(_) => Err(broken(format!("the snapshot ended after {} of {size} bytes", self.received))),
+            Part::End(_) => Err(broken(format!("the snapshot stream ended after {} of {size} bytes", self.received))),
             Part::Head(_) => Err(broken("the snapshot stream contains a second header".to_owned())),
         }
     }

@@ -78,7 +78,10 @@ impl KeptLease {
         match timeout(self.ttl, insist(|| self.store.lease_revoke(self.id))).await {
             Ok(Ok(_) | Err(ClientError::Rejected { why: Reason::LeaseNotFound { .. } })) => Ok(()),
             Ok(Err(error)) => Err(CoordinationError::Store(error)),
-            Err(_) => Err(ClientError::unavailable("timed out revoking the lease; it will expire instead").into()),
+            Err(_) => {
+                Err(ClientError::unavailable("timed out revoking the lease; it will expire when its TTL elapses")
+                    .into())
+            }
         }
     }
 }

@@ -40,8 +40,8 @@ pub type Result<T> = std::result::Result<T, CoordinationError>;
 pub enum CoordinationError {
     /// The lease was revoked or was not renewed in time.
     #[error(
-        "lost {what}: its lease expired or was revoked, and another process may hold it now; stop any work that \
-         depends on it"
+        "lost {what}: its lease expired or was revoked, so another process may have acquired it; stop any work that \
+         requires ownership"
     )]
     Lost {
         /// The lock or election that was lost.

@@ -121,7 +121,7 @@ impl SnapshotSink for RemoteSink {
         match next_answer(&mut self.answers).await? {
             Answer::Held(id) => Ok(Some(log_id_from_wire(id))),
             Answer::Refused(why) => Err(why),
-            Answer::SendFrom(_) => Err("the receiver asked for the snapshot again".to_owned()),
+            Answer::SendFrom(_) => Err("the receiver requested the snapshot again".to_owned()),
         }
     }
 }

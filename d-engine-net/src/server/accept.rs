@@ -68,7 +68,7 @@ pub(super) async fn accept(listeners: Listeners, acceptor: Acceptor, limits: &Se
                 Err(error) => {
                     // No file descriptor is free, or the other side has closed the connection already.
                     if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!(%error, "cannot accept a connection; retrying");
+                        tracing::warn!(%error, "failed to accept a connection; retrying");
                     }
                     sleep(PAUSE).await;
                 }

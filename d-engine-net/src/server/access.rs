@@ -306,7 +306,7 @@ impl Guarded {
 
 fn random() -> Result<u64> {
     let failed = |error| {
-        ClientError::unavailable(format!("the node cannot get random numbers from its operating system: {error}"))
+        ClientError::unavailable(format!("the node failed to get random numbers from the operating system: {error}"))
     };
     getrandom::u64().map_err(failed)
 }

@@ -90,7 +90,7 @@ async fn handshake(socket: TcpStream, from: SocketAddr, peers: &PeersInner) -> O
         "this node requires a client certificate; specify a certificate and its key (--tls-cert and --tls-key)";
     let from = from.ip();
     let Some(tls) = &peers.tls else {
-        peers.warn_once(&format!("{from} connected with TLS, but this node has no certificate (--tls-cert)"));
+        peers.warn_once(&format!("{from} attempted a TLS connection, but this node has no certificate (--tls-cert)"));
         return refuse_handshake(socket).await;
     };
     // Without this option, small responses wait until the ones before are acknowledged.

@@ -288,7 +288,7 @@ impl Incoming {
         }
         let begun = self.request.complete + usize::from(self.request.is_partial());
         if !self.is_stream && begun > 1 {
-            let why = "this method accepts one request message, but a second one was sent";
+            let why = "this method accepts only one request message, but a second message was received";
             return Err(error_to_status(ClientError::malformed(why)));
         }
         if self.request.is_partial() {
@@ -313,7 +313,7 @@ impl Incoming {
         let number = *self.partial.get_or_insert_with(|| self.limits.partials.begin());
         self.limits.partials.poll_refused(number, context).map(|refused| {
             error_to_status(ClientError::unavailable(match refused {
-                Refused::Slow => "the request did not arrive in full within this node's limits.receive_timeout_ms",
+                Refused::Slow => "the request was not fully received within this node's limits.receive_timeout_ms",
                 Refused::NoRoom => "partially received requests exceed this node's limits.max_partial_bytes",
             }))
         })

@@ -53,7 +53,9 @@ impl Snapshots for SnapshotService {
 
     async fn send(&self, request: Request<Streaming<v1::SnapshotFrame>>) -> Result<Response<Answers>, Status> {
         if PeerIdentity::of(&request) == PeerIdentity::Client {
-            return Err(Status::permission_denied("only nodes may send snapshots, but this is a client connection"));
+            return Err(Status::permission_denied(
+                "rejected a snapshot from a client connection: only nodes may send snapshots",
+            ));
         }
         let service = self.gate.door(&request).service();
         let transfer = Transfer {
@@ -206,7 +208,7 @@ impl Outgoing {
             next = self.source.next() => next.map_err(ClientError::unavailable)?,
         };
         let Some(data) = next else { return Ok(Part::End(v1::SnapshotEnd {})) };
-        debug_assert!(data.len() <= SNAPSHOT_CHUNK_LEN_MAX, "a chunk fits its frame");
+        debug_assert!(data.len() <= SNAPSHOT_CHUNK_LEN_MAX, "a snapshot chunk must fit in one frame");
         let offset = self.sent;
         self.sent += data.len() as u64;
         Ok(Part::Chunk(chunk_to_wire(offset, data)))

@@ -126,7 +126,7 @@ impl Readers {
         if self.closings.is_due() {
             tracing::warn!(
                 from = %slowest.from,
-                "unread responses exceed limits.max_unread_bytes; closing a connection with a large backlog"
+                "unread responses exceed limits.max_unread_bytes; closing a connection that has a large backlog"
             );
         }
     }

@@ -31,7 +31,7 @@ pub(super) struct Authorities {
 impl Authorities {
     pub(super) fn read(file: &PemFile<'_>) -> Result<Self, String> {
         let path = file.path;
-        let failed = |why: String| format!("{} contains no usable CA: {why}", path.display());
+        let failed = |why: String| format!("{} contains no usable CA certificate: {why}", path.display());
         let mut roots = RootCertStore::empty();
         let mut details = Vec::new();
         for certificate in file.certificates()? {
@@ -57,8 +57,8 @@ impl Authorities {
         let name = names.iter().find_map(|name| ServerName::try_from(name.trim_start_matches("*.").to_owned()).ok());
         let Some(name) = name else {
             return Err(format!(
-                "{whose} lists no hosts; issue one with the node's host names and IP addresses as subject alternative \
-                 names"
+                "{whose} lists no hosts; issue a certificate with the node's host names and IP addresses as subject \
+                 alternative names"
             ));
         };
         let now = UnixTime::now();

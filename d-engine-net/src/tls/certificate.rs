@@ -72,7 +72,7 @@ fn host(name: &GeneralName) -> Option<String> {
 /// A time as people read it, such as 2027-01-31T12:00:00Z.
 pub(super) fn date(seconds: u64) -> String {
     let date = DateTime::from_unix_duration(Duration::from_secs(seconds));
-    date.map_or_else(|_| format!("{seconds} s after 1970"), |date| date.to_string())
+    date.map_or_else(|_| format!("{seconds} seconds after the Unix epoch"), |date| date.to_string())
 }
 
 /// The chain from `first` to the authority, from certificates in any order. Others are left out, and so is the authority

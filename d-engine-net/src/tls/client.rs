@@ -103,7 +103,7 @@ impl Credentials {
             Ok(Some(renewed)) => *loaded = renewed,
             Ok(None) => {}
             Err(why) => {
-                tracing::warn!("cannot load the changed TLS files, so the previous ones remain in use: {why}")
+                tracing::warn!("failed to reload the TLS files, so the previous files remain in use: {why}")
             }
         }
         loaded.1.clone()

@@ -20,36 +20,37 @@ pub(super) fn refused(whose: &str, certificate: &CertificateDer<'_>, error: &Err
             format!("{who} expired on {} (the current time is {}); renew it", at(*not_after), at(*time))
         }
         CertificateError::NotValidYetContext { time, not_before } => format!(
-            "{who} is not valid before {} (the current time is {}); check the clocks of both machines, or wait",
+            "{who} is not valid before {} (the current time is {}); check the clocks of both machines, or wait until \
+             it becomes valid",
             at(*not_before),
             at(*time)
         ),
         CertificateError::UnknownIssuer => format!(
             "{who} was signed by \"{issuer}\", which is not a CA in {authorities}; use a certificate signed by a \
-             trusted CA, or add the issuer to that file"
+             trusted CA, or add the issuer's certificate to that file"
         ),
         CertificateError::BadSignature => format!(
-            "{who} was signed by a CA named \"{issuer}\", but not by the CA of that name in {authorities}; use a \
-             certificate and a CA file that belong together"
+            "{who} was signed by a CA named \"{issuer}\", but the signature does not match the CA with that name in \
+             {authorities}; use the CA file that matches the certificate"
         ),
         error if is_about_name(error) => {
             let CertificateError::NotValidForNameContext { expected, .. } = error else {
-                return format!("{who} is only valid for other hosts: {}", list(&names));
+                return format!("{who} is valid only for other hosts: {}", list(&names));
             };
             let expected = expected.to_str();
             format!(
-                "{who} is for {}, not for {expected}; issue a certificate for {expected}, or connect to a name that \
-                 it lists",
+                "{who} is valid for {}, not {expected}; issue a certificate for {expected}, or connect using a name \
+                 listed in the certificate",
                 list(&names)
             )
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => format!(
-            "{who} is not valid for this purpose: {error}. A node certificate must have both the serverAuth and \
-             clientAuth extended key usages, or no such extension"
+            "{who} is not valid for this purpose: {error}. A node certificate must either include both the serverAuth \
+             and clientAuth extended key usages or omit the extension"
         ),
         _ if is_authority => {
             format!(
-                "{who} is a CA certificate, which a node or client cannot present as its own; use a certificate \
+                "{who} is a CA certificate and cannot be used as a node or client certificate; use a certificate \
                  signed by this CA"
             )
         }
@@ -86,13 +87,16 @@ pub(super) fn dialling(error: &io::Error) -> String {
 pub(super) fn accepting(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::NoCertificatesPresented) => {
-            "it presented no certificate, but one is required; clients specify theirs with --tls-cert and --tls-key"
+            "the client presented no certificate, but this node requires one; start the client with --tls-cert and \
+             --tls-key"
                 .to_owned()
         }
-        Some(Error::AlertReceived(alert)) => format!("it rejected this node's certificate: {}", reason(*alert)),
-        Some(Error::NoApplicationProtocol) => "it supports neither HTTP nor the d-engine peer protocol".to_owned(),
+        Some(Error::AlertReceived(alert)) => format!("the client rejected this node's certificate: {}", reason(*alert)),
+        Some(Error::NoApplicationProtocol) => {
+            "the client supports neither HTTP nor the d-engine peer protocol".to_owned()
+        }
         Some(error) => error.to_string(),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => "it aborted the handshake".to_owned(),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => "the client aborted the handshake".to_owned(),
         None => error.to_string(),
     }
 }
@@ -120,16 +124,17 @@ fn of_connection(error: &Error) -> String {
 fn reason(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            "the local certificate has expired or is not yet valid by the remote clock; renew it, or check both clocks"
+            "the local certificate has expired or is not yet valid according to the remote clock; renew the \
+             certificate, or check both clocks"
                 .to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the local certificate is not signed by a CA that the remote side trusts; the remote log shows the \
-             expected CA"
+            "the local certificate is not signed by a CA that the remote side trusts; see the remote node's log for \
+             the expected CA"
                 .to_owned()
         }
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "the local certificate was not accepted; see the remote log for the reason".to_owned()
+            "the local certificate was not accepted; see the remote node's log for the reason".to_owned()
         }
         AlertDescription::UnsupportedCertificate => "the local certificate is not valid for this purpose".to_owned(),
         other => format!("{other:?}"),

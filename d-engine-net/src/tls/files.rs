@@ -24,7 +24,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let len = std::fs::metadata(path)?.len();
         if len > FILE_LEN_MAX {
-            return Err(std::io::Error::other(format!("it is too large for a certificate or key file ({len} bytes)")));
+            return Err(std::io::Error::other(format!(
+                "the file is too large to be a certificate or key ({len} bytes)"
+            )));
         }
         std::fs::read(path)
     };
@@ -57,13 +59,14 @@ impl PemFile<'_> {
                 "contains a private key but no certificate; the certificate and key files may be swapped".to_owned()
             }
             () if text.contains("-----BEGIN CERTIFICATE REQUEST-----") => {
-                "contains a certificate signing request; use the certificate that the CA issued for it".to_owned()
+                "contains a certificate signing request, not a certificate; use the certificate issued by the CA"
+                    .to_owned()
             }
             () if text.contains("-----BEGIN PKCS7-----") => {
                 let path = self.path.display();
-                format!("is in PKCS#7 format; convert it: openssl pkcs7 -in {path} -print_certs -out {path}.pem")
+                format!("is in PKCS#7 format; convert it with: openssl pkcs7 -in {path} -print_certs -out {path}.pem")
             }
-            () => "contains no certificate; expected a line -----BEGIN CERTIFICATE-----".to_owned(),
+            () => "contains no certificate; expected a -----BEGIN CERTIFICATE----- line".to_owned(),
         }))
     }
 
@@ -78,7 +81,7 @@ impl PemFile<'_> {
         if text.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || text.contains("Proc-Type: 4,ENCRYPTED") {
             let path = self.path.display();
             return Err(self.error(format_args!(
-                "is encrypted, and encrypted keys are not supported; decrypt it: openssl pkey -in {path} -out \
+                "is encrypted, and encrypted keys are not supported; decrypt it with: openssl pkey -in {path} -out \
                  {path}.plain"
             )));
         }
@@ -89,14 +92,16 @@ impl PemFile<'_> {
         }
         Err(self.error(match text.contains("-----BEGIN CERTIFICATE-----") {
             true => "contains a certificate but no private key; the certificate and key files may be swapped",
-            false => "contains no private key; expected a line -----BEGIN PRIVATE KEY-----",
+            false => "contains no private key; expected a -----BEGIN PRIVATE KEY----- line",
         }))
     }
 
     /// The PEM sections of `text`, but for those of no interest here.
     fn sections(&self, text: &str) -> Result<Vec<(SectionKind, Vec<u8>)>, String> {
         let sections: Result<Vec<_>, _> = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()).collect();
-        sections.map_err(|error| self.error(format_args!("is not valid PEM: {error}; copy the file again")))
+        sections.map_err(|error| {
+            self.error(format_args!("is not valid PEM: {error}; check that the file was copied correctly"))
+        })
     }
 
     /// The text with plain line ends and nothing around the lines.
@@ -114,7 +119,7 @@ impl PemFile<'_> {
         let path = self.path.display();
         match is_pkcs12 {
             true => Err(self.error(format_args!(
-                "is in PKCS#12 format; convert it: openssl pkcs12 -in {path} -nodes -out {path}.pem"
+                "is in PKCS#12 format; convert it with: openssl pkcs12 -in {path} -nodes -out {path}.pem"
             ))),
             false => Ok(()),
         }

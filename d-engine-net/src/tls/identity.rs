@@ -51,8 +51,8 @@ pub(super) fn read(certificates: &PemFile<'_>, keys: &PemFile<'_>) -> Result<Arc
     }
     let subject = found.first().and_then(Details::of).map(|details| details.subject).unwrap_or_default();
     Err(format!(
-        "the key in {keys} does not fit the certificate in {} ({subject}); use the key that this certificate was \
-         issued for",
+        "key mismatch: the key in {keys} does not fit the certificate in {} ({subject}); use the private key that \
+         matches this certificate",
         certificates.path.display()
     ))
 }
@@ -76,7 +76,8 @@ pub(super) fn check_time(path: &Path, identity: &CertifiedKey) -> Result<(), Str
         if now < not_before {
             let (begins, now) = (date(not_before), date(now));
             return Err(format!(
-                "{path} ({subject}) is not valid before {begins} (the current time is {now}); check the clock, or wait"
+                "{path} ({subject}) is not valid before {begins} (the current time is {now}); check the system clock, \
+                 or wait until the certificate becomes valid"
             ));
         }
     }

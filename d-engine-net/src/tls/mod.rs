@@ -138,8 +138,9 @@ impl Dialler {
         socket: S,
     ) -> Result<tls_client::TlsStream<S>, String> {
         let host = self.server_name.as_deref().unwrap_or_else(|| host_of(address)).to_owned();
-        let name = ServerName::try_from(host)
-            .map_err(|_| format!("{address} has no valid host name to check the certificate against"))?;
+        let name = ServerName::try_from(host).map_err(|_| {
+            format!("cannot verify the server's certificate: {address} does not contain a valid host name")
+        })?;
         let (verifier, refusal) = Verifier::new(&self.authorities, format!("the certificate of {address}"));
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()

@@ -156,8 +156,8 @@ impl Setup {
         all.filter_map(|(what, expiry)| Some((what, expiry.filter(|expiry| soon(*expiry))?)))
             .map(|(what, expiry)| match expiry.checked_sub(now) {
                 Some(left) => format!(
-                    "{what} expires on {}, in {} days; replace the file before then, and the node will reload it \
-                     automatically",
+                    "{what} expires on {}, in {} days; replace the file before then (the node reloads it \
+                     automatically)",
                     date(expiry),
                     left / DAY_S
                 ),
@@ -178,8 +178,8 @@ fn check_apart(nodes: &Authorities, clients: &Authorities) -> Result<(), String>
     match clients.details.iter().find(overlaps) {
         None => Ok(()),
         Some(common) => Err(format!(
-            "the client certificate authority {} in {} is also trusted for nodes in {}, so any client could \
-             impersonate a node; use separate CAs, or unset tls.client_ca",
+            "the client CA certificate {} in {} is also trusted for nodes in {}, so any client could impersonate a \
+             node; use separate CAs, or unset tls.client_ca",
             common.subject, clients.about, nodes.about
         )),
     }
@@ -264,8 +264,9 @@ impl NodeTls {
         let found = names.join(", ");
         (!names.iter().any(covers)).then(|| {
             format!(
-                "the certificate in {} is for {found}, but this node advertises {host}, so other nodes and clients \
-                 will refuse it; issue a certificate for {host}, or advertise a name that it lists",
+                "the certificate in {} is valid for {found}, but this node advertises {host}, so other nodes and \
+                 clients will refuse to connect; issue a certificate for {host}, or advertise a name listed in the \
+                 certificate",
                 self.shared.files.cert.display()
             )
         })
@@ -323,7 +324,7 @@ impl NodeTls {
         // Connections are opened without this option elsewhere only to set it at once.
         socket.set_nodelay(true).map_err(|error| error.to_string())?;
         self.log_once(format!(
-            "connected to {address} without TLS, as tls.mode = \"optional\" allows; the TLS attempt failed: {why}"
+            "connected to {address} without TLS because tls.mode is \"optional\" and the TLS attempt failed: {why}"
         ));
         Ok(socket)
     }
@@ -343,7 +344,7 @@ impl NodeTls {
     /// certificate it must show.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Result<Secured, Unsecured> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let late = |_| format!("it did not complete the TLS handshake within {HANDSHAKE_TIMEOUT:?}");
+        let late = |_| format!("the client did not complete the TLS handshake within {HANDSHAKE_TIMEOUT:?}");
         let begun = timeout_at(deadline, LazyConfigAcceptor::new(Acceptor::default(), socket)).await.map_err(late)?;
         let begun = begun.map_err(|error| explain::accepting(&error))?;
         let setup = self.setup();
@@ -407,7 +408,7 @@ impl NodeTls {
                 if known.is_some_and(|known| !known.is_logged) {
                     let until = date(self.expires_at());
                     tracing::warn!(
-                        "cannot load the changed TLS files: {why}. The previous files remain in use; their \
+                        "failed to reload the TLS files: {why}. The previous files remain in use; the current \
                          certificate expires on {until}"
                     );
                 }

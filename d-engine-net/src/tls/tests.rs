@@ -94,7 +94,7 @@ fn a_node_checks_its_certificate_as_the_others_will() {
         (files.nodes.sign("n", &hosts, Flaw::ForServersOnly), "both the serverAuth and clientAuth extended key usages"),
         (files.nodes.sign("n", &[], Flaw::None), "lists no hosts"),
         (other.sign("n", &hosts, Flaw::None), "was signed by \"CN=other\", which is not a CA in"),
-        (Authority::new("nodes").sign("n", &hosts, Flaw::None), "not by the CA of that name"),
+        (Authority::new("nodes").sign("n", &hosts, Flaw::None), "does not match the CA with that name"),
     ];
     for (pair, part) in cases {
         files.write_pair("node", pair);
@@ -130,5 +130,5 @@ fn changed_files_are_taken_into_use_and_broken_ones_are_not() {
     files.write_pair("node", authority.nodes.sign("n", &["elsewhere"], Flaw::None));
     tls.refresh();
     let why = tls.objection_at("localhost:1").unwrap();
-    assert!(why.contains("is for elsewhere, but this node advertises localhost"), "{why}");
+    assert!(why.contains("is valid for elsewhere, but this node advertises localhost"), "{why}");
 }

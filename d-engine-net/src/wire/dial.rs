@@ -88,7 +88,7 @@ impl Dialling {
         }
         let Some((host, port)) = given.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)))
         else {
-            return self.failures.push((given, "no address; write host:port".to_owned()));
+            return self.failures.push((given, "invalid address; use host:port".to_owned()));
         };
         let mut lookup = self.names.look_up(host);
         let before = std::mem::take(&mut lookup.before);
@@ -101,7 +101,7 @@ impl Dialling {
             }));
         }
         self.steps.push(Box::pin(async move {
-            let late = |_| Err(format!("the name is not resolved within {RESOLVE_TIMEOUT:?}"));
+            let late = |_| Err(format!("the DNS lookup timed out after {RESOLVE_TIMEOUT:?}"));
             let found = timeout(RESOLVE_TIMEOUT, lookup.found()).await.unwrap_or_else(late);
             Step::Resolved { given, port, found }
         }));
@@ -164,7 +164,7 @@ impl Dialling {
             self.next_start = Instant::now() + HEAD_START;
             self.connecting += 1;
             let connect = async move {
-                let late = |_| Err(format!("no connection within {CONNECT_TIMEOUT:?}"));
+                let late = |_| Err(format!("the connection attempt timed out after {CONNECT_TIMEOUT:?}"));
                 let connected = async { TcpStream::connect(target.address).await.map_err(|error| error.to_string()) };
                 let socket = timeout(CONNECT_TIMEOUT, connected).await.unwrap_or_else(late);
                 Step::Connected { target, socket }
@@ -258,7 +258,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (names, address) = (names(), format!("slow:{}", listener.local_addr().unwrap().port()));
         let Err(late) = Dialling::new(names, [address.clone()]).next().await else { panic!("too quick") };
-        assert!(late.contains("not resolved within 2s"), "{late}");
+        assert!(late.contains("DNS lookup timed out after 2s"), "{late}");
 
         let mut second = Dialling::new(names, [address.clone()]);
         SLOW_LOOKUP.wait();
@@ -276,7 +276,7 @@ mod tests {
         let port = d_engine_harness::processes::free_ports(1).unwrap()[0];
         let addresses = [format!("quick:{port}"), "absent:1".to_owned(), "nonsense".to_owned()];
         let Err(why) = Dialling::new(names(), addresses).next().await else { panic!("somebody is there") };
-        for part in ["refused", "absent:1: no such name", "nonsense: no address"] {
+        for part in ["refused", "absent:1: no such name", "nonsense: invalid address"] {
             assert!(why.contains(part), "{why}");
         }
         let Err(why) = Dialling::new(names(), ["absent:1".to_owned()]).next().await else { panic!("it exists") };

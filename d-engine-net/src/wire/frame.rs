@@ -100,7 +100,7 @@ async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usize) -> Resu
     from.read_exact(&mut header).await?;
     let len = u32::from_le_bytes(header) as usize;
     if len > len_max {
-        return Err(ReadError::Malformed(format!("its length of {len} bytes exceeds the maximum of {len_max}")));
+        return Err(ReadError::Malformed(format!("the frame length of {len} bytes exceeds the maximum of {len_max}")));
     }
     // One allocation for all entries of a frame, which are slices of it.
     let mut bytes = vec![0; len];

@@ -318,7 +318,7 @@ impl Applier {
             }
             Err(error) => {
                 let why = format!("cannot apply entries {first} to {last}: {error}");
-                tracing::error!(%why, "this node has failed and stops participating in the cluster");
+                tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
                 // Before the replies: a caller that has one and asks again gets the cause.
                 events.report(Input::StorageFailed { why: why.clone() });
                 self.fail(why);
@@ -350,7 +350,7 @@ impl Applier {
             }
             Err(error @ (Error::Io { .. } | Error::Poisoned { .. } | Error::Backend(_))) => {
                 let why = format!("cannot install the snapshot at {last_included}: {error}");
-                tracing::error!(%why, "this node has failed and stops participating in the cluster");
+                tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
                 events.report(Input::StorageFailed { why: why.clone() });
                 return self.fail(why);
             }
@@ -503,7 +503,7 @@ impl Applier {
                 }
                 Decided::Replaced(reply) => not_leader(reply),
                 Decided::Passed(reply) => reply.send(Err(Refusal::Unknown(
-                    "the node applied entries past the command's log index without seeing its result".into(),
+                    "the command's log index has already been applied, and its result is no longer available".into(),
                 ))),
             }
         }

@@ -211,7 +211,7 @@ impl Snapshots {
         let at = view.last_applied();
         if at != label.at {
             return Err(Error::invalid(format!(
-                "the state machine's snapshot view is at {at}, but its last applied entry is {}",
+                "the state machine's snapshot view is at entry {at}, but its last applied entry is {}",
                 label.at
             )));
         }
@@ -285,12 +285,13 @@ impl Snapshots {
     /// Lets the machine take over the marked snapshot.
     pub(crate) fn install(&mut self, at: LogId, runtime: &Handle) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
-        let (record, path) = marked.ok_or_else(|| Error::invalid(format!("no snapshot at {at} has been received")))?;
+        let (record, path) =
+            marked.ok_or_else(|| Error::invalid(format!("no snapshot for entry {at} has been received")))?;
         let begun = Instant::now();
         runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
-        tracing::info!(node = self.node, index = at.index, installing_ms, "a received snapshot is installed");
+        tracing::info!(node = self.node, index = at.index, installing_ms, "the received snapshot is installed");
         // A received snapshot does not say which entry its configuration is: its last one stands for that.
         let configuration = Configuration { index: at.index, membership: record.metadata.membership.clone() };
         let label = Label { at, configuration: Some(Arc::new(configuration)) };

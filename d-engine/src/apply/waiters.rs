@@ -76,7 +76,9 @@ impl PendingWrites {
     pub(crate) fn pass(&mut self, index: u64) {
         while let Some((_, reply)) = self.waiting.pop_front_if(|(at, _)| at.index <= index) {
             reply.send(Err(Refusal::Unknown(
-                "the command's log index was covered by a snapshot from the leader".into(),
+                "the command's result is unavailable because this node installed a snapshot that includes its log \
+                 index"
+                    .into(),
             )));
         }
     }

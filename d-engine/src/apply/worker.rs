@@ -66,7 +66,10 @@ impl ApplyWorker {
         match catch(|| applier.as_mut().map(work)) {
             Ok(done) => done,
             Err(what) => {
-                tracing::error!(what, "the state machine panicked; this node stops participating in the cluster");
+                tracing::error!(
+                    what,
+                    "the state machine panicked; this node is no longer participating in the cluster"
+                );
                 // Before the calls in the queue are dropped: a caller that asks again gets the cause.
                 events.report(Input::StorageFailed { why: format!("its state machine panicked: {what}") });
                 *applier = None;

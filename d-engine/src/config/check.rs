@@ -55,8 +55,8 @@ impl NodeConfig {
         let (min, max) = (self.raft.election_timeout_min_ms, self.raft.election_timeout_max_ms);
         if max > min && max - min < ELECTION_SPREAD_MIN_MS {
             let why = format!(
-                "must exceed election_timeout_min_ms by at least {ELECTION_SPREAD_MIN_MS} ms to avoid split votes: \
-                 {max} ms < {min} + {ELECTION_SPREAD_MIN_MS} ms"
+                "must exceed election_timeout_min_ms ({min} ms) by at least {ELECTION_SPREAD_MIN_MS} ms to avoid \
+                 split votes, found {max} ms"
             );
             problems.push(("raft.election_timeout_max_ms".into(), why));
         }
@@ -106,7 +106,7 @@ impl NodeConfig {
         }
         if limits.max_header_bytes < HEADER_BYTES_MIN {
             let why = format!(
-                "must be at least {HEADER_BYTES_MIN} to fit the standard gRPC headers, found {}",
+                "must be at least {HEADER_BYTES_MIN} to accommodate the standard gRPC headers, found {}",
                 limits.max_header_bytes
             );
             problems.push(("limits.max_header_bytes".into(), why));
@@ -141,7 +141,7 @@ impl NodeConfig {
         if let Some(http) = &self.http.listen {
             let why = match (http.parse::<SocketAddr>(), &node.listen) {
                 (Err(_), _) => format!("\"{http}\" is not a valid listen address; use ip:port, such as 127.0.0.1:9091"),
-                (Ok(_), None) => "requires node.listen; without it, this node has no network".to_owned(),
+                (Ok(_), None) => "requires node.listen; networking is disabled when node.listen is not set".to_owned(),
                 (Ok(address), Some(listen)) if listen == http && address.port() != 0 => {
                     "is the same as node.listen, which already serves HTTP; use a different address or remove this key"
                         .to_owned()
@@ -195,7 +195,9 @@ impl NodeConfig {
 fn check_host_port(address: &str) -> Result<(), String> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() {
-            Err(format!("{address} is a wildcard address; use an address at which others can reach the node"))
+            Err(format!(
+                "{address} is a wildcard address; use an address at which peers and clients can reach the node"
+            ))
         } else {
             Ok(())
         };
@@ -224,8 +226,8 @@ mod tests {
             .request_timeout_ms(0);
         let text = config.check().unwrap_err().to_string();
         for part in [
-            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals: 200 ms < 3 × 100 ms",
-            "raft.election_timeout_max_ms must be greater than election_timeout_min_ms: 200 ms ≤ 200 ms",
+            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals (3 × 100 ms), found 200 ms",
+            "raft.election_timeout_max_ms must be greater than election_timeout_min_ms (200 ms), found 200 ms",
             "node.advertise is required because node.listen is the wildcard address 0.0.0.0:9081",
             "cluster.peers must include this node (id 4)",
             "nodes 1 and 2 have the same address, a:1",

@@ -25,16 +25,16 @@ pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
 sections! {
     /// The node's id, data directory and addresses.
     node: NodeSection {
-        /// Node id, unique in the cluster.
+        /// Id of this node, which must be unique within the cluster.
         id: NodeId = 1, PLAIN.from(1);
         /// Directory in which the node stores its data.
         ///
         /// If an application supplies its own stores, the node uses this directory only for snapshots, in the subdirectory `snapshots`.
-        /// With in-memory storage it is not used at all.
+        /// With in-memory storage, the directory is not used.
         data_dir: PathBuf = PathBuf::from("data");
         /// Address to listen on, as ip:port.
         ///
-        /// If unset, an embedded node has no network, and `d-engine serve` listens on 127.0.0.1:9081.
+        /// If unset, networking is disabled on an embedded node, and `d-engine serve` listens on 127.0.0.1:9081.
         listen: Option<String> = None, PLAIN.like("10.0.0.1:9081");
         /// Address advertised to peers and clients, as host:port.
         ///
@@ -47,17 +47,17 @@ sections! {
     cluster: ClusterSection {
         /// Initial members of a new cluster, including this node.
         ///
-        /// A list of id=host:port that must be the same on every node. An empty list bootstraps a single-node cluster. After bootstrap, the
-        /// list does not affect the membership and is only used to find the other nodes.
+        /// Each entry has the form id=host:port, and the list must be the same on every node. An empty list bootstraps a single-node
+        /// cluster. After bootstrap, the list no longer affects the membership and is used only to locate the other nodes.
         peers: Vec<(NodeId, String)> as "super::value::peer_map" = Vec::new(),
             PLAIN.like("1=10.0.0.1:9081,2=10.0.0.2:9081,3=10.0.0.3:9081").with(&["node.id"]);
         /// Address of any node in an existing cluster to join, as host:port.
         ///
-        /// A node with an empty data directory asks that cluster to add it, instead of bootstrapping a new one.
+        /// A node with an empty data directory joins that cluster instead of bootstrapping a new one.
         join: Option<String> = None, PLAIN.like("10.0.0.1:9081").with(&["cluster.peers"]);
         /// Allow a node whose storage can lose data in a power failure to vote in a multi-node cluster.
         ///
-        /// Such a node can forget its votes and log entries, which can cause the cluster to lose acknowledged writes.
+        /// Such a node can lose its votes and log entries, which can cause the cluster to lose acknowledged writes.
         allow_unsafe_voters: bool = false;
     }
 
@@ -65,9 +65,9 @@ sections! {
     raft: RaftSection {
         /// Minimum election timeout.
         ///
-        /// When the leader fails, writes stall for about this long, plus the time for an election. It must be at least 3 heartbeat
-        /// intervals; 5 to 10 are recommended. The leader shares its value with the cluster, so you can change it with a rolling restart
-        /// once all nodes run the same version.
+        /// When the leader fails, writes stall for about this long, plus the time for an election. The timeout must be at least 3
+        /// heartbeat intervals; 5 to 10 intervals are recommended. The leader sends its timeout to the other nodes, so you can change this
+        /// key with a rolling restart once all nodes run the same version.
         election_timeout_min_ms: u64 = 500, MS.with(&["raft.heartbeat_interval_ms"]);
         /// Maximum election timeout.
         ///
@@ -75,28 +75,28 @@ sections! {
         election_timeout_max_ms: u64 = 1000, MS.with(&["raft.election_timeout_min_ms"]);
         /// Interval between heartbeats from an idle leader.
         ///
-        /// It should be longer than the longest round-trip time between any two nodes.
+        /// The interval should exceed the longest round-trip time between any two nodes.
         heartbeat_interval_ms: u64 = 100, MS.from(1);
         /// Maximum clock drift that leader leases tolerate.
         ///
-        /// The default covers chrony, which slews a clock by up to 100,000 parts per million.
+        /// The default allows for chrony, which can slew a clock by up to 100,000 parts per million.
         clock_drift_ppm: u32 = CLOCK_DRIFT_PPM, PPM.to(400_000);
         /// Serve lease reads while this node is the leader.
         ///
-        /// A lease read needs no network round trip, but is only correct if clocks never stop and drift by no more than `clock_drift_ppm`.
-        /// If this is off, lease reads are served as linearizable reads.
+        /// A lease read needs no network round trip, but is correct only if clocks never stop and drift by no more than `clock_drift_ppm`.
+        /// If this key is false, lease reads are served as linearizable reads.
         lease_reads: bool = false;
         /// Maximum number of messages in flight to one follower.
         max_inflight_messages: usize = 64, PLAIN.from(1);
-        /// Maximum size of the entries in flight to one follower.
+        /// Maximum total size of the entries in flight to one follower.
         ///
         /// For full throughput, set it to at least the bandwidth multiplied by the round-trip time.
         max_inflight_bytes: usize = 16 << 20, BYTES.from(1);
-        /// Maximum size of the entries in one message.
+        /// Maximum total size of the entries in one message.
         ///
         /// Reduce it on slow links, where large messages delay heartbeats.
         max_message_bytes: usize = 1 << 20, BYTES.from(1);
-        /// Maximum size of the entries waiting to be applied; further writes are rejected as busy.
+        /// Maximum total size of the entries waiting to be applied; further writes are rejected as busy.
         max_unapplied_bytes: usize = 64 << 20, BYTES.with(&["limits.max_value_bytes"]);
     }
 
@@ -106,9 +106,9 @@ sections! {
         max_value_bytes: usize = 1 << 20, BYTES.from(1);
         /// Maximum number of reads and writes in flight; further requests are rejected as busy.
         ///
-        /// A request counts from its arrival until its response, including any time spent waiting for a leader.
+        /// A request is in flight from its arrival until its response is sent, including any time spent waiting for a leader.
         max_inflight_proposals: usize = 1 << 16, PLAIN.from(1);
-        /// Maximum size of the commands and queries in flight; further requests are rejected as busy.
+        /// Maximum total size of the commands and queries in flight; further requests are rejected as busy.
         max_inflight_bytes: usize = 256 << 20, BYTES.with(&["limits.max_value_bytes"]);
         /// Maximum number of queued messages from peers; further messages are dropped, which Raft tolerates.
         max_waiting_messages: usize = 1 << 14, PLAIN.from(1);
@@ -118,7 +118,7 @@ sections! {
         request_timeout_ms: u64 = 5000, MS.from(1);
         /// Maximum number of client connections.
         ///
-        /// Further connections are refused. For this and the following limits, the error names the key that was exceeded.
+        /// Further connections are refused. When this limit or one of the following limits is exceeded, the error names the key.
         max_connections: usize = ServerLimits::default().connections, PLAIN.from(1);
         /// Maximum number of connections from one IP address.
         max_connections_per_address: usize = ServerLimits::default().connections_per_address, PLAIN.from(1);
@@ -130,13 +130,13 @@ sections! {
         max_header_bytes: u32 = ServerLimits::default().header_bytes, BYTES;
         /// Maximum size of one request, or of one batch of pipelined requests.
         max_request_bytes: usize = ServerLimits::default().request_bytes, BYTES.with(&["limits.max_value_bytes"]);
-        /// Maximum total size of partially received requests; above it, the oldest one is rejected.
+        /// Maximum total size of partially received requests; above this limit, the oldest one is rejected.
         max_partial_bytes: usize = ServerLimits::default().partial_bytes, BYTES.with(&["limits.max_value_bytes"]);
         /// Maximum total size of the responses that clients have not read yet.
         ///
         /// Above this limit, the connection with the most unread data is closed.
         max_unread_bytes: usize = ServerLimits::default().unread_bytes, BYTES;
-        /// Time allowed to receive a request, from its first byte to its last.
+        /// Timeout for receiving a request, measured from its first byte to its last.
         receive_timeout_ms: u64 = ServerLimits::default().receive_timeout.as_millis() as u64, MS.from(1);
         /// Maximum number of requests per second from one IP address; 0 means unlimited.
         max_requests_per_s: u32 = ServerLimits::default().requests_per_s;
@@ -153,15 +153,15 @@ sections! {
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
         /// Size of the read cache of the rocksdb and sled engines.
         ///
-        /// A larger cache speeds up reads when the data does not fit in memory. RocksDB uses up to 64 MiB more for write buffers.
+        /// A larger cache speeds up reads when the data does not fit in memory. RocksDB uses up to an additional 64 MiB for write buffers.
         cache_bytes: u64 = 256 << 20, BYTES.from(1 << 20);
-        /// Size of the in-memory cache of recent log entries, used to replicate and apply them.
+        /// Size of the in-memory cache from which recent log entries are replicated and applied.
         tail_bytes: usize = 16 << 20, BYTES;
-        /// Size of each read from the log when the entries are no longer in memory.
+        /// Chunk size for reading log entries that are no longer cached in memory.
         read_chunk_bytes: usize = 1 << 20, BYTES.from(1);
         /// Maximum size of a log segment.
         ///
-        /// Purging frees whole segments, so smaller segments save disk space but the log switches files more often.
+        /// The log is purged in whole segments, so smaller segments save disk space but require more frequent file rotation.
         segment_bytes_max: u64 = 64 << 20, BYTES;
     }
 
@@ -173,14 +173,14 @@ sections! {
         entries: u64 = 1_000_000, PLAIN.from(1);
         /// Total size of applied entries that triggers a snapshot.
         ///
-        /// If the previous snapshot is larger, its size is used instead, so that snapshots of a large state do not write more data than the
-        /// log does.
+        /// If the previous snapshot is larger than this value, the size of that snapshot is used as the threshold instead. This keeps the
+        /// amount of data written for snapshots in proportion to the amount written to the log.
         bytes: u64 = 256 << 20, BYTES.from(1);
-        /// Time since the last snapshot that triggers a new one, if any entries were applied; 0 disables this.
+        /// Interval between periodic snapshots, which are skipped if no entries were applied; 0 disables them.
         interval_s: u64 = 0, SECONDS;
         /// Number of snapshots to keep on disk.
         kept: usize = 2, PLAIN.from(1);
-        /// Maximum number of log entries retained before a snapshot for lagging replicas.
+        /// Maximum number of snapshotted entries retained in the log so that lagging replicas can catch up.
         ///
         /// A replica that is further behind receives a snapshot instead.
         max_entries_behind: u64 = 1 << 20;
@@ -188,10 +188,10 @@ sections! {
         ///
         /// A higher rate lets a new node catch up sooner, but leaves less bandwidth for writes.
         transfer_bytes_per_s: u64 = 32 << 20, BYTES_PER_S.from(1);
-        /// Compression of snapshots.
+        /// Compression algorithm for snapshots.
         ///
-        /// Applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from other nodes
-        /// can be read regardless of this setting.
+        /// This key applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from
+        /// other nodes can be read regardless of this setting.
         compression: Compression = Compression::None;
     }
 
@@ -215,7 +215,7 @@ sections! {
     http: HttpSection {
         /// Address of a second port that serves only HTTP/1.1, without TLS or tokens, as ip:port.
         ///
-        /// Intended for probes and scrapers that have no certificate. Expose it only to a trusted network.
+        /// This port is intended for probes and scrapers that have no certificate. Expose it only to a trusted network.
         listen: Option<String> = None, PLAIN.like("127.0.0.1:9091").with(&["node.listen"]);
     }
 
@@ -223,11 +223,11 @@ sections! {
     etcd: EtcdSection {
         /// Address to listen on for the etcd v3 API, as ip:port.
         ///
-        /// Setting it turns on history for the whole cluster. Every member must run a version that supports this key.
+        /// Setting this key turns on history for the whole cluster. Every member must run a version that supports this key.
         listen: Option<String> = None, PLAIN.like("127.0.0.1:2379");
         /// Comma-separated URLs advertised to etcd clients.
         ///
-        /// Defaults to the listen address. If that is 0.0.0.0, the host of `node.advertise` is used with the etcd port.
+        /// Defaults to the listen address. If the listen address is 0.0.0.0, the host of `node.advertise` is used with the etcd port.
         advertise: Option<String> = None, PLAIN.like("https://node1.example:2379").with(&["etcd.listen"]);
         /// The certificate of the etcd port; if set, the port accepts only TLS.
         ///
@@ -237,7 +237,7 @@ sections! {
         key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["etcd.cert_file"]);
         /// The CAs that sign etcd client certificates; if set, every client must present a certificate.
         trusted_ca_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["etcd.cert_file"]);
-        /// Authenticate an etcd client that sends no token as the user named by its certificate's common name.
+        /// Use the common name in the client certificate as the user name if an etcd client sends no token.
         client_cert_auth: bool = false, PLAIN.with(&["etcd.trusted_ca_file"]);
     }
 }

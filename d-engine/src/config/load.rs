@@ -183,12 +183,12 @@ impl Loader {
 fn unknown(name: &str) -> String {
     let section = name.to_ascii_lowercase();
     if section_about(&section).is_some() {
-        return format!("is a section: write [{section}] with its keys below it");
+        return format!("is a section, not a key; write [{section}] and list its keys below that line");
     }
     match nearest(name) {
         Some(near) if !name.contains('.') && near.ends_with(&format!(".{}", name.to_ascii_lowercase())) => {
             let (section, key) = near.split_once('.').unwrap_or((near, near));
-            format!("is outside its section; write it below [{section}], or as {section}.{key}")
+            format!("is outside its section; move it below [{section}], or write it as {section}.{key}")
         }
         Some(near) => format!("is not a known key; did you mean {near}?"),
         None => "is not a known key".to_owned(),
@@ -256,14 +256,14 @@ id = 1
         let shown = loader.finish().unwrap_err().to_string();
         for part in [
             "the configuration has 6 errors:",
-            "node.id must be a whole number, 0 or more, found \"one\"\n    --> node.toml:2:1\n      |\n    2 | id = \"one\"\n      | ^^^^^^^^^^\n",
+            "node.id must be a non-negative integer, found \"one\"\n    --> node.toml:2:1\n      |\n    2 | id = \"one\"\n      | ^^^^^^^^^^\n",
             "raft.electon_timeout_min_ms is not a known key; did you mean raft.election_timeout_min_ms?\n    --> node.toml:4:1",
             "    4 | electon_timeout_min_ms = 300\n      | ^^^^^^^^^^^^^^^^^^^^^^\n",
-            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals: 500 ms < 3 × 200 ms\n    --> node.toml:5:1",
-            "limits.request_timeout_ms must be a whole number, 0 or more, found the integer -1\n    --> node.toml:7:1",
+            "raft.election_timeout_min_ms must be at least 3 heartbeat intervals (3 × 200 ms), found 500 ms\n    --> node.toml:5:1",
+            "limits.request_timeout_ms must be a non-negative integer, found the integer -1\n    --> node.toml:7:1",
             "nod.id is not a known key; did you mean node.id?",
-            "raft.max_message_bytes must be a whole number, 0 or more, found \"many\"; use bytes, or a string such as \"64KiB\" or \
-             \"16MiB\"\n    --> given as a flag",
+            "raft.max_message_bytes must be a non-negative integer, found \"many\"; use bytes, or a string such as \"64KiB\" or \
+             \"16MiB\"\n    --> set by a command-line flag",
         ] {
             assert!(shown.contains(part), "missing: {part}\n{shown}");
         }
@@ -283,7 +283,7 @@ id = 1
         assert_eq!(load(b"[node]\nid = \"7\"\n"), Ok(7));
         assert_eq!(load(b"\t[ Node ]\n\tID\t=\t7\n"), Ok(7));
         let utf16: Vec<u8> = "\u{feff}[node]\nid = 7\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(load(&utf16).unwrap_err().contains("node.toml is UTF-16 text; save it as UTF-8"));
+        assert!(load(&utf16).unwrap_err().contains("node.toml is encoded as UTF-16; save it as UTF-8"));
     }
 
     #[test]
@@ -322,9 +322,9 @@ max_conections = 7
         assert_eq!(lines, [2, 3, 5, 8, 9, 11], "{shown}");
         for part in [
             "node.id has two equals signs",
-            "node.listen needs quotes: \"127.0.0.1:9081\"",
+            "node.listen must be quoted: \"127.0.0.1:9081\"",
             "cluster.peers is missing the closing ]",
-            "raft.heartbeat_interval_ms needs an equals sign",
+            "raft.heartbeat_interval_ms is missing an equals sign",
             "raft.max_inflight_messages must be 1 or more, found 0",
             "did you mean limits.max_connections?",
         ] {
@@ -354,9 +354,11 @@ max_conections = 7
     #[test]
     fn a_key_outside_of_its_section_is_told_where_it_belongs() {
         let (_, shown) = wrong_lines("lease_reads = true\nnode = 3\n[[raft]]\nlease_reads = true\n");
-        for part in
-            ["write it below [raft], or as raft.lease_reads", "node is a section: write [node]", "raft is a section"]
-        {
+        for part in [
+            "move it below [raft], or write it as raft.lease_reads",
+            "node is a section, not a key; write [node]",
+            "raft is a section",
+        ] {
             assert!(shown.contains(part), "missing: {part}\n{shown}");
         }
         assert!(from_text("raft.lease_reads = true").unwrap().raft.lease_reads);

@@ -109,7 +109,7 @@ impl fmt::Display for ConfigProblem {
         write!(f, "  {}{}{}", self.key, if self.key.is_empty() { "" } else { " " }, self.why)?;
         match &self.place {
             None => Ok(()),
-            Some(Place::Override) => write!(f, "\n    --> given as a flag"),
+            Some(Place::Override) => write!(f, "\n    --> set by a command-line flag"),
             Some(Place::Environment { variable }) => write!(f, "\n    --> environment variable {variable}"),
             Some(Place::File { path, line, column, width, text }) => {
                 let gutter = " ".repeat(line.to_string().len());

@@ -18,7 +18,7 @@ pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
         return Some((format!("starts with \"{mark}\", but TOML comments start with #"), begin..begin + mark.len()));
     }
     if let Some((at, char)) = statement.char_indices().find(|(_, char)| QUOTES.contains(*char)) {
-        let why = format!("contains the typographic quote {char}; use \" or '");
+        let why = format!("contains the typographic quote {char}; use a straight quote (\" or ') instead");
         return Some((why, at..at + char.len_utf8()));
     }
     let is_odd = |char: char| INVISIBLE.contains(char) || char.is_whitespace() && !char.is_ascii();
@@ -35,7 +35,7 @@ pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
     }
     let Some((name, value)) = line.split_once('=') else {
         let why = match line.split_once(':') {
-            Some((key, value)) => format!("needs an equals sign: {} = {}", key.trim(), value.trim()),
+            Some((key, value)) => format!("is missing an equals sign; write {} = {}", key.trim(), value.trim()),
             None => "has no value; write KEY = VALUE".to_owned(),
         };
         return Some((why, whole));
@@ -54,9 +54,10 @@ fn of_value(value: &str, statement: &str) -> Option<String> {
         Some('[') => (!statement.contains(']')).then(|| "is missing the closing ] of its list".to_owned()),
         Some(quote @ ('"' | '\'')) => match value[1..].split_once(quote) {
             None => Some(format!("is missing the closing {quote} of its string")),
-            Some((text, _)) if quote == '"' && text.contains('\\') => {
-                Some(format!("contains a backslash, which starts an escape sequence in double quotes; write '{text}'"))
-            }
+            Some((text, _)) if quote == '"' && text.contains('\\') => Some(format!(
+                "contains a backslash, which starts an escape sequence in double quotes; use single quotes \
+                     instead: '{text}'"
+            )),
             Some((_, after)) if after.trim_start().starts_with([';', '/']) => Some(of_comment()),
             Some(_) => None,
         },
@@ -93,7 +94,7 @@ fn of_bare_value(value: &str) -> Option<String> {
         "" if value.starts_with(|char: char| char.is_ascii_digit()) && value.chars().all(char::is_alphanumeric) => {
             format!("is not a number; if it is a string, quote it: \"{value}\"")
         }
-        "" => format!("needs quotes: \"{value}\""),
+        "" => format!("must be quoted: \"{value}\""),
         written => format!("must be written as {written} in TOML"),
     })
 }
@@ -120,17 +121,17 @@ mod tests {
             ("listen = “127.0.0.1:9081”", "the typographic quote “", "“"),
             ("id =\u{a0}1", "non-ASCII space (U+00A0)", "\u{a0}"),
             ("[raft", "is missing the ]", "[raft"),
-            ("id: 3", "needs an equals sign: id = 3", "id: 3"),
+            ("id: 3", "is missing an equals sign; write id = 3", "id: 3"),
             ("id", "has no value; write KEY = VALUE", "id"),
             ("id = # the node", "has no value", "# the node"),
             ("id = = 3", "two equals signs", "= 3"),
-            ("listen = 127.0.0.1:9081 # here", "needs quotes: \"127.0.0.1:9081\"", "127.0.0.1:9081 # here"),
+            ("listen = 127.0.0.1:9081 # here", "must be quoted: \"127.0.0.1:9081\"", "127.0.0.1:9081 # here"),
             ("lease_reads = True", "must be written as true in TOML", "True"),
             ("lease_reads = yes", "must be written as true in TOML", "yes"),
             ("bytes = 1,000,000", "must be written as 1000000 in TOML", "1,000,000"),
             ("bytes = 16MiB", "is not a number; if it is a string, quote it: \"16MiB\"", "16MiB"),
             ("id = 007", "must be written as 7 in TOML", "007"),
-            ("data_dir = \"C:\\data\"", "write 'C:\\data'", "\"C:\\data\""),
+            ("data_dir = \"C:\\data\"", "use single quotes instead: 'C:\\data'", "\"C:\\data\""),
             ("data_dir = \"data", "is missing the closing \"", "\"data"),
             ("peers = [\"1=a:1\",", "is missing the closing ]", "[\"1=a:1\","),
             ("id = 1 listen = 2", "is on the same line as another key", "1 listen = 2"),

@@ -8,11 +8,11 @@ use super::value::Value;
 const WIDTH: usize = 110;
 
 const HEAD: &str = "\
-# Configuration of a d-engine node. Use it with: d-engine serve --config FILE
+# Configuration file for a d-engine node. Usage: d-engine serve --config FILE
 #
-# Every key is listed with its default. To set a key, remove the # in front of it. Environment variables
+# Every key is listed with its default. To set a key, uncomment it. Environment variables
 # (D_ENGINE__NODE__ID=2) and flags (--set node.id=2) override this file.
-# `d-engine config check FILE` validates it; `d-engine config explain KEY` shows where a value comes from.
+# `d-engine config check FILE` validates a file; `d-engine config explain KEY` shows where a value comes from.
 ";
 
 impl NodeConfig {

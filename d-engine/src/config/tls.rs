@@ -66,8 +66,9 @@ impl TlsSection {
         };
         for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {
             let why = format!(
-                "is required because {because}: TLS needs the node's certificate (tls.cert), its private key (tls.key) \
-                 and the CA that signs node certificates (tls.ca); `d-engine certs dev DIR HOST` generates all three"
+                "is required because {because}: TLS requires the node's certificate (tls.cert), its private key \
+                 (tls.key) and the CA that signs node certificates (tls.ca); `d-engine certs dev DIR HOST` generates \
+                 all three"
             );
             problems.push(((*key).to_owned(), why));
         }

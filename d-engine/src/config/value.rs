@@ -86,11 +86,11 @@ macro_rules! numbers {
     ($($type:ty),+) => {
         $(impl SettingValue for $type {
             fn form() -> &'static str {
-                "a whole number"
+                "an integer"
             }
 
             fn read(value: &Value) -> Result<Self, String> {
-                let wrong = || format!("must be a whole number, 0 or more, found {}", value.describe());
+                let wrong = || format!("must be a non-negative integer, found {}", value.describe());
                 let (Value::Text(text) | Value::String(text) | Value::Integer(text)) = value else { return Err(wrong()) };
                 let number: u64 = text.trim().parse().map_err(|_| wrong())?;
                 number.try_into().map_err(|_| format!("must be at most {}, found {number}", Self::MAX))
@@ -248,7 +248,7 @@ fn member(text: &str) -> Result<(NodeId, String), String> {
 }
 
 fn node_id(text: &str) -> Result<NodeId, String> {
-    text.trim().parse().map_err(|_| format!("\"{text}\" is not a valid node id; ids are whole numbers, 1 or more"))
+    text.trim().parse().map_err(|_| format!("\"{text}\" is not a valid node id; node ids are positive integers"))
 }
 
 /// A text as TOML has it.
@@ -293,7 +293,7 @@ mod tests {
         let read = |text: &str| <u32 as SettingValue>::read(&Value::Text(text.into()));
         assert_eq!(read(" 7 "), Ok(7));
         assert_eq!(read("4294967296").unwrap_err(), "must be at most 4294967295, found 4294967296");
-        assert!(read("-1").unwrap_err().contains("0 or more, found \"-1\""));
+        assert!(read("-1").unwrap_err().contains("non-negative integer, found \"-1\""));
     }
 
     #[test]

@@ -243,7 +243,7 @@ impl Consensus {
             Ok(None) => return false,
             Ok(Some(seq)) => Input::Persisted { seq },
             Err(error) => {
-                tracing::error!(%error, "cannot write the log or hard state; this node stops participating in the cluster");
+                tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
                 Input::StorageFailed { why: error.to_string() }
             }
         };
@@ -395,7 +395,7 @@ impl LoopBody for Consensus {
             while !read.is_finished() {
                 if !is_late && Instant::now() >= until {
                     is_late = true;
-                    tracing::warn!("a log read is taking too long; the log stays open until it finishes");
+                    tracing::warn!("a log read is taking too long; the log will remain open until the read finishes");
                 }
                 events.expire_calls();
                 std::thread::sleep(Duration::from_millis(1));

@@ -25,7 +25,7 @@ impl LogRead {
         // Released before the reply: a shutdown waits for both.
         drop(log);
         if let Err(error) = &read {
-            tracing::warn!(%error, first = range.start(), last = range.end(), "cannot read log entries");
+            tracing::warn!(%error, first = range.start(), last = range.end(), "failed to read log entries");
             if matches!(error, Error::Corrupt { .. }) {
                 // What was durable is damaged: no promise of this node can be trusted.
                 reply.events.report(Input::StorageFailed { why: format!("reading the log: {error}") });

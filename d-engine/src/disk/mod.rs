@@ -81,7 +81,7 @@ impl Disk {
             match self.perform(&mut jobs, &space) {
                 Ok(()) => events.report(Input::Persisted { seq: last }),
                 Err(error) => {
-                    tracing::error!(%error, "cannot write the log or hard state; this node stops participating in the cluster");
+                    tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
                     events.report(Input::StorageFailed { why: error.to_string() });
                     return drain(queue);
                 }

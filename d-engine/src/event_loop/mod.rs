@@ -402,10 +402,10 @@ impl EventLoop {
         match catch(|| running.turn()) {
             Ok(committed) => Some(committed),
             Err(what) => {
-                tracing::error!(what, "consensus panicked");
+                tracing::error!(what, "the consensus loop panicked");
                 // Its state is not looked at again.
                 if let Some(body) = body.take() {
-                    body.fail(format!("consensus panicked: {what}"));
+                    body.fail(format!("the consensus loop panicked: {what}"));
                 }
                 self.abandon();
                 None

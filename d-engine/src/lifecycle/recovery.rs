@@ -131,7 +131,7 @@ fn reinstall(
     if let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged.index) {
         tracing::info!(
             index = record.at().index,
-            "the state machine is behind the start of the log; restoring it from a snapshot"
+            "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
         );
         runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
     }

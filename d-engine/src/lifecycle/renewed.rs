@@ -37,7 +37,7 @@ pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<
     tracing::error!(
         error = %damage,
         kept = %aside.display(),
-        "the state machine's data is corrupt and was moved aside; rebuilding it from the snapshots and the log"
+        "the state machine's data is corrupt and was moved aside; rebuilding the state from the snapshots and the log"
     );
     open(dir)
 }

@@ -88,7 +88,11 @@ impl Shutdown {
         let threads = std::mem::take(&mut *lock(&self.threads));
         let hanging = join_all(threads, JOIN_MAX).await;
         for thread in &hanging {
-            tracing::error!(node = self.node.id(), thread, "a thread did not exit because it is blocked on storage");
+            tracing::error!(
+                node = self.node.id(),
+                thread,
+                "a thread did not exit because it is blocked on storage I/O"
+            );
         }
         self.node.report();
         self.node.release_machine();
@@ -126,7 +130,11 @@ impl Drop for Shutdown {
         self.close();
         self.node.transport.abort();
         for thread in join_all_blocking(std::mem::take(&mut *lock(&self.threads)), DROP_MAX) {
-            tracing::warn!(node = self.node.id(), thread, "a thread of the dropped node has not exited yet");
+            tracing::warn!(
+                node = self.node.id(),
+                thread,
+                "the node was dropped, but one of its threads has not exited yet"
+            );
         }
         self.node.report();
         self.node.release_machine();

@@ -27,7 +27,7 @@ impl From<BuildError> for RecorderError {
     fn from(error: BuildError) -> Self {
         let why = match error {
             BuildError::FailedToSetGlobalRecorder(_) => {
-                "this process already has another recorder, which receives the metrics".to_owned()
+                "another recorder is already installed in this process and will receive the metrics".to_owned()
             }
             other => other.to_string(),
         };

@@ -14,7 +14,7 @@ static FAILED: Metric =
     Metric::count("d_engine_raft_proposals_failed_total", "writes that failed on this node, by reason");
 static COMMITS: Metric = Metric::seconds(
     "d_engine_raft_commit_duration_seconds",
-    "time from appending a batch of writes to the leader's log until it is committed",
+    "time from when the leader appends a batch of writes to its log until the batch is committed",
 );
 static ROUND_TRIPS: Metric = Metric::seconds(
     "d_engine_net_peer_round_trip_seconds",
@@ -31,7 +31,7 @@ static MADE: Metric = Metric::count("d_engine_raft_snapshots_made_total", "snaps
 static SENT: Metric = Metric::count("d_engine_raft_snapshots_sent_total", "snapshots sent to other members");
 static NOT_SENT: Metric = Metric::count(
     "d_engine_raft_snapshots_send_failures_total",
-    "failed attempts to send a snapshot to a member; each is retried",
+    "failed attempts to send a snapshot to a member; failed transfers are retried",
 );
 static RECEIVED: Metric = Metric::count("d_engine_raft_snapshots_received_total", "snapshots received from a leader");
 

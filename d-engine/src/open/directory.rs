@@ -26,7 +26,7 @@ pub fn engine_of(dir: &Path) -> Result<Option<Engine>> {
     match fs::read_to_string(&path) {
         Ok(name) => name.parse().map(Some).map_err(|_| {
             Error::unsupported(format!(
-                "{} names the storage engine \"{}\", which this version does not support",
+                "{} specifies the storage engine \"{}\", which this version does not support",
                 path.display(),
                 name.trim()
             ))

@@ -231,7 +231,7 @@ impl Survivor {
         });
         let at = filled.map_err(|error| {
             if let Err(error) = fs::remove_dir_all(&made) {
-                tracing::warn!(dir = %made.display(), %error, "cannot remove an incomplete directory");
+                tracing::warn!(dir = %made.display(), %error, "failed to remove an incomplete directory");
             }
             RebuildError::storage("creating the new cluster's directory")(error)
         })?;
@@ -288,7 +288,7 @@ impl Survivor {
             let entries = runtime.block_on(log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
             let Some(last) = entries.last().map(|entry| entry.index) else {
                 return Err(Error::corrupt(format!(
-                    "the log ends before entry {next}, but should end at {}",
+                    "the log is missing entry {next}; expected entries up to {}",
                     self.last
                 )));
             };
@@ -304,10 +304,10 @@ impl Survivor {
     /// Closes the old directory; from here on no node starts in it.
     fn retire(self, cluster: u128) -> Result<(), Error> {
         let why = format!(
-            "A recovery created the new cluster {cluster:032x} from this directory, which is no longer in use.\n\
-             If this directory still has its original name, the recovery was interrupted: run it again.\n\
-             Delete this file only to return to the old cluster after abandoning the new one.\n\
-             Writes made to one cluster are not in the other.\n"
+            "A recovery created the new cluster {cluster:032x} from this directory. The directory is no longer in \
+             use.\nIf this directory still has its original name, the recovery was interrupted and must be run \
+             again.\nDelete this file only if you have abandoned the new cluster and want to return to the old \
+             one.\nWrites made to one cluster do not appear in the other.\n"
         );
         // There already: an earlier recovery was interrupted just here.
         marker::set(&self.dir, REPLACED, &why)?;
@@ -355,7 +355,7 @@ fn swap(dir: &Path, made: &Path, old: &Path) -> Result<PathBuf, RebuildError> {
     match rename_new(made, old) {
         Ok(()) => Ok(old.to_path_buf()),
         Err(error) => {
-            tracing::warn!(%error, "cannot rename the old directory; it keeps its temporary name");
+            tracing::warn!(%error, "failed to rename the old directory; it remains under its temporary name");
             Ok(made.to_path_buf())
         }
     }

@@ -78,10 +78,10 @@ impl Restore {
             }
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0)) {
-                return fail(format!("the address \"{address}\" of node {node} is not valid; use host:port"));
+                return fail(format!("invalid address \"{address}\" for node {node}; use host:port"));
             }
             if let Some((other, _)) = self.members[..place].iter().find(|(other, at)| other == node || at == address) {
-                return fail(format!("nodes {other} and {node} have the same id or the same address, {address}"));
+                return fail(format!("nodes {other} and {node} have the same id or the same address ({address})"));
             }
         }
         Ok(())
@@ -125,7 +125,7 @@ impl Facts {
     fn add(&mut self, fact: &[u8]) {
         let len = (fact.len() as u64).to_le_bytes();
         let written = self.0.write_all(&len).and_then(|()| self.0.write_all(fact));
-        debug_assert!(written.is_ok(), "a sink takes everything");
+        debug_assert!(written.is_ok(), "writing to a sink cannot fail");
     }
 
     fn id(self) -> u128 {

@@ -67,7 +67,8 @@ fn stranger(member: &Member, theirs: &NodeStatus) -> Option<String> {
     let is_member = (theirs.node, theirs.incarnation) == (member.node, member.incarnation);
     (!is_member).then(|| match theirs.node == member.node {
         true => format!(
-            "node {} responds at this address, but with another data directory than the one registered in the cluster",
+            "node {} responds at this address, but it uses another data directory, not the one registered in the \
+             cluster",
             theirs.node
         ),
         false => format!("this address belongs to node {}", theirs.node),

@@ -166,7 +166,7 @@ impl NodeCore {
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
                     first_revision = first_revision.min(first);
                 }
-                Err(error) => tracing::debug!(%error, "another member refused the watch"),
+                Err(error) => tracing::debug!(%error, "another member rejected the watch"),
             }
         }
         Err(Reason::Compacted { first_revision }.into())

@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Between two looks at the files of the node.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
-static HAS_LEADER: Metric = Metric::count("d_engine_raft_has_leader", "1 if the node knows a leader, otherwise 0");
+static HAS_LEADER: Metric =
+    Metric::count("d_engine_raft_has_leader", "1 if the node knows the current leader, otherwise 0");
 static IS_LEADER: Metric = Metric::count("d_engine_raft_is_leader", "1 if the node is the leader, otherwise 0");
 static IS_READY: Metric = Metric::count(
     "d_engine_raft_is_ready",
@@ -33,10 +34,10 @@ static LOG_INDEX: Metric = Metric::count("d_engine_raft_log_index", "index of th
 static COMMIT_INDEX: Metric =
     Metric::count("d_engine_raft_commit_index", "highest log index that the node knows to be committed");
 static APPLIED_INDEX: Metric =
-    Metric::count("d_engine_raft_applied_index", "highest log index that the node has applied");
+    Metric::count("d_engine_raft_applied_index", "index of the last log entry applied by the node");
 static SNAPSHOT_INDEX: Metric = Metric::count(
     "d_engine_raft_snapshot_index",
-    "index of the last entry in the node's latest snapshot, or 0 if there is none",
+    "index of the last entry included in the node's latest snapshot, or 0 if there is no snapshot",
 );
 static PENDING: Metric = Metric::count("d_engine_raft_proposals_pending", "writes in flight on this node");
 static MEMBERS: Metric = Metric::count("d_engine_raft_members", "cluster members, by kind (voter or learner)");
@@ -58,11 +59,11 @@ static SESSIONS: Metric = Metric::count("d_engine_kv_sessions", "open client ses
 static WATCHERS: Metric = Metric::count("d_engine_kv_watchers", "active watches on this node");
 static WRITES_WAIT: Metric = Metric::count(
     "d_engine_storage_writes_wait",
-    "1 if writes are blocked by a lack of disk space, file descriptors or memory, otherwise 0",
+    "1 if writes are blocked because the node is out of disk space, file descriptors or memory, otherwise 0",
 );
 static CERTIFICATE: Metric = Metric::seconds(
     "d_engine_net_certificate_expiry_timestamp_seconds",
-    "expiry time of the node's TLS certificate, in seconds since the Unix epoch; absent without TLS",
+    "expiry time of the node's TLS certificate, in seconds since the Unix epoch; not reported if TLS is off",
 );
 
 /// Where the metrics of a node go, and what of them was counted elsewhere.

@@ -83,16 +83,16 @@ impl NodeCore {
                 let silent =
                     status.peers.iter().filter(|peer| peer.silent_for.is_none_or(|time| time > RETRY_INTERVAL * 4));
                 format!(
-                    "node {leader} is the leader in term {}, but no quorum confirmed it within {within} ms; members not \
-                     responding: {}",
+                    "node {leader} is the leader in term {}, but a quorum did not confirm its leadership within \
+                     {within} ms; members not responding: {}",
                     status.term,
                     list(silent.map(|peer| peer.node))
                 )
             }
-            Some(leader) => format!("the leader, node {leader}, did not respond within {within} ms"),
+            Some(leader) => format!("the leader (node {leader}) did not respond within {within} ms"),
             None => format!(
-                "no leader is known after {within} ms (term {}); a majority of the voters ({}) must be running and able \
-                 to reach each other",
+                "no leader was found within {within} ms (term {}); a majority of the voters ({}) must be running and \
+                 able to reach each other",
                 status.term,
                 list(status.membership.voters())
             ),

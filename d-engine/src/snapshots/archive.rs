@@ -91,12 +91,14 @@ impl ArchiveHead {
         read_exact(input, &mut body, "header")?;
         let found = checksum(&[&prefix[..16], &body]);
         if found != sum {
-            return Err(Error::corrupt(format!("archive header: checksum {found:08x}, expected {sum:08x}")));
+            return Err(Error::corrupt(format!(
+                "archive header: checksum mismatch (found {found:08x}, expected {sum:08x})"
+            )));
         }
         if version != VERSION || flags != 0 {
             return Err(Error::unsupported(format!(
-                "archive version {version} with flags {flags:04x}; this build reads version {VERSION}. Use the version of \
-                 d-engine that wrote it, or a newer one"
+                "unsupported archive version {version} with flags {flags:04x}; this build reads version {VERSION}. \
+                 Use the version of d-engine that wrote the archive, or a newer version"
             )));
         }
         Ok((Self::decode(&body)?, PREFIX_LEN as u64 + u64::from(len)))
@@ -157,11 +159,12 @@ impl Archive {
         let expected = snapshot_at.saturating_add(head.metadata.size).saturating_add(TRAILER_LEN as u64);
         if len != expected {
             return Err(Error::corrupt(format!(
-                "the file is {len} bytes, but its header specifies {expected}; it was truncated or appended to"
+                "the file is {len} bytes long, but its header specifies {expected}; the file is truncated or has \
+                 trailing data"
             )));
         }
         if head.metadata.cluster != head.metadata.membership.cluster {
-            return Err(Error::corrupt("archive header: it contains two different cluster ids"));
+            return Err(Error::corrupt("archive header: conflicting cluster ids"));
         }
         let copy = |file: &mut File, from: u64, len: u64, to: &mut dyn std::io::Write| {
             file.seek(SeekFrom::Start(from))
@@ -180,7 +183,10 @@ impl Archive {
             return Err(Error::corrupt("the contents do not match the checksum in the trailer"));
         }
         if digest != head.digest {
-            return Err(Error::corrupt(format!("the snapshot in it has SHA-256 {digest}, expected {}", head.digest)));
+            return Err(Error::corrupt(format!(
+                "checksum mismatch: the snapshot in the archive has SHA-256 {digest}, expected {}",
+                head.digest
+            )));
         }
         Ok(Self { path: path.to_path_buf(), file, head, snapshot_at, checksum })
     }

@@ -188,7 +188,7 @@ impl SnapshotStore {
             Err(error) if error.severity() == Severity::Retryable => return Err(error),
             Err(error) => error.to_string(),
         };
-        tracing::error!(path = %path.display(), why, "a snapshot on disk is corrupt; taking a new one");
+        tracing::error!(path = %path.display(), why, "a snapshot on disk is corrupt; taking a new snapshot");
         let mut shelf = self.shelf();
         if let Some(place) = shelf.kept.iter().position(|kept| Arc::ptr_eq(kept, &record)) {
             let record = shelf.kept.remove(place);
@@ -270,7 +270,7 @@ impl SnapshotStore {
     /// Gives up what was being built.
     pub(crate) fn abandon_build(&self) {
         if let Err(error) = files::remove(&self.dir.join(BUILDING)) {
-            tracing::warn!(%error, "cannot remove an unfinished snapshot; it stays on disk until the next snapshot");
+            tracing::warn!(%error, "failed to remove an incomplete snapshot; it will remain on disk until the next snapshot is taken");
         }
     }
 
@@ -293,7 +293,7 @@ impl SnapshotStore {
     fn remove_old(&self, old: Vec<Arc<Record>>) {
         for record in old {
             if let Err(error) = files::remove(&self.dir_of(record.at())) {
-                tracing::warn!(%error, "cannot remove an old snapshot");
+                tracing::warn!(%error, "failed to remove an old snapshot");
             }
         }
     }
@@ -369,7 +369,7 @@ impl SnapshotStore {
         let mut shelf = self.shelf();
         let Some(marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_installing() {
-            tracing::warn!(%error, "cannot remove a snapshot that is no longer needed");
+            tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
         }
         marked.answer(has_state);
     }
@@ -426,7 +426,7 @@ impl SnapshotStore {
                 }
                 Err(error) => {
                     // The next start, or the next offer, does it again.
-                    tracing::warn!(%error, "cannot clear the installation marker of a snapshot; will retry");
+                    tracing::warn!(%error, "failed to clear the installation marker of a snapshot; will retry");
                     shelf.marked = Some(marked);
                 }
             }
@@ -474,7 +474,7 @@ impl Drop for SnapshotStore {
         if self.is_temporary
             && let Err(error) = files::remove(&self.dir)
         {
-            tracing::warn!(%error, "cannot remove the temporary snapshots of an in-memory node");
+            tracing::warn!(%error, "failed to remove the temporary snapshots of an in-memory node");
         }
     }
 }

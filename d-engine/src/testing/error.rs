@@ -69,7 +69,7 @@ pub enum TestError {
         source: ClientError,
     },
     /// Replicas that applied the same entries have different states.
-    #[error("replicas that applied the same entries hold different states: {found}")]
+    #[error("replicas that applied the same entries have different states: {found}")]
     Differ {
         /// The state of each node.
         found: String,

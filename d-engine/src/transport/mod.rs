@@ -115,7 +115,7 @@ pub(crate) trait Transport: Send + Sync {
     fn abort(&self) {}
 }
 
-const NO_NETWORK: &str = "this node has no network";
+const NO_NETWORK: &str = "networking is disabled on this node";
 
 /// The transport of a node that is alone.
 pub(crate) struct Alone;
@@ -124,7 +124,7 @@ pub(crate) struct Alone;
 impl Transport for Alone {
     fn send(&self, messages: &mut Vec<(NodeId, Message)>) {
         for (to, _) in messages.drain(..) {
-            tracing::debug!(to, "dropping a message: this node has no network");
+            tracing::debug!(to, "dropping a message because networking is disabled on this node");
         }
     }
 }

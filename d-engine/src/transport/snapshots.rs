@@ -68,7 +68,7 @@ impl Sending {
             Ok(installed) => installed,
             Err(NotSent { why, .. }) => {
                 self.work.snapshots_not_sent.add(1);
-                tracing::warn!(node = self.node, to, why, "a snapshot was not sent; will retry");
+                tracing::warn!(node = self.node, to, why, "the snapshot was not sent; will retry");
                 None
             }
         }

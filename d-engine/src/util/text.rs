@@ -1,7 +1,7 @@
 //! Text files as people save them: with a byte-order mark, with the line ends of any system.
 
 /// Why UTF-16 text is refused, to be read behind the file's name.
-pub const UTF16: &str = "is UTF-16 text; save it as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8";
+pub const UTF16: &str = "is encoded as UTF-16; save it as UTF-8, or convert it with: iconv -f UTF-16 -t UTF-8";
 
 /// Whether a file that begins with these bytes, at least two, is UTF-16 text.
 pub fn is_utf16(beginning: &[u8]) -> bool {
@@ -58,7 +58,7 @@ mod tests {
             utf16("", u16::to_le_bytes),
             utf16("", u16::to_be_bytes),
         ] {
-            assert!(decode(bytes).unwrap_err().contains("is UTF-16"));
+            assert!(decode(bytes).unwrap_err().contains("is encoded as UTF-16"));
         }
         let latin = decode(b"a\nk\xe4se".to_vec()).unwrap_err();
         assert!(latin.contains("line 2 contains the byte 0xe4"), "{latin}");

@@ -64,7 +64,7 @@ fn view_of_member(member: &MemberStatus, cluster: u128, answers: &[NodeAnswer], 
         }
         let NodeAnswer { address, report } = &answers[place];
         let moved = !member.address.is_empty() && at_its_address != Some(place);
-        let note = if moved { format!("members and clients expect it at {}", member.address) } else { String::new() };
+        let note = if moved { format!("its registered address is {}", member.address) } else { String::new() };
         return view(address, report.clone(), true, note);
     }
     let Some(place) = at_its_address else {

@@ -163,7 +163,7 @@ impl ClusterView {
             _ if self.is_silent() => "no node is reachable".to_owned(),
             _ if self.cluster == 0 => "no cluster yet".to_owned(),
             None => "writes are unavailable".to_owned(),
-            Some(0) if self.voters_taking_part == self.voters => "cannot tolerate a node failure".to_owned(),
+            Some(0) if self.voters_taking_part == self.voters => "cannot tolerate any node failure".to_owned(),
             Some(0) => "cannot tolerate another failure".to_owned(),
             Some(1) => "can tolerate 1 node failure".to_owned(),
             Some(spare) => format!("can tolerate {spare} node failures"),
@@ -252,7 +252,7 @@ const SILENCE_MS_MAX: u64 = 5000;
 fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
     if status.leader != Some(leader.node) || status.term != leader.term {
         return Some(match status.leader {
-            None => "it has no known leader".to_owned(),
+            None => "it does not know of a leader".to_owned(),
             Some(other) => format!("it follows node {other} in term {}", status.term),
         });
     }

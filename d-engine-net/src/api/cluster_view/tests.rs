@@ -60,7 +60,7 @@ fn only_members_that_follow_the_leader_and_are_heard_by_it_take_part() {
         (view.voters_taking_part, view.nodes[2].note.clone())
     };
     let lost = changed(|statuses| statuses[2].leader = None);
-    assert_eq!(lost, (2, "not participating: it has no known leader".to_owned()));
+    assert_eq!(lost, (2, "not participating: it does not know of a leader".to_owned()));
     let old = changed(|statuses| (statuses[2].term, statuses[2].leader) = (4, Some(2)));
     assert_eq!(old, (2, "takes no part: it follows node 2 in term 4".to_owned()));
     let unheard = changed(|statuses| statuses[0].members[2].silent_for_ms = Some(12_000));
@@ -121,7 +121,7 @@ fn a_member_is_found_under_another_address_and_listed_once() {
     assert_eq!((view.nodes.len(), view.voters_taking_part), (3, 3), "{view:?}");
     assert_eq!(
         (view.nodes[2].address.as_str(), view.nodes[2].note.as_str()),
-        ("new:3", "members and clients expect it at h3:1")
+        ("new:3", "its registered address is h3:1")
     );
 }
 

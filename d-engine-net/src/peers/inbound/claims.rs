@@ -40,7 +40,7 @@ impl Claims {
         let entry = (hello.incarnation, Arc::clone(&superseded));
         let mut of_node = lock(&peers.claims.of_node);
         if of_node.len() >= NODES_MAX && !of_node.contains_key(&hello.node) {
-            return Err(Refused::because(format!("{NODES_MAX} nodes are already connected, which is the maximum")));
+            return Err(Refused::because(format!("the maximum of {NODES_MAX} connected nodes has been reached")));
         }
         match of_node.entry(hello.node) {
             Entry::Occupied(mut held) if held.get().0 == hello.incarnation => {
@@ -51,7 +51,8 @@ impl Claims {
             Entry::Occupied(held) => {
                 let (node, there, here) = (hello.node, held.get().0, hello.incarnation);
                 return Err(Refused::because(format!(
-                    "two nodes claim the id {node}: data directories {there:032x} and {here:032x}; give each node its own id"
+                    "two nodes claim the id {node} (data directories {there:032x} and {here:032x}); assign a unique \
+                     id to each node"
                 )));
             }
             Entry::Vacant(free) => {

@@ -117,10 +117,10 @@ impl Inbound {
         };
         let wire = match first {
             Ok(Ok(Some(Frame::Hello(hello)))) => hello,
-            Ok(Ok(_)) => return Err(refused("the first frame from the peer is not a Hello")),
+            Ok(Ok(_)) => return Err(refused("the first frame from the peer is not a Hello message")),
             Ok(Err(error @ ReadError::Malformed(_))) => return Err(Some(Refused::because(error.to_string()))),
             Ok(Err(ReadError::Broken(_))) => return Err(None),
-            Err(_) => return Err(refused("a peer connected but did not send a Hello")),
+            Err(_) => return Err(refused("a peer connected but did not send a Hello message")),
         };
         self.accept(&wire).map_err(Some)
     }

@@ -168,7 +168,7 @@ async fn greet(
         read_preamble(&mut answers).await?;
         read_greeting(&mut answers).await
     };
-    let late = |_| NotGreeted::Broken("timed out waiting for the peer's Hello".to_owned());
+    let late = |_| NotGreeted::Broken("timed out waiting for the peer's Hello message".to_owned());
     let answer = timeout(ANSWER_TIMEOUT, greeting).await.map_err(late)?;
     let answer = answer.map_err(|error| NotGreeted::Broken(cause(&error)))?;
     let incarnation = check_answer(answer, to, &local).map_err(NotGreeted::Refused)?;
@@ -279,6 +279,6 @@ fn check_answer(answer: Option<Frame>, to: u64, local: &Hello) -> Result<u128, S
             remote.objection(local).map_or(Ok(remote.incarnation), Err)
         }
         Some(Frame::Refusal(v1::Refusal { why })) => Err(why),
-        Some(Frame::Messages(_)) | None => Err("the peer did not reply with a Hello".to_owned()),
+        Some(Frame::Messages(_)) | None => Err("the peer did not reply with a Hello message".to_owned()),
     }
 }

@@ -108,7 +108,7 @@ impl Link {
         let first = !std::mem::replace(&mut queue.overflowed, true);
         drop(queue);
         if first {
-            let why = "its send queue is full, so some messages were dropped".to_owned();
+            let why = "the send queue for this peer is full, so some messages were dropped".to_owned();
             (peers.sink)(PeerEvent::Unreachable { to: self.to, why });
         }
     }
@@ -138,8 +138,8 @@ impl Link {
                 peer = self.to,
                 len,
                 limit = MESSAGES_LEN_MAX,
-                "dropping messages that exceed the network size limit; the log contains entries larger than a \
-                 networked node can be configured to accept"
+                "dropping messages that exceed the network size limit; the log contains entries that are too large to \
+                 replicate with any configuration"
             );
         }
     }
@@ -193,7 +193,7 @@ impl Link {
                     (peers.sink)(PeerEvent::Connected { to: self.to });
                     let why = tokio::select! {
                         () = peers.stopped() => return,
-                        () = outdated(&mut wanted, &reached) => "its address changed".to_owned(),
+                        () = outdated(&mut wanted, &reached) => "the peer's address changed".to_owned(),
                         why = connection.run() => why,
                     };
                     *lock(&self.reached) = None;

@@ -40,7 +40,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/leader",
-        about: "the current leader: 200 if it is this node, otherwise 503",
+        about: "the current leader: 200 if this node is the leader, otherwise 503",
         is_health: false,
         answer: |node| Box::pin(ready(leader(&node.status()))),
     },
@@ -124,8 +124,8 @@ fn metrics(node: &dyn NodeService) -> Response<Bytes> {
         Some(metrics) => super::answer::of_kind(KIND, metrics),
         None => text(
             StatusCode::NOT_FOUND,
-            "this process does not collect metrics; a program that embeds a node must enable the `prometheus` feature \
-             and call d_engine::metrics::install() at start-up",
+            "this process does not collect metrics; an application that embeds d-engine must enable the `prometheus` \
+             feature and call d_engine::metrics::install() at startup",
         ),
     }
 }

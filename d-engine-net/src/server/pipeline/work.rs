@@ -106,7 +106,7 @@ pub(super) async fn answer(service: Arc<dyn NodeService>, work: Work) -> Done {
             Box::pin(cluster::inspect(&*service, request)).await.map(|found| Outcome::Inspection(Box::new(found)))
         }
         None => {
-            let why = "the node does not support this operation; the client may be a newer version".to_owned();
+            let why = "the node does not support this operation; the client may be newer than the node".to_owned();
             Err(Reason::Unsupported { why }.into())
         }
     };

@@ -72,7 +72,7 @@ pub(super) async fn serve(
 
 /// The client, and the common name of its certificate; `None`: the connection has ended.
 async fn identify(port: &Port, socket: TcpStream, from: SocketAddr) -> Option<(Client, Option<Arc<str>>)> {
-    const PLAIN: &str = "this port requires TLS; use https:// and specify the CA that signed its certificate";
+    const PLAIN: &str = "this port requires TLS; use https:// and specify the CA that signed the server's certificate";
     const NAMELESS: &str = "this port requires a client certificate; specify a certificate and its key";
     // Without this option, small responses wait until the ones before are acknowledged.
     socket.set_nodelay(true).ok()?;

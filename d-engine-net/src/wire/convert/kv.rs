@@ -54,7 +54,7 @@ pub(crate) fn span_from_wire(span: Option<v1::KeySpan>) -> KeySpan {
 fn put_from_wire(put: v1::PutRequest) -> Result<KvPut, Malformed> {
     let v1::PutRequest { key, value, lease_choice, keep_value, prev, session: _ } = put;
     if keep_value && !value.is_empty() {
-        return Err(Malformed("a put cannot both set a value and keep the existing one".to_owned()));
+        return Err(Malformed("a put cannot both set a value and keep the existing value".to_owned()));
     }
     let mut put = if keep_value { KvPut::keep_value(key) } else { KvPut::new(key, value) };
     put.prev = prev;
@@ -128,7 +128,7 @@ fn compare_from_wire(compare: v1::Compare) -> Result<KvCompare, Malformed> {
         Some(Test::ModRevision(number)) => KvTest::ModRevision(relation, number),
         Some(Test::Lease(number)) => KvTest::Lease(relation, number),
         Some(Test::Exists(exists)) => KvTest::Exists(exists),
-        None => return Err(Malformed::missing("the test of a transaction comparison")),
+        None => return Err(Malformed::missing("the condition of a transaction comparison")),
     };
     match each {
         None => Ok(KvCompare::new(key, test)),
@@ -239,7 +239,7 @@ pub(crate) fn watch_message_from_wire(response: v1::WatchResponse) -> Result<Wat
             // Also a reason that this build does not know: another node may continue the watch.
             Some(Why::Stopping(_)) | None => WatchEnd::Stopped,
         })),
-        None => Err(Malformed::missing("the event of a watch response")),
+        None => Err(Malformed::missing("the event in a watch response")),
     }
 }
 

@@ -92,7 +92,9 @@ pub(super) fn membership_from_wire(refusal: v1::MembershipRefusal) -> Reason {
         Ok(Kind::NotTransferred) => E::NotTransferred { node, why: text(0) },
         Ok(Kind::Unspecified) | Err(_) => {
             return Reason::Unsupported {
-                why: format!("a newer node rejected the membership change with an unknown error (kind {kind})"),
+                why: format!(
+                    "a node running a newer version rejected the membership change with an unknown error (kind {kind})"
+                ),
             };
         }
     };

@@ -80,9 +80,9 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
         Ok(wire::Reason::Unsupported) => Reason::Unsupported { why },
         Ok(wire::Reason::Membership) => membership_from_wire(membership.unwrap_or_default()),
         Ok(wire::Reason::Access) => access_from_wire(access.unwrap_or_default(), why),
-        Ok(wire::Reason::Unspecified) | Err(_) => {
-            Reason::Unsupported { why: format!("a newer node rejected the request with unknown reason {reason} {why}") }
-        }
+        Ok(wire::Reason::Unspecified) | Err(_) => Reason::Unsupported {
+            why: format!("a node running a newer version rejected the request with unknown reason {reason} {why}"),
+        },
     }
 }
 

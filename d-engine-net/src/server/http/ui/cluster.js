@@ -42,7 +42,7 @@ function verdict(cluster) {
   if (spare === null) return ["bad", headline, sentence(cluster.summary)];
   const leads = `Node ${cluster.leader} is the leader in term ${cluster.term}.`;
   if (healthy < voters) return ["warn", headline, leads];
-  return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs three voters to tolerate one failure.`];
+  return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs at least 3 voters to tolerate one failure.`];
 }
 
 /** What a node does, how it fares, and how far it is. @param {ClusterNode} node */
@@ -69,7 +69,7 @@ function part(node) {
 function progress(node) {
   if (node.receiving) {
     const { done, total } = node.receiving;
-    return `snapshot ${Math.floor((100 * done) / Math.max(1, total))}${SPACE}%`;
+    return `snapshot ${Math.floor((100 * done) / Math.max(1, total))}%`;
   }
   if (!node.reachable) return node.silent_for_ms === null ? "" : `for ${duration(node.silent_for_ms * 1000)}`;
   if (node.role === "leader") return `entry ${exact.format(node.commit ?? 0)}`;

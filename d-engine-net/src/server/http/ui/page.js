@@ -106,7 +106,7 @@ function showEvents({ events }) {
     row.append(time, element("span", "", sentence(event.text)));
     return row;
   });
-  list.replaceChildren(...(rows.length ? rows : [element("li", "none", "No events since the nodes started.")]));
+  list.replaceChildren(...(rows.length ? rows : [element("li", "none", "No events have occurred since the nodes started.")]));
 }
 
 /** What the plots show, the newest last. @type {Sample[]} */
@@ -198,7 +198,7 @@ async function ask() {
     const answer = await fetch(SOURCE, { headers, cache: "no-store", signal: AbortSignal.timeout(PATIENCE) });
     if (answer.status === 401) askForToken();
     else if (answer.ok) show(await answer.json());
-    else lose(capital((await answer.text()).trim() || `it returned HTTP status ${answer.status}`));
+    else lose(capital((await answer.text()).trim() || `the node returned HTTP status ${answer.status}`));
   } catch (error) {
     const hangs = error instanceof DOMException && error.name === "TimeoutError";
     lose(hangs ? "The request timed out" : "The connection failed");
