@@ -81,7 +81,8 @@ impl Load {
             let (mut recorder, call) = (Recorder::new(&histograms, caller), call.clone());
             callers.push(tokio::spawn(async move {
                 if timeout_at(until + GRACE, calls(arrivals, until, call, &mut recorder)).await.is_err() {
-                    recorder.record_error(format_args!("no answer {} s after the end of the round", GRACE.as_secs()));
+                    recorder
+                        .record_error(format_args!("no response within {} s of the end of the round", GRACE.as_secs()));
                 }
             }));
         }
@@ -158,8 +159,8 @@ pub struct Figures {
 
 impl Figures {
     /// Names the columns of [`Figures::line`].
-    pub const HEADINGS: &str = "api       work       callers      calls/s (min–max)             p50       p99     \
-                                p99.9       max   CPU/call  errors";
+    pub const HEADINGS: &str = "api       workload   clients   requests/s (min–max)             p50       p99     \
+                                p99.9       max    CPU/req  errors";
 
     /// Summarizes the rounds of one run.
     ///
@@ -266,7 +267,7 @@ impl Figures {
     #[must_use]
     pub fn line(&self) -> String {
         let (min, max) = self.extremes();
-        let [p50, p99, p999, longest] = self.quantiles.map(|ns| format!("{:.0?}", Duration::from_nanos(ns)));
+        let [p50, p99, p999, longest] = self.quantiles.map(latency_text);
         let rate = format!("{:.0} ({min:.0}–{max:.0})", self.median());
         format!(
             "{:<9} {:<10} {:>7}  {rate:>26}  {p50:>8}  {p99:>8}  {p999:>8}  {longest:>8}  {:>6.1} µs  {:>6}",
@@ -291,6 +292,17 @@ impl Figures {
         }
         found
     }
+}
+
+/// A latency rounded to a whole number of the largest unit that fits, such as `843µs`.
+fn latency_text(ns: u64) -> String {
+    let (unit, name) = match ns {
+        0..1_000 => (1, "ns"),
+        1_000..1_000_000 => (1_000, "µs"),
+        1_000_000..1_000_000_000 => (1_000_000, "ms"),
+        _ => (1_000_000_000, "s"),
+    };
+    format!("{}{name}", ns.saturating_add(unit / 2) / unit)
 }
 
 #[cfg(test)]

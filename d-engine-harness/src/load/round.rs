@@ -104,11 +104,15 @@ impl Round {
     /// # Errors
     /// A field is missing or is no number.
     pub fn from_json(value: &Value) -> Result<Self> {
-        let number = |name: &str| value[name].as_u64().ok_or_else(|| format!("a round without {name}: {value}"));
+        let number = |name: &str| {
+            value[name]
+                .as_u64()
+                .ok_or_else(|| format!("invalid round: {name} is missing or is not an unsigned integer: {value}"))
+        };
         let mut outcomes = Outcomes::new()?;
         for counted in value["latencies"].as_array().into_iter().flatten() {
             let (Some(latency), Some(count)) = (counted[0].as_u64(), counted[1].as_u64()) else {
-                return Err(format!("a latency is two numbers, not {counted}").into());
+                return Err(format!("invalid latency record: expected two numbers, found {counted}").into());
             };
             outcomes.latencies.saturating_record_n(latency, count);
         }

@@ -53,7 +53,7 @@ impl LocalCluster {
         addresses: BTreeMap<u64, String>,
         lifetime: Lifetime,
     ) -> Result<Self, String> {
-        fs::create_dir_all(directory).map_err(|error| format!("could not create {}: {error}", directory.display()))?;
+        fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let node = |(id, listen): (u64, String)| (id, Node { advertise: listen.clone(), listen, process: None });
         Ok(Self { directory: directory.into(), nodes: addresses.into_iter().map(node).collect(), lifetime })
     }
@@ -129,7 +129,7 @@ impl LocalCluster {
         let node = self.node_mut(id);
         if node.process.is_none() {
             let started = Process::start(command, &log, lifetime);
-            node.process = Some(started.map_err(|error| format!("node {id} cannot be started: {error}"))?);
+            node.process = Some(started.map_err(|error| format!("cannot start node {id}: {error}"))?);
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl LocalCluster {
     /// The system refuses.
     pub fn kill(&mut self, id: u64) -> Result<(), String> {
         let Some(mut process) = self.node_mut(id).process.take() else { return Ok(()) };
-        process.kill().map_err(|error| format!("node {id} cannot be killed: {error}"))
+        process.kill().map_err(|error| format!("cannot kill node {id}: {error}"))
     }
 
     /// Kills a node and removes its data directory.
@@ -150,7 +150,7 @@ impl LocalCluster {
     pub fn wipe(&mut self, id: u64) -> Result<(), String> {
         self.kill(id)?;
         let data = self.data(id);
-        fs::remove_dir_all(&data).map_err(|error| format!("{} cannot be removed: {error}", data.display()))
+        fs::remove_dir_all(&data).map_err(|error| format!("cannot remove {}: {error}", data.display()))
     }
 
     /// The process of a node, to pause it, to limit it, or to see what it uses; `None` if it does not run.
@@ -165,7 +165,7 @@ impl LocalCluster {
     /// The system refuses.
     pub fn pause(&self, id: u64, pause: bool) -> Result<(), String> {
         let paused = self.process(id).map_or(Ok(()), |process| process.pause(pause));
-        paused.map_err(|error| format!("node {id} cannot be paused or continued: {error}"))
+        paused.map_err(|error| format!("cannot pause or resume node {id}: {error}"))
     }
 
     /// The process ids of the running nodes, by node.
@@ -198,7 +198,7 @@ impl LocalCluster {
     /// Its id and how it ended.
     pub fn check(&mut self) -> Result<(), String> {
         match self.ended().first() {
-            Some((id, status)) => Err(format!("node {id} ended by itself: {status}")),
+            Some((id, status)) => Err(format!("node {id} exited unexpectedly: {status}")),
             None => Ok(()),
         }
     }
@@ -214,9 +214,9 @@ impl LocalCluster {
         loop {
             match process.ended() {
                 Some(status) if status.success() => return Ok(()),
-                Some(status) => return Err(format!("node {id} ended with a failure: {status}")),
+                Some(status) => return Err(format!("node {id} exited with an error: {status}")),
                 None if started.elapsed() > timeout => {
-                    return Err(format!("node {id} did not end within {} s and was killed", timeout.as_secs()));
+                    return Err(format!("node {id} did not exit within {} s and was killed", timeout.as_secs()));
                 }
                 None => sleep(POLL_INTERVAL).await,
             }
@@ -238,7 +238,7 @@ impl LocalCluster {
             if started.elapsed() > timeout {
                 for (id, node) in self.nodes.iter_mut().filter(|(_, node)| node.process.is_some()) {
                     node.process = None;
-                    failures.push(format!("node {id} did not end within {} s and was killed", timeout.as_secs()));
+                    failures.push(format!("node {id} did not exit within {} s and was killed", timeout.as_secs()));
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -270,7 +270,7 @@ impl LocalCluster {
             self.check()?;
             sleep(POLL_INTERVAL).await;
         }
-        Err(format!("the nodes agreed on no leader within {} s", ELECTION_TIMEOUT.as_secs()))
+        Err(format!("the nodes did not agree on a leader within {} s", ELECTION_TIMEOUT.as_secs()))
     }
 
     fn node(&self, id: u64) -> &Node {
@@ -326,7 +326,7 @@ mod tests {
         fs::remove_file(cluster.log(2)).unwrap();
         cluster.start(2, shell("echo no disk; exit 3")).unwrap();
         let failed = cluster.leader(async |_| None).await.unwrap_err();
-        assert!(failed.contains("node 2 ended by itself"), "{failed}");
+        assert!(failed.contains("node 2 exited unexpectedly"), "{failed}");
         assert_eq!(cluster.leader(async |_| Some(1)).await, Ok(1), "all that run agree");
         assert_eq!(log_tails(&directory), "\n  node 2: no disk");
         let killed = cluster.shut_down(Duration::from_secs(30)).await.unwrap_err();

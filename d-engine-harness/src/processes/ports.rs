@@ -57,7 +57,9 @@ impl Ports {
                 blocks_tried += 1;
                 self.try_next_block();
             } else {
-                return Err(format!("could not find {count} free ports on 127.0.0.1 between {FIRST} and {LAST}"));
+                return Err(format!(
+                    "not enough free ports on 127.0.0.1 between {FIRST} and {LAST} ({count} required)"
+                ));
             }
         }
         Ok(ports)
