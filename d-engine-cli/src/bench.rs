@@ -18,20 +18,22 @@ use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::{quoted, seconds};
 use crate::common::output::{Format, make_room_for, print, print_error, write_report};
 use crate::common::signals::interrupted;
+use crate::common::text::counted;
 
 /// Concurrent writes before the measurement.
 const FILL_TASKS: u32 = 200;
 
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
-    /// Workloads to measure, one run each
+    /// Comma-separated workloads to measure; each is measured in a separate run
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Put, Work::Get])]
     works: Vec<Work>,
-    /// Numbers of concurrent clients, one run each
+    /// Comma-separated numbers of concurrent clients; each is measured in a separate run
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 10, 100])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: Vec<u32>,
-    /// Sends this many requests per second (open loop); by default each client waits for a response first (closed loop)
+    /// Fixed request rate per second (open loop); by default, each client waits for a response before sending its next request
+    /// (closed loop)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     rate: Option<u64>,
     /// Size of each value in bytes
@@ -66,7 +68,7 @@ enum Work {
     Get,
     /// Lease read, if the nodes have lease reads enabled
     GetLease,
-    /// Local read from one node
+    /// Local read on a single node
     GetLocal,
 }
 
@@ -196,17 +198,17 @@ fn show(arguments: &Bench, found: &[Figures]) -> Result<(), Failure> {
 fn page(arguments: &Bench, found: &[Figures]) -> String {
     let mut page = Page::new("d-engine cluster benchmark");
     page.paragraph(&format!(
-        "{} keys, {}-byte values, {} rounds of {} s each, using one client for {}.",
-        arguments.keys,
+        "{}, {}-byte values, {} of {} s per run. All requests share one client instance, connected to {}.",
+        counted(arguments.keys.into(), "key"),
         arguments.value_size,
-        arguments.rounds,
+        counted(arguments.rounds.into(), "round"),
         arguments.duration.as_secs_f64(),
         arguments.client.endpoints.join(", ")
     ));
     let groups = |bar: &dyn Fn(&Figures, &str) -> Bar| -> Vec<Group> {
         let of_work = |work: &Work| {
             let mine = found.iter().filter(|figures| figures.work() == work.name());
-            let bars = mine.map(|figures| bar(figures, &format!("{} clients", figures.clients())));
+            let bars = mine.map(|figures| bar(figures, &counted(figures.clients() as u64, "client")));
             Group { name: work.name().to_owned(), bars: bars.collect() }
         };
         arguments.works.iter().map(of_work).collect()

@@ -27,7 +27,7 @@ pub(crate) async fn health(Health { address }: Health) -> Result<(), Failure> {
     });
     let answer =
         answer.map_err(|error| Failure::new(format!("cannot query {address}: {error}")).next("d-engine status"))?;
-    let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "the response is not HTTP"));
+    let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "invalid HTTP response"));
     if head.split(' ').nth(1) == Some("200") {
         print(reason.trim());
         return Ok(());

@@ -72,7 +72,7 @@ enum Command {
     Serve(serve::Serve),
     #[command(flatten)]
     KeyValue(KeyValue),
-    /// Consul-style aliases: kv get, kv put, kv export and the other key commands
+    /// Consul-style aliases: kv get, kv put, kv export and the other key-value commands
     #[command(subcommand)]
     Kv(KeyValue),
     /// Grants, revokes, renews and lists leases; keys attached to a lease are deleted when it expires

@@ -15,7 +15,8 @@ pub(super) fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
     let mut archive = open(file)?;
     let content = read_content(&mut archive)?;
     let (name, content) = (file.display().to_string(), content.as_ref());
-    format.print_rows(&["WHAT", "VALUE"], &rows(&archive, &name, content), || as_json(&archive, &name, content));
+    format
+        .print_rows(&["FIELD", "VALUE"], &rows(&archive, &name, content, format), || as_json(&archive, &name, content));
     Ok(())
 }
 
@@ -32,36 +33,42 @@ fn read_content(archive: &mut Archive) -> Result<Option<SnapshotContent>, Failur
     }
 }
 
-fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>) -> Vec<Vec<String>> {
+fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format: Format) -> Vec<Vec<String>> {
     let (head, metadata) = (archive.head(), &archive.head().metadata);
     let row = |what: &str, value: String| vec![what.to_owned(), value];
+    // Scripts select rows by their plain labels, so those must not change.
+    let label = |plain: &'static str, table: &'static str| if format == Format::Plain { plain } else { table };
     let mut rows = vec![
         row("file", name.to_owned()),
         row("checksum", archive.checksum().to_string()),
         row("saved", date(head.saved_ms)),
         row("cluster", format!("{:032x}", metadata.cluster)),
-        row("from node", head.node.to_string()),
+        row(label("from node", "source node"), head.node.to_string()),
         row("last entry", format!("index {}, term {}", metadata.last_included.index, metadata.last_included.term)),
-        row("snapshot", format!("{} bytes", thousands(metadata.size))),
+        row(label("snapshot", "snapshot size"), format!("{} bytes", thousands(metadata.size))),
     ];
     let access = if content.is_some_and(|content| content.access_is_on) { "on" } else { "off" };
     match content {
         Some(content) => rows.extend([
-            row("machine", "key-value".to_owned()),
+            row(label("machine", "state machine"), "key-value".to_owned()),
             row("revision", content.revision.to_string()),
             row("keys", thousands(content.keys)),
             row("leases", thousands(content.leases)),
             row("sessions", thousands(content.sessions)),
             row("users", format!("{}, access control is {access}", thousands(content.users))),
-            row("records", format!("{} bytes", thousands(content.bytes))),
+            row(label("records", "data size"), format!("{} bytes", thousands(content.bytes))),
             row("digest", content.digest.to_string()),
         ]),
-        None => rows.push(row("machine", "not the built-in one; only it can read what it has written".to_owned())),
+        None => rows
+            .push(row(label("machine", "state machine"), "custom; the snapshot contents cannot be shown".to_owned())),
     }
-    rows.extend(metadata.membership.members.iter().map(|member| {
-        let kind = format!("{:?}", member.kind).to_lowercase();
-        row("member", format!("node {} at {}, {kind}", member.node, member.address))
-    }));
+    rows.extend(
+        metadata
+            .membership
+            .members
+            .iter()
+            .map(|member| row("member", format!("node {} at {}, {}", member.node, member.address, member.kind))),
+    );
     rows
 }
 

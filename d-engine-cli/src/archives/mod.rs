@@ -30,7 +30,7 @@ pub(crate) enum Snapshot {
         output: Format,
     },
     Restore(restore::Restore),
-    /// Takes a snapshot on the first endpoint's node, which allows that node to purge its log
+    /// Takes a snapshot on the node at the first endpoint, so that the node can purge its log
     Make(ClientArguments),
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn snapshot(command: Snapshot) -> Result<(), Failure> {
         Snapshot::Make(client) => {
             let endpoint = client.endpoints.first().cloned().unwrap_or_default();
             let made = client.connect()?.make_snapshot_of(&endpoint).await.or_check("d-engine member list")?;
-            let done = format!("the node at {endpoint} has a snapshot up to entry {}", made.index);
+            let done = format!("the node at {endpoint} now has a snapshot up to entry {}", made.index);
             print_done(client.output, &done, made.index);
             Ok(())
         }

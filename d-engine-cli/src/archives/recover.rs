@@ -24,7 +24,7 @@ pub(crate) struct Recover {
     /// Skips the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// Turns access control off in the new cluster; use this if every admin token is lost
+    /// Turns access control off in the new cluster; use this if all admin tokens are lost
     #[arg(long)]
     access_off: bool,
     /// Output format
@@ -72,28 +72,32 @@ fn warning(survivor: &Survivor) -> Vec<String> {
             membership.cluster
         ),
         format!(
-            "  - LOST: all writes after entry {last} that the other members acknowledged. Their number cannot be \
-             determined from this directory."
+            "  - LOST: all writes after entry {last} that the other members acknowledged. This data directory does not \
+             show how many there were."
         ),
     ];
     if last > applied {
         lines.push(format!(
             "  - COMMITTED NOW: entries {} to {last}, which are in this node's log but are not known to be committed. \
-             The clients that wrote them may have received no response, or an unknown outcome.",
+             Clients may not have received an acknowledgement for these writes.",
             applied + 1
         ));
     }
     if !membership.is_voter(node) {
         lines.push(format!(
-            "  - Node {node} is a learner and may be far behind the voters. Recover from a voter if one survives."
+            "  - Node {node} is a learner and may be far behind the voters. If a voter's data directory is still \
+             available, recover from that instead."
         ));
     }
     lines.push(
         "  - The new cluster rejects the other members until they rejoin with empty data directories (serve --join). \
-         If a majority of the voters can still be started, start them instead, and no writes are lost."
+         If a majority of the voters can still be restarted, restart them instead to avoid losing writes."
             .to_owned(),
     );
-    lines.push(format!("  - The old directory is kept next to {}.", survivor.dir().display()));
+    lines.push(format!(
+        "  - The old data directory will be kept under a new name next to {}.",
+        survivor.dir().display()
+    ));
     lines
 }
 
@@ -117,8 +121,8 @@ fn print_recovered(node: u64, dir: &str, recovered: &Recovered, start: &str, for
     let (cluster, index, old) = (format!("{cluster:032x}"), at.index, old.display().to_string());
     format.print(
         format_args!(
-            "{dir} now holds node {node}, the only member of the new cluster {cluster}, with the state up to entry \
-             {index}\nthe old data directory was moved to {old}"
+            "recovered node {node} in {dir} up to entry {index}, as the only member of new cluster {cluster}\nthe old \
+             data directory was moved to {old}"
         ),
         format_args!("{node}\t{dir}\t{cluster}\t{index}\t{old}"),
         json!({ "node": node, "dir": dir, "cluster": cluster, "index": index, "applied": applied, "old": old }),

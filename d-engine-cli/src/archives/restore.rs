@@ -23,13 +23,13 @@ use crate::common::output::{Format, print_error};
 pub(crate) struct Restore {
     /// Archive file, or - for standard input
     file: PathBuf,
-    /// Id of the node to restore
+    /// ID of the node to restore
     #[arg(long, value_name = "N")]
     node_id: u64,
     /// All members of the new cluster, including this node
     #[arg(long, value_name = "1=HOST:PORT,…", value_delimiter = ',', required = true, value_parser = member)]
     members: Vec<(u64, String)>,
-    /// Data directory to create; it must be empty or not exist
+    /// Data directory to create; if it already exists, it must be empty
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Storage engine for the new data directory
@@ -38,7 +38,7 @@ pub(crate) struct Restore {
     /// Name that distinguishes this cluster from others restored from the same archive with the same members
     #[arg(long, value_name = "NAME", default_value = "")]
     cluster_name: String,
-    /// Turns access control off in the new cluster; use this if every admin token is lost. Pass it for all members or for none
+    /// Turns access control off in the new cluster; use this if all admin tokens are lost. If set, it must be set for every member
     #[arg(long)]
     access_off: bool,
     /// Output format
@@ -59,7 +59,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());
     output.print(
         format_args!(
-            "restored node {node_id} of the new cluster {cluster:032x} in {shown}, with the state up to entry {index}"
+            "restored node {node_id} in {shown} up to entry {index}, as a member of new cluster {cluster:032x}"
         ),
         format_args!("{node_id}\t{shown}\t{cluster:032x}\t{index}"),
         json!({ "node": node_id, "dir": shown, "cluster": format!("{cluster:032x}"), "index": index, "term": term }),

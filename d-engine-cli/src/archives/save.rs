@@ -29,7 +29,7 @@ pub(crate) struct Save {
     /// Overwrites an existing file
     #[arg(long)]
     force: bool,
-    /// Saves the first endpoint's local state, which requires no quorum but may miss acknowledged writes
+    /// Saves the local state of the node at the first endpoint; does not require a quorum, but acknowledged writes may be missing
     #[arg(long)]
     local: bool,
     /// Saves the state from a stopped node's data directory, up to the last entry that the node applied
@@ -110,7 +110,7 @@ impl Write for StandardOutput {
 async fn download(connection: &Client, local: bool) -> Result<Download, Failure> {
     connection.download_snapshot(local).await.map_err(|error| match error {
         ClientError::Unavailable { .. } if !local => {
-            let why = format!("{error}. Use --local to save one node's local state, which requires no quorum");
+            let why = format!("{error}. Use --local to save one node's local state without a quorum");
             Failure::new(why).next("d-engine status")
         }
         error => Failure::of_request(&error, "d-engine member list"),
@@ -124,8 +124,9 @@ async fn from_directory(dir: &Path) -> Result<Box<dyn SnapshotSource>, Failure> 
     let source = stopped.into_snapshot().await.map_err(|error| refusal(&error))?;
     if last > applied {
         print_error(format_args!(
-            "note: log entries {} to {last} are not in the archive, because a stopped node cannot tell which of them \
-             are committed. To include the committed ones, save from a running member, or restart this node first",
+            "note: log entries {} to {last} are not in the archive, because a stopped node cannot determine which of \
+             them are committed. To include all committed entries, save from a running member, or restart this node \
+             first",
             applied + 1
         ));
     }

@@ -25,8 +25,8 @@ pub(crate) enum Certs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Running the command again creates only the missing files, such as the certificate for a new host. With --renew, it reissues the
-certificates for the given hosts and for the client from the same CAs. Anyone who has a *-ca.key file can issue certificates, so do
-not keep these two files on a machine that runs a node.")]
+certificates for the given hosts and for the client from the same CAs. Anyone with a *-ca.key file can issue certificates, so do
+not store the CA keys on a machine that runs a node.")]
 pub(crate) struct Dev {
     /// Directory to write the files to
     #[arg(value_name = "DIR")]
@@ -34,7 +34,7 @@ pub(crate) struct Dev {
     /// Host name or IP address that peers and clients use to reach each node; localhost by default
     #[arg(value_name = "HOST", value_parser = host)]
     hosts: Vec<String>,
-    /// Reissues the certificates for these hosts and for the client
+    /// Reissues the certificates for the given hosts and for the client
     #[arg(long)]
     renew: bool,
 }
@@ -48,7 +48,9 @@ fn host(text: &str) -> Result<String, String> {
     let is_name =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_'));
     match text.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => Err(format!("expected a host without a port: {name}")),
+        Some((name, port)) if port.parse::<u16>().is_ok() => {
+            Err(format!("the host must not include a port; use {name}"))
+        }
         _ if is_name(text) && !text.is_empty() && !text.starts_with(['-', '.']) => Ok(text.to_owned()),
         _ => Err("expected a host name or an IP address, such as node1 or 10.0.0.1".to_owned()),
     }
@@ -62,7 +64,7 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     let (set, made) = CertificateSet::make(&directory, &hosts, renew).or_try("d-engine certs dev ANOTHER_DIR")?;
     match &made[..] {
         [] => print(format_args!("all files already exist in {}; nothing was changed", directory.display())),
-        made => print(format_args!("created in {}: {}", directory.display(), made.join(", "))),
+        made => print(format_args!("created files in {}: {}", directory.display(), made.join(", "))),
     }
     if renew {
         print("running nodes reload replaced certificate files within a few seconds; no restart is required");
@@ -73,8 +75,8 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     let joins = hosts.len() == 1 && !made.is_empty() && !made.iter().any(|file| file == "nodes-ca.pem");
     if joins {
         print(
-            "an existing node reloads its certificate automatically. To add a new node to the running cluster, use an \
-             unused id and the address of any member:",
+            "existing nodes reload their certificates automatically. To add a new node to the running cluster, use an \
+             unused ID and the address of any member:",
         );
     } else if hosts.len() > 1 {
         print("to start the nodes, copy each node's certificate and key and both *-ca.pem files to its host, and run:");
@@ -124,7 +126,7 @@ mod tests {
             host(good).unwrap();
         }
         assert_eq!(host("[::1]").unwrap(), "::1");
-        assert!(host("node1:9081").unwrap_err().contains("without a port: node1"));
+        assert!(host("node1:9081").unwrap_err().contains("must not include a port; use node1"));
         for bad in ["", "a/b", "../x", "a b", "-rf"] {
             assert!(host(bad).is_err(), "{bad}");
         }

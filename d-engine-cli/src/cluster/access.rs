@@ -16,7 +16,7 @@ const CHECK: &str = "d-engine access list";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Access {
-    /// Turns access control on and prints the first admin's token; every later request requires a token
+    /// Turns access control on and prints the first admin's token; all subsequent requests require a token
     On {
         /// Name of the admin user
         #[arg(long, value_name = "NAME", default_value = "admin")]
@@ -28,9 +28,10 @@ pub(crate) enum Access {
     Off(ClientArguments),
     /// Lists users and their permissions
     List(ClientArguments),
-    /// Grants permissions to a user; a user who does not exist is created, and the new token is printed
+    /// Grants permissions to a user; if the user does not exist, creates the user and prints the new token
     Grant(OfUser),
-    /// Revokes permissions for prefixes exactly as they were granted; without a permission flag, removes the user
+    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. Without a permission flag, removes the
+    /// user
     Revoke(OfUser),
     /// Issues and prints a new token for a user; the old token stops working
     Token {
@@ -79,7 +80,7 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
         Access::On { admin, client } => turn_on(&admin, &client).await,
         Access::Off(client) => {
             client.connect()?.access_off().await.or_check(CHECK)?;
-            done(client.output, "access control is off: everybody who reaches a node may do everything");
+            done(client.output, "access control is off: anyone who can reach a node has full access");
             Ok(())
         }
         Access::List(client) => list(&client).await,
@@ -87,7 +88,9 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
             let rights = of.rights((true, false), (true, true))?;
             match of.client.connect()?.access_grant(&of.name, rights).await.or_check(CHECK)? {
                 Some(token) => print_token(&token, of.client.output),
-                None => done(of.client.output, &format!("granted to {}, whose token stays the same", of.name)),
+                None => {
+                    done(of.client.output, &format!("granted permissions to user {}; the token is unchanged", of.name))
+                }
             }
             Ok(())
         }
@@ -97,10 +100,10 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
             let client = of.client.connect()?;
             if rights == AccessRights::none() {
                 client.access_remove(&of.name).await.or_check(CHECK)?;
-                done(of.client.output, &format!("user {} is removed", of.name));
+                done(of.client.output, &format!("removed user {}", of.name));
             } else {
                 client.access_revoke(&of.name, rights).await.or_check(CHECK)?;
-                done(of.client.output, &format!("taken from {}", of.name));
+                done(of.client.output, &format!("revoked permissions from user {}", of.name));
             }
             Ok(())
         }
@@ -131,7 +134,7 @@ async fn turn_on(admin: &str, client: &ClientArguments) -> Result<(), Failure> {
         Err(ClientError::Unknown) => {
             // Without it nobody could get in if access control is on.
             print_token(&token, client.output);
-            let why = "access control may or may not have been turned on; if it was, the printed token is the admin's";
+            let why = "access control may or may not have been turned on; keep the printed admin token in case it was";
             Err(Failure { exit: Exit::Unknown, ..Failure::new(why).next(CHECK) })
         }
         Err(error) => Err(error).or_check(CHECK),
@@ -144,8 +147,8 @@ fn print_token(token: &AccessToken, format: Format) {
     format.print(text, text, json!({ "user": user, "token": text }));
     if format == Format::Table {
         print_error(format_args!(
-            "this token for {user} is shown only once. Store it in a file that only its owner can read, and pass it \
-             with --token-file FILE"
+            "the token for user {user} is shown only once. Store it in a file that is readable only by its owner, and \
+             use it with --token-file FILE"
         ));
     }
 }
@@ -156,7 +159,7 @@ fn done(format: Format, what: &str) {
 
 async fn list(client: &ClientArguments) -> Result<(), Failure> {
     let list = client.connect()?.access_list().await.or_check(CHECK)?;
-    let rows: Vec<_> = list.users.iter().map(|user| vec![user.name.clone(), rights(user)]).collect();
+    let rows: Vec<_> = list.users.iter().map(|user| vec![user.name.clone(), rights(user, client.output)]).collect();
     if client.output == Format::Table {
         let state = if list.is_on { "on" } else { "off: anyone who can reach a node has full access" };
         print_error(format_args!("access control is {state}"));
@@ -169,10 +172,13 @@ async fn list(client: &ClientArguments) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rights(user: &AccessUser) -> String {
-    let admin = user.rights.admin.then(|| "everything (admin)".to_owned());
+fn rights(user: &AccessUser, format: Format) -> String {
+    // Scripts may match the plain wording, so it must not change.
+    let (all, none) =
+        if format == Format::Plain { ("everything (admin)", "nothing with keys") } else { ("all (admin)", "none") };
+    let admin = user.rights.admin.then(|| all.to_owned());
     let parts: Vec<_> = admin.into_iter().chain(user.rights.grants.iter().map(KeyGrant::to_string)).collect();
-    if parts.is_empty() { "nothing with keys".to_owned() } else { parts.join(", ") }
+    if parts.is_empty() { none.to_owned() } else { parts.join(", ") }
 }
 
 fn user_json(user: &AccessUser) -> Value {

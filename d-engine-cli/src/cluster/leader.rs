@@ -33,7 +33,7 @@ pub(crate) async fn leader(command: Leader) -> Result<(), Failure> {
     let (node, term) = (status.node, status.term);
     let address = status.members.into_iter().find(|member| member.node == node).unwrap_or_default().address;
     client.output.print(
-        format_args!("node {node} at {address} leads in term {term}"),
+        format_args!("node {node} at {address} is the leader in term {term}"),
         format_args!("{node}\t{address}\t{term}"),
         json!({ "leader": node, "address": address, "term": term }),
     );

@@ -26,7 +26,7 @@ const ELECTION: Duration = Duration::from_secs(3);
 pub(crate) enum Member {
     /// Lists the members, as reported by the leader and confirmed by a quorum
     List {
-        /// Shows one node's local view, which may be stale but requires no quorum
+        /// Shows one node's local view, which may be stale but does not require a quorum
         #[arg(long)]
         local: bool,
         #[command(flatten)]
@@ -34,7 +34,7 @@ pub(crate) enum Member {
     },
     /// Adds a node that was started with `serve --join`, waits for it to catch up, and promotes it to voter
     Add {
-        /// Id of the new member
+        /// ID of the new member
         node: u64,
         /// Address at which peers and clients reach the new member
         #[arg(value_name = "HOST:PORT")]
@@ -45,15 +45,15 @@ pub(crate) enum Member {
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Promotes a learner that has caught up to voter
+    /// Promotes a learner to voter; the learner must have caught up with the leader
     Promote(OfMember),
     /// Removes a member, unless the cluster would lose its quorum
     Remove(OfMember),
-    /// Replaces a dead or wiped member with another node in one step; the new node may have the same id
+    /// Replaces a member that has failed or lost its data, in a single step; the new node may reuse the member's ID
     Replace {
-        /// Id of the member to remove
+        /// ID of the member to remove
         old: u64,
-        /// Id of the node to add
+        /// ID of the node to add
         new: u64,
         /// Address of the new node; defaults to the old member's address
         #[arg(value_name = "HOST:PORT")]
@@ -68,7 +68,7 @@ pub(crate) enum Member {
 
 #[derive(Debug, Args)]
 pub(crate) struct OfMember {
-    /// Id of the member
+    /// ID of the member
     pub(super) node: u64,
     #[command(flatten)]
     pub(super) client: ClientArguments,
@@ -166,8 +166,8 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
 fn progress(member: &MemberStatus, leader: &NodeStatus) -> String {
     let percent = |done: u64, total: u64| (done.min(total) * 100).checked_div(total).unwrap_or(100);
     match member.snapshot {
-        Some(snapshot) => format!("snapshot {} %", percent(snapshot.done, snapshot.total)),
-        None => format!("log {} %", percent(member.matched.unwrap_or(0), leader.last)),
+        Some(snapshot) => format!("snapshot {}%", percent(snapshot.done, snapshot.total)),
+        None => format!("log {}%", percent(member.matched.unwrap_or(0), leader.last)),
     }
 }
 

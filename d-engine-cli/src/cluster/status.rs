@@ -62,7 +62,7 @@ fn disagreement(view: &ClusterView) -> Option<(String, &str)> {
         format!("node {} at {} belongs to cluster {:032x}", status.node, node.address, status.cluster)
     });
     let why = format!(
-        "the nodes belong to different clusters: {}, and the others belong to cluster {:032x}",
+        "the nodes belong to different clusters: {}, while the other nodes belong to cluster {:032x}",
         named.collect::<Vec<_>>().join(", "),
         view.cluster
     );

@@ -24,12 +24,12 @@ const COMMANDS: &str = "put,get,delete,cas,range,txn,watch,export,import,kv,hist
 /// Where the cluster is, how long a request may take, and how to print the answer.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ClientArguments {
-    /// Comma-separated addresses of some or all nodes; any node accepts any request
+    /// Comma-separated addresses of one or more nodes; requests can be sent to any node
     #[arg(long, env = ENDPOINTS, value_name = "HOST:PORT,…", value_delimiter = ',')]
     #[arg(default_value = DEFAULT_ENDPOINT)]
     pub(crate) endpoints: Vec<String>,
-    /// Request timeout in seconds; 5 by default. For `watch`, the time after which it exits; for `lock` and `elect`, the maximum
-    /// wait. These three have no timeout by default
+    /// Request timeout in seconds; 5 by default. For `watch`, this limits the total run time; for `lock` and `elect`, it limits the
+    /// time spent waiting. These three commands have no timeout by default
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0.001, 86_400.0))]
     pub(crate) timeout: Option<Duration>,
     /// File that contains the access token; by default the token is read from D_ENGINE_TOKEN
@@ -80,7 +80,7 @@ impl ClientArguments {
         let options = options.timeout(self.timeout());
         let Some(ca) = &self.tls_ca else {
             if self.tls_cert.is_some() {
-                let why = "a client certificate (--tls-cert) also requires the CA that signed the nodes' certificates (--tls-ca)";
+                let why = "--tls-cert requires --tls-ca, the CA that signed the nodes' certificates";
                 return Err(Failure::usage(why).next("d-engine status --tls-ca FILE"));
             }
             return Client::with_options(&self.endpoints, options).map_err(|error| {

@@ -15,11 +15,11 @@ pub(crate) fn engine() -> impl TypedValueParser<Value = Engine> {
 fn about(engine: Engine) -> &'static str {
     match engine {
         Engine::File => {
-            "Log and checkpoint files, with all data also held in memory; the default for a new data directory"
+            "Keeps all data in memory and persists it in log and checkpoint files; the default for a new data directory"
         }
         Engine::Mem => "Memory only; all data is lost on restart",
         Engine::Rocksdb => "RocksDB, for data sets larger than memory; the log is stored in files",
-        Engine::Sled => "sled (experimental); a power failure may lose data",
+        Engine::Sled => "sled (experimental); data may be lost in a power failure",
         _ => "",
     }
 }
@@ -41,7 +41,7 @@ pub(crate) fn available(engine: Engine) -> Result<(), Failure> {
         ""
     };
     let why = format!(
-        "this d-engine binary was built without the {engine} storage engine; rebuild it with that feature{needs}"
+        "this d-engine binary was built without the {engine} storage engine; rebuild it with the {engine} feature{needs}"
     );
     Err(Failure::usage(why).next(format!("cargo install --path d-engine-cli --features {engine}")))
 }

@@ -34,7 +34,7 @@ impl Spelling {
         }
         from_hex(&bytes).map(Bytes::from).ok_or_else(|| {
             let shown = String::from_utf8_lossy(&bytes);
-            Failure::usage(format!("--hex: {shown:?} is not an even number of hexadecimal digits"))
+            Failure::usage(format!("invalid --hex argument {shown:?}: expected an even number of hexadecimal digits"))
                 .next("d-engine get --hex 6b6579")
         })
     }
@@ -64,7 +64,7 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
 /// `ID=HOST:PORT`.
 pub(crate) fn member(text: &str) -> Result<(u64, String), String> {
     let (node, address) = text.split_once('=').ok_or("expected ID=HOST:PORT, such as 1=h1:9081")?;
-    let node = node.trim().parse().map_err(|_| format!("{node:?} is not a valid node id"))?;
+    let node = node.trim().parse().map_err(|_| format!("invalid node ID {node:?}"))?;
     Ok((node, address.trim().to_owned()))
 }
 
@@ -185,7 +185,7 @@ mod tests {
     fn members_are_ids_with_addresses() {
         assert_eq!(member("1=h1:9081"), Ok((1, "h1:9081".to_owned())));
         assert!(member("h1:9081").unwrap_err().contains("ID=HOST:PORT"));
-        assert!(member("one=h1:9081").unwrap_err().contains("not a valid node id"));
+        assert!(member("one=h1:9081").unwrap_err().contains("invalid node ID"));
     }
 
     #[test]

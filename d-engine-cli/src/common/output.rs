@@ -16,10 +16,11 @@ use super::text::{hex, table};
 /// How answers are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// Human-readable; `get` writes the raw value when its output is a file or a pipe
+    /// Human-readable output; `get` writes the raw value when its output is a file or a pipe
     #[default]
     Table,
-    /// One JSON object. Keys and values are strings; data that is not valid UTF-8 is hex-encoded in a field with the suffix _hex,
+    /// A single JSON object. Keys and values are strings; data that is not valid UTF-8 is hex-encoded in a field with the suffix
+    /// _hex,
     /// such as key_hex
     Json,
     /// For scripts: tab-separated fields, no header, raw keys and values
@@ -115,10 +116,10 @@ pub(crate) fn json_keys(keys: &[bytes::Bytes]) -> Value {
 
 /// The members as a list in JSON.
 pub(crate) fn json_members(membership: &Membership) -> Value {
-    let members = membership.members.iter().map(|member| {
-        let kind = format!("{:?}", member.kind).to_lowercase();
-        json!({ "node": member.node, "address": member.address, "kind": kind })
-    });
+    let members = membership
+        .members
+        .iter()
+        .map(|member| json!({ "node": member.node, "address": member.address, "kind": member.kind.to_string() }));
     members.collect()
 }
 

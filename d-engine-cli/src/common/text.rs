@@ -67,6 +67,11 @@ pub(crate) fn thousands(number: u64) -> String {
     out
 }
 
+/// A count and a noun whose plural ends in s: "1 key", "2,000 keys".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +101,11 @@ mod tests {
     fn thousands_are_set_apart() {
         let shown: Vec<String> = [0, 999, 1_000, 123_456, 1_234_567].map(thousands).to_vec();
         assert_eq!(shown, ["0", "999", "1,000", "123,456", "1,234,567"]);
+    }
+
+    #[test]
+    fn only_a_count_of_one_is_singular() {
+        assert_eq!([0, 1, 2_000].map(|count| counted(count, "key")), ["0 keys", "1 key", "2,000 keys"]);
     }
 
     #[test]

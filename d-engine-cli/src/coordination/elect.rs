@@ -18,11 +18,11 @@ use crate::common::text::readable;
 /// Runs a command after winning an application-level election, or shows the winner; unrelated to the Raft leader
 #[derive(Debug, Args)]
 #[command(after_help = "\
-This works like `d-engine lock` (see its help), but also publishes a value, such as the address of a service's primary instance. The
+This command works like `d-engine lock`, but also publishes a value, such as the address of a service's primary instance. The
 command's environment contains D_ENGINE_ELECTION_KEY and D_ENGINE_ELECTION_TOKEN.
 
   d-engine elect primary 10.0.0.7:80 ./serve --primary
-  d-engine elect primary                # prints the current winner and each later one")]
+  d-engine elect primary                # prints the current winner and all subsequent winners")]
 pub(crate) struct Elect {
     /// Name of the election; must not contain a slash
     name: String,

@@ -8,12 +8,12 @@ use crate::common::failure::Failure;
 /// Runs a command while holding a cluster-wide lock; waiters acquire the lock in order
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Options must come before the command. While the command runs, the lease is renewed and signals are forwarded to it. If the lock is
+Options must come before the command. While the command runs, d-engine renews the lease and forwards signals. If the lock is
 lost, for example because the cluster is unreachable for longer than --ttl, the command receives SIGTERM, then SIGKILL after 10 seconds.
 
 The command's environment contains:
   D_ENGINE_LOCK_KEY     the key that exists while the lock is held
-  D_ENGINE_LOCK_TOKEN   the fencing token, which is greater than that of every earlier holder
+  D_ENGINE_LOCK_TOKEN   the fencing token, which is greater than the token of any previous holder
 
 The exit code is that of the command, or:
   125    the lock was not acquired, or was lost

@@ -35,7 +35,7 @@ pub(crate) struct Holding {
     /// Command to run, with its arguments; if omitted, the lock or leadership is held until Ctrl-C
     #[arg(trailing_var_arg = true, value_hint = clap::ValueHint::CommandWithArguments)]
     command: Vec<OsString>,
-    /// Lease TTL in seconds: how soon another process can take over if this one dies or cannot reach the cluster
+    /// Lease TTL in seconds; if this process dies or cannot reach the cluster, another process can take over after this time
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1.0, 86_400.0), default_value = "10")]
     ttl: Duration,
     #[command(flatten)]
@@ -195,10 +195,10 @@ impl Held {
     async fn lost(&self) -> String {
         tokio::select! {
             biased;
-            () = self.claim.lost() => "its lease expired or was revoked, and another process may hold it now".to_owned(),
+            () = self.claim.lost() => "its lease expired or was revoked, so another process may have acquired it".to_owned(),
             () = self.claim.doubtful() => {
                 let ttl = self.ttl.as_secs_f64();
-                format!("its lease could not be renewed for {ttl} s, and another process may hold it now")
+                format!("its lease could not be renewed for {ttl} s, so another process may have acquired it")
             }
         }
     }

@@ -88,11 +88,11 @@ pub(super) fn judge(clocks: &[(u64, Clock)], drift_ppm: u32, by_lease: bool) -> 
     let allowed = f64::from(drift_ppm) / 1e4;
     for (node, clock) in clocks.iter().filter(|(_, clock)| too_different(clock)) {
         let (percent, how) = (clock.faster_ppm.abs() / 1e4, if clock.faster_ppm > 0.0 { "faster" } else { "slower" });
-        let found = format!("the clock of node {node} runs {percent:.0} % {how} than this machine's");
+        let found = format!("the clock on node {node} runs {percent:.0}% {how} than the local clock");
         let finding = Finding::problem_if(by_lease, CHECK, found).of([*node]);
         findings.push(
             finding
-                .expected(format!("a drift of less than {allowed} %, which lease reads depend on"))
+                .expected(format!("clock drift below {allowed}%, as required for lease reads"))
                 .advice("disable lease reads on every node until the clock is fixed:")
                 .next("d-engine serve --set raft.lease_reads=false …"),
         );
@@ -101,11 +101,11 @@ pub(super) fn judge(clocks: &[(u64, Clock)], drift_ppm: u32, by_lease: bool) -> 
         let widest = |value: fn(&Clock) -> f64| clocks.iter().map(|(_, clock)| value(clock)).fold(0.0, f64::max);
         let offset = milliseconds(widest(|clock| clock.ahead.abs() + clock.error));
         let rate = widest(|clock| clock.faster_ppm.abs() + clock.faster_error_ppm) / 1e4;
-        let found = format!("offsets from this machine are within {offset}, and drift is within {rate:.1} %");
+        let found = format!("all clocks are within {offset} of the local clock, and drift is at most {rate:.1}%");
         findings.push(Finding::ok(
             CHECK,
             match rate <= allowed {
-                true => format!("{found}; leases allow {allowed} %"),
+                true => format!("{found}; leases tolerate {allowed}%"),
                 false => format!("{found}; network latency prevents a more precise measurement"),
             },
         ));
@@ -126,10 +126,10 @@ fn apart(clocks: &[(u64, Clock)]) -> Vec<Finding> {
         let (seconds, how) = ((ahead - usual).abs() / MILLION, if *ahead > usual { "ahead of" } else { "behind" });
         Finding::warning(
             CHECK,
-            format!("the clock of {} is {seconds:.1} s {how} that of {}", whose(*node), whose(middle)),
+            format!("the clock on {} is {seconds:.1} s {how} the clock on {}", whose(*node), whose(middle)),
         )
         .of(*node)
-        .expected("less than 1 s; log timestamps and certificate validity depend on the clock")
+        .expected("an offset below 1 s; log timestamps and certificate validity depend on the clock")
         .advice("enable time synchronization on that machine:")
         .next("sudo timedatectl set-ntp true")
     };
@@ -156,10 +156,10 @@ mod tests {
         };
         assert_eq!(
             found([0.0, 0.01, -0.02]),
-            ["offsets from this machine are within 20 ms, and drift is within 0.1 %; leases allow 10 %"]
+            ["all clocks are within 20 ms of the local clock, and drift is at most 0.1%; leases tolerate 10%"]
         );
-        assert_eq!(found([0.0, 0.0, 35.0]), ["the clock of node 3 is 35.0 s ahead of that of node 1"]);
-        assert_eq!(found([60.0, 60.0, 60.0]), ["the clock of this machine is 60.0 s behind that of node 1"]);
+        assert_eq!(found([0.0, 0.0, 35.0]), ["the clock on node 3 is 35.0 s ahead of the clock on node 1"]);
+        assert_eq!(found([60.0, 60.0, 60.0]), ["the clock on this machine is 60.0 s behind the clock on node 1"]);
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
                 .ends_with("network latency prevents a more precise measurement")
         );
         let off = found(with(-200_000.0, 5_000.0), true);
-        assert_eq!(off.found, "the clock of node 1 runs 20 % slower than this machine's");
+        assert_eq!(off.found, "the clock on node 1 runs 20% slower than the local clock");
         assert!(off.verdict > found(with(-200_000.0, 5_000.0), false).verdict);
     }
 

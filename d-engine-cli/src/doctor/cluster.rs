@@ -50,11 +50,11 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
         }
         Ok(_) if node.kind.is_none() => Finding::warning(MEMBERS, format!("{name}: {why}"))
             .expected("all endpoints belong to the same cluster")
-            .advice("remove it from --endpoints, or check its cluster separately:")
+            .advice("remove the node from --endpoints, or check its cluster separately:")
             .next(format!("d-engine status --endpoints {}", node.address)),
         Ok(_) => Finding::problem(MEMBERS, format!("{name} is reachable but not active: {why}"))
             .expected("the node follows the leader and can write to its storage")
-            .advice("check the node's log and fix the cause; restart the node if the log says to"),
+            .advice("check the node's log and fix the cause; restart the node if the log recommends it"),
     };
     Some(finding.of(node.node))
 }
@@ -80,7 +80,8 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     }
     let leader = evidence.view.leader().map(|leader| leader.node);
     let never = leader.filter(|_| node.silent_for_ms.is_none() && node.kind.is_some());
-    let never = never.map(|leader| format!("; node {leader} has not heard from it since becoming leader"));
+    let never =
+        never.map(|leader| format!("; node {leader} has received no response from it since becoming the leader"));
     let found = format!("{name} is unreachable: {why}{}", never.unwrap_or_default());
     let finding = Finding::problem_if(node.kind.as_deref() != Some("learner"), MEMBERS, found)
         .of(node.node)
@@ -88,8 +89,8 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     match (node.node, leader) {
         (Some(id), Some(_)) => finding
             .advice(
-                "restart the node, killing it first if it hangs. If its disk is lost, start it with an empty data \
-                directory and --join, then run:",
+                "restart the node, killing the process first if it is hung. If its data is lost, start the node with \
+                 an empty data directory and --join, then run:",
             )
             .next(format!("d-engine member replace {id} {id} {}", node.address)),
         _ => finding.advice("restart the node at the same address with its existing data directory"),
@@ -114,7 +115,8 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
                 .of([from, peer.node])
                 .expected("all members can reach each other")
                 .advice(format!(
-                    "allow traffic between the two nodes. To test the connection, run this on the machine of node {from}:"
+                    "allow traffic between the two nodes. To test the connection, run this command on the machine that \
+                     hosts node {from}:"
                 ))
                 .next(format!("d-engine status --endpoints {}", peer.address)),
             );
@@ -128,7 +130,7 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
         let good = (micros * 2).div_ceil(100_000) * 100;
         let [min, max] = [good * 10, good * 20];
         findings.push(
-            Finding::warning(CONNECTIONS, format!("the round trip from node {from} to node {to} takes {took}"))
+            Finding::warning(CONNECTIONS, format!("the round-trip time from node {from} to node {to} is {took}"))
                 .of([from, to])
                 .expected(format!("less than raft.heartbeat_interval_ms ({heartbeat} ms)"))
                 .advice("if this persists, restart the nodes one at a time with longer timeouts:")
@@ -139,7 +141,7 @@ fn connections(evidence: &Evidence) -> Vec<Finding> {
         );
     }
     if findings.is_empty() {
-        findings.push(Finding::ok(CONNECTIONS, format!("round trips between members take at most {took}")));
+        findings.push(Finding::ok(CONNECTIONS, format!("the maximum round-trip time between members is {took}")));
     }
     findings
 }
@@ -157,7 +159,7 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
             let finding =
                 Finding::problem(QUORUM, why).expected("a majority of the voters are running and can reach each other");
             return vec![finding.advice(
-                "start the members that are down. If their disks are permanently lost, rebuild the cluster from a \
+                "start the members that are down. If their data is permanently lost, rebuild the cluster from a \
                  surviving node: d-engine recover --help",
             )];
         }
@@ -170,9 +172,9 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
         .expected("3 voters to tolerate one failure, or 5 to tolerate two"),
         voters if voters % 2 == 0 => {
             let less = voters - 1;
-            let found = format!("{summary}. {voters} voters tolerate no more failures than {less}");
+            let found = format!("{summary}. {voters} voters provide no more fault tolerance than {less}");
             Finding::warning(QUORUM, found).expected(format!(
-                "an odd number of voters: with {} voters, {} can fail",
+                "an odd number of voters; with {} voters, the cluster tolerates the loss of {}",
                 voters + 1,
                 voters / 2
             ))
@@ -181,7 +183,7 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
             return vec![
                 Finding::warning(QUORUM, summary)
                     .expected("the cluster can tolerate the loss of another voter")
-                    .advice("restore the missing voters"),
+                    .advice("bring the unavailable voters back online"),
             ];
         }
         _ => return vec![Finding::ok(QUORUM, summary)],
@@ -216,20 +218,23 @@ fn replication(evidence: &Evidence) -> Vec<Finding> {
         let found = match status.receiving {
             Some(progress) => {
                 let percent = (progress.done * 100).checked_div(progress.total).unwrap_or(100);
-                format!("node {id} is catching up from a snapshot: {percent} % received")
+                format!("node {id} is catching up from a snapshot: {percent}% received")
             }
             None if status.applied < committed => {
                 let (behind, time) = (node.behind?, milliseconds(before.as_secs_f64() * 1e6));
-                format!("node {id} is {behind} entries and more than {time} behind the leader")
+                let entries = if behind == 1 { "entry" } else { "entries" };
+                format!("node {id} is {behind} {entries} and more than {time} behind the leader")
             }
             None => return None,
         };
         Some(
             Finding::warning(REPLICATION, found)
                 .of([id])
-                .expected("every node keeps up with the leader; a lagging node cannot take over from one that fails")
-                .advice("do not stop another node until this one has caught up. If the BEHIND column does not decrease, its \
-                    disk or network is too slow:")
+                .expected("every node keeps up with the leader; a lagging node cannot take over if another node fails")
+                .advice(
+                    "do not stop any other node until this node has caught up. If the value in the BEHIND column \
+                    does not decrease, the node's disk or network is too slow:",
+                )
                 .next("d-engine status"),
         )
     });
@@ -273,15 +278,19 @@ fn machines(evidence: &Evidence) -> Vec<Finding> {
     let told: usize = machines.values().map(Vec::len).sum();
     let shared = machines.values().filter(|nodes| nodes.len() > 1).map(|nodes| {
         let ids: Vec<u64> = nodes.iter().map(|(node, _)| *node).collect();
-        let devices: Vec<Option<u64>> =
-            nodes.iter().map(|(_, told)| told.inspection.host.directories.first().map(|directory| directory.device)).collect();
+        let devices: Vec<Option<u64>> = nodes
+            .iter()
+            .map(|(_, told)| told.inspection.host.directories.first().map(|directory| directory.device))
+            .collect();
         let is_one_disk = devices[0].is_some() && devices.iter().all(|device| *device == devices[0]);
         let disk = if is_one_disk { " and share one disk" } else { "" };
         Finding::warning(CHECK, format!("{} run on the same machine{disk}, so they can fail together", named(&ids)))
             .of(ids)
             .expected("a separate machine for each voter")
-            .advice("this is fine for testing. In production, move them one at a time: start an empty node elsewhere (serve \
-                --join), then remove one here")
+            .advice(
+                "this is fine for testing. In production, move the nodes one at a time: add a node on another \
+                machine (serve --join), then remove a node from this machine",
+            )
     });
     let mut findings: Vec<Finding> = shared.collect();
     if findings.is_empty() && told > 1 {
@@ -313,7 +322,7 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
             Ok(_) => continue,
             Err(Untold::Old) => (
                 format!("node {id} runs {version}, which does not report host diagnostics"),
-                "upgrade it, or check its disk, clock, memory and file descriptors manually",
+                "upgrade the node, or check its disk, clock, memory and file descriptors manually",
             ),
             Err(Untold::Forbidden) => (
                 format!("node {id} reports host diagnostics only to admins"),

@@ -33,7 +33,7 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
     let slow = syncs.iter().filter(|(_, syncs)| syncs.p99 > good).map(|(node, Syncs { p50, p99 })| {
         let whose = node.map_or_else(|| "this disk".to_owned(), |node| named(&[node]));
         let found = format!(
-            "fsync on {whose} takes {} at the median and {} at the 99th percentile",
+            "fsync latency on {whose} is {} (median) and {} (99th percentile)",
             in_words(*p50),
             in_words(*p99)
         );
@@ -45,7 +45,8 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
         match node {
             Some(_) => finding
                 .advice(
-                    "check whether the disk is slow or just busy: stop other writers, then measure it on that machine:",
+                    "to find out whether the disk is slow or just busy, stop other processes that write to it, then run \
+                     this command on that machine:",
                 )
                 .next("d-engine doctor --data DIR"),
             None => finding
@@ -168,12 +169,12 @@ impl<'a> Disk<'a> {
             Finding::problem_if(is_problem, SPACE, found)
                 .of(self.nodes.iter().copied())
                 .expected(format!(
-                    "at least {}, for the next snapshot and for log growth until then",
+                    "at least {}, to hold the next snapshot and the log entries written until then",
                     bytes(self.needed)
                 ))
                 .advice(
-                    "free up space or use a larger disk; writes fail while it is full. To see what uses the space, run \
-                    this on that machine:",
+                    "free up space or use a larger disk; writes fail when the disk is full. To see what is using the \
+                     space, run this command on that machine:",
                 )
                 .next(format!("sudo du -xhd2 \"$(df --output=target {} | tail -1)\" | sort -h | tail", quoted(path))),
         )
@@ -182,9 +183,16 @@ impl<'a> Disk<'a> {
     fn risk(&self) -> Option<Finding> {
         let kind = self.directory.risky_kind.as_deref()?;
         let (why, advice) = match kind {
-            "tmpfs" | "ramfs" => ("this one loses its data when the machine stops", "use a directory on a disk"),
-            "overlay" => ("this one loses its data when the container is removed", "use a directory on a volume"),
-            _ => ("on this one, fsync and file locks depend on another machine", "use a directory on a local disk"),
+            "tmpfs" | "ramfs" => {
+                ("data on this file system is lost when the machine shuts down", "use a directory on a persistent disk")
+            }
+            "overlay" => {
+                ("data on this file system is lost when the container is removed", "use a directory on a volume")
+            }
+            _ => (
+                "on a network file system, fsync and file locks depend on a remote server",
+                "use a directory on a local disk",
+            ),
         };
         let whose = if self.nodes.is_empty() { "the directory".to_owned() } else { named(&self.nodes) };
         let verb = if self.nodes.len() > 1 { "store" } else { "stores" };

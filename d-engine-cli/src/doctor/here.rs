@@ -47,7 +47,7 @@ fn obstacle(error: &StartupError, config: &NodeConfig, findings: &[Finding]) -> 
         StartupError::Locked { path } => Some(Finding::ok(CHECK, format!("{path} is in use by a running node"))),
         StartupError::Listen { .. } => Some(Finding::warning(CHECK, error)),
         StartupError::Directory(StartError::OtherNode { found, .. }) => {
-            Some(Finding::warning(CHECK, error).advice(format!("start it with --id {found}")))
+            Some(Finding::warning(CHECK, error).advice(format!("start the node with --id {found}")))
         }
         _ => Some(Finding::problem(CHECK, error).next("d-engine serve --check …")),
     }
@@ -79,7 +79,7 @@ fn cannot_write(directory: &Path, error: &std::io::Error) -> Finding {
         .expected("a directory that is writable by the user who runs the node");
     match error.kind() {
         ErrorKind::PermissionDenied => finding
-            .advice("make that user the owner:")
+            .advice("make that user the owner of the directory:")
             .next(format!("sudo install -d -o \"$USER\" -m 700 {}", directory.display())),
         _ => finding.advice("fix the cause, or use another directory (--data)"),
     }
@@ -103,12 +103,12 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
                 let who = found.map_or_else(|_| "another program".to_owned(), |status| format!("node {}", status.node));
                 Finding::problem(CHECK, format!("{listen} is in use by {who}"))
                     .expected("a free port")
-                    .advice("use another port (--listen), or stop that process. To find it:")
+                    .advice("use another port (--listen), or stop that process. To identify the process:")
                     .next(format!("sudo ss -ltnp 'sport = :{port}'"))
             }
         },
         ErrorKind::AddrNotAvailable => Finding::problem(CHECK, format!("{listen} is not an address of this machine"))
-            .expected("a local address; use --advertise if others reach the node at a different one")
+            .expected("a local address; use --advertise if peers and clients reach the node at a different address")
             .advice("to list this machine's addresses:")
             .next("ip -brief address"),
         _ => Finding::problem(CHECK, format!("cannot listen on {listen}: {error}"))
@@ -138,14 +138,14 @@ async fn names(config: &NodeConfig) -> Vec<Finding> {
     let unknown = |(address, found): (String, Result<Vec<IpAddr>, String>)| {
         let why = match found {
             Ok(found) if !found.is_empty() => return None,
-            Ok(_) => "the name has no address".to_owned(),
+            Ok(_) => "no addresses found".to_owned(),
             Err(why) => why,
         };
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
         Some(
             Finding::problem(CHECK, format!("cannot resolve {host}: {why}"))
                 .expected("every host name in --peers, --join and --advertise resolves")
-                .advice("correct the name, or add it to DNS or /etc/hosts. This command must print its address:")
+                .advice("correct the name, or add it to DNS or /etc/hosts. To verify that the name resolves:")
                 .next(format!("getent hosts {host}")),
         )
     };
@@ -171,7 +171,7 @@ fn certificates(config: &NodeConfig) -> Vec<Finding> {
             return vec![
                 Finding::problem(CHECK, error)
                     .expected("a certificate, its private key and the CA that signed it")
-                    .advice("use files that belong together. To generate a set for testing:")
+                    .advice("use a matching certificate, key and CA. To generate a set for testing:")
                     .next(format!("d-engine certs dev certs {}", host_of(&config.advertised()))),
             ];
         }

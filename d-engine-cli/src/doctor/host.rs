@@ -71,7 +71,7 @@ fn few_files(subject: &Subject<'_>) -> Option<Finding> {
     }
     let allowed = subject.settings.max_connections;
     let found = match subject.node {
-        Some(_) => format!("{} has {open} open file descriptors, {max} allowed", subject.name()),
+        Some(_) => format!("{} has {open} open file descriptors ({max} allowed)", subject.name()),
         None => format!("a node on this machine can open {max} file descriptors"),
     };
     let found = match for_clients < allowed {
@@ -83,8 +83,10 @@ fn few_files(subject: &Subject<'_>) -> Option<Finding> {
         .expected(format!("a limit of at least {FILES_MIN}"));
     Some(match subject.node {
         Some(_) => finding
-            .advice("raise the limit where the node is started (LimitNOFILE= in systemd, or ulimit -n). To raise it for the \
-                running process:")
+            .advice(
+                "raise the limit in the environment that starts the node (LimitNOFILE= in systemd, or ulimit -n). To \
+                raise it for the running process:",
+            )
             .next(format!("sudo prlimit --pid {} --nofile={FILES_GOOD}:{FILES_GOOD}", subject.pid)),
         None => finding
             .advice("raise the limit with LimitNOFILE= in systemd, or as root in the shell that starts the node:")
@@ -109,11 +111,11 @@ const MEMORY: &str = "memory";
 fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
     let (host, name) = (subject.host, subject.name());
     if let Some(swapped) = host.memory_swapped.filter(|swapped| subject.node.is_some() && *swapped > SWAPPED_MAX) {
-        let found = format!("{name} has {} in swap", bytes(swapped));
+        let found = format!("{name} is using {} of swap", bytes(swapped));
         let finding = Finding::warning(MEMORY, found).of(subject.node);
         return Some(
             finding
-                .expected("no swapping; a leader that waits for swap can lose its leadership")
+                .expected("no swapping; a leader that stalls on swapping can lose leadership")
                 .advice("add memory or reduce the load on that machine, then disable swap:")
                 .next("sudo swapoff -a"),
         );
@@ -124,14 +126,17 @@ fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
         return None;
     }
     let found = match subject.node {
-        Some(_) => format!("{name} uses {} of {} ({percent} %)", bytes(used), bytes(max)),
-        None => format!("the data needs {}, and a node can use {}", bytes(used), bytes(max)),
+        Some(_) => format!("{name} is using {} of {} ({percent}%)", bytes(used), bytes(max)),
+        None => format!("the data requires {} of the {} available", bytes(used), bytes(max)),
     };
     Some(
         Finding::problem_if(percent >= MEMORY_PROBLEM, MEMORY, found)
             .of(subject.node)
-            .expected(format!("less than {MEMORY_WARNING} %; the file engine keeps all data in memory"))
-            .advice("add memory, delete keys, or store the data in RocksDB (--engine rocksdb). To see what uses the memory:")
+            .expected(format!("memory usage below {MEMORY_WARNING}%; the file engine keeps all data in memory"))
+            .advice(
+                "add memory, delete keys, or store the data in RocksDB (--engine rocksdb). To see which processes \
+                are using memory:",
+            )
             .next("ps -eo pid,rss,comm --sort=-rss | head"),
     )
 }
@@ -152,9 +157,9 @@ fn enough_memory(subjects: &[Subject<'_>]) -> Option<Finding> {
     Some(Finding::ok(
         MEMORY,
         match subjects {
-            [Subject { node: None, data_on_disk: true, .. }] => format!("a node can use {}", bytes(max)),
+            [Subject { node: None, data_on_disk: true, .. }] => format!("{} is available to a node", bytes(max)),
             [Subject { node: None, .. }] => {
-                format!("the data needs {}, and a node can use {}", bytes(used), bytes(max))
+                format!("the data requires {} of the {} available", bytes(used), bytes(max))
             }
             _ => format!("at most {} of {} is in use", bytes(used), bytes(max)),
         },
@@ -172,7 +177,8 @@ fn slow_clock(subject: &Subject<'_>) -> Option<Finding> {
         Some(better) => finding
             .advice("switch the clock source on that machine:")
             .next(format!("echo {better} | sudo tee /sys/devices/system/clocksource/clocksource0/current_clocksource")),
-        None => finding.advice("this system offers no faster clock source; a different type of virtual machine might"),
+        None => finding
+            .advice("no faster clock source is available on this system; consider a different type of virtual machine"),
     })
 }
 
@@ -218,7 +224,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Warning);
         assert_eq!(
             found,
-            "node 2 has 40 open file descriptors, 256 allowed; limits.max_connections allows 16384 clients"
+            "node 2 has 40 open file descriptors (256 allowed); limits.max_connections allows 16384 clients"
         );
         assert_eq!(next, "sudo prlimit --pid 4711 --nofile=65536:65536");
         assert_eq!(wrong(|host| host.files_open = Some(15_000)).0, Verdict::Problem);
@@ -226,7 +232,7 @@ mod tests {
 
     #[test]
     fn swap_and_little_memory_are_named() {
-        assert!(wrong(|host| host.memory_swapped = Some(1 << 30)).1.contains("node 2 has 1.00 GiB in swap"));
+        assert!(wrong(|host| host.memory_swapped = Some(1 << 30)).1.contains("node 2 is using 1.00 GiB of swap"));
         assert_eq!(wrong(|host| host.memory_used = Some(6 << 30)).0, Verdict::Warning);
         assert_eq!(wrong(|host| host.memory_used = Some(79 << 27)).0, Verdict::Problem);
     }

@@ -34,18 +34,18 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Checks a cluster's members, clocks, disks, limits, versions and certificates, and suggests fixes
 #[derive(Debug, Args)]
 #[command(after_help = "\
-With --data, --config or --set, it also checks whether this machine is ready to run a node: fsync latency, whether the port is free,
-and whether the peers' host names resolve. These checks do not require a running cluster.
+With --data, --config or --set, doctor also checks whether this machine is ready to run a node: it measures fsync latency, and
+verifies that the port is free and that the peers' host names resolve. These checks do not require a running cluster.
 
 The exit code is 1 if a problem is found. Warnings do not affect the exit code.")]
 pub(crate) struct Doctor {
-    /// Checks this machine for a node with this data directory, which does not have to exist yet
+    /// Checks whether this machine can run a node with this data directory, which does not have to exist yet
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Checks this machine for a node with this configuration file; - reads standard input
+    /// Checks whether this machine can run a node with this configuration file; - reads standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Sets a configuration key for that node
+    /// Sets a configuration key for the node being checked
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
     #[command(flatten)]

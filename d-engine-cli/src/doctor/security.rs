@@ -25,12 +25,10 @@ pub(super) fn is_about_certificates(why: &str) -> bool {
 pub(super) fn refused(node: &NodeView, name: &str, why: &str) -> Finding {
     Finding::problem(CERTIFICATES, format!("cannot connect to {name}: {why}"))
         .of(node.node)
-        .expected(
-            "unexpired certificates that cover the host names in use and are signed by a CA that the other side trusts",
-        )
+        .expected("unexpired certificates that cover the host names in use and are signed by a trusted CA")
         .advice(
-            "replace the certificate files; a node reloads them within seconds, without a restart. To show its current \
-            certificate:",
+            "replace the certificate files; a node reloads them within seconds, without a restart. To show the node's \
+             current certificate:",
         )
         .next(shown(&node.address))
 }
@@ -55,7 +53,7 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
         first_end = Some(first_end.unwrap_or(ends).min(ends));
         let left = ends.saturating_sub(now);
         let own = format!(
-            "its certificate expires in {}; replace the files before then, and the node reloads them automatically",
+            "its certificate expires in {}; replace the certificate files before then. The node reloads them automatically",
             duration(left)
         );
         // What the node says names the file, and what to do.
@@ -72,7 +70,8 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
     }
     let is_refused = |node: &NodeView| node.report.as_ref().is_err_and(|why| is_about_certificates(why));
     if let (true, Some(ends)) = (findings.is_empty() && !evidence.view.nodes.iter().any(is_refused), first_end) {
-        let found = format!("all certificates are valid; the first expires in {}", duration(ends.saturating_sub(now)));
+        let found =
+            format!("all certificates are valid; the earliest expiry is in {}", duration(ends.saturating_sub(now)));
         findings.push(Finding::ok(CERTIFICATES, found));
     }
     findings
@@ -92,15 +91,15 @@ pub(super) fn access(evidence: &Evidence) -> Vec<Finding> {
             Finding::warning(ACCESS, found)
                 .of(nodes)
                 .expected("access control or TLS client certificates, unless the network is trusted")
-                .advice("turn on access control, which prints the admin's token, then create a token for each user:")
+                .advice("turn on access control, which prints the admin token, then create a token for each user:")
                 .next("d-engine access on"),
         ];
     }
     let how = match settings().next() {
         None => return Vec::new(),
-        Some((_, told)) if told.access_control => "clients need a token",
+        Some((_, told)) if told.access_control => "clients must present a token",
         Some((_, told)) if told.settings.tls_required && told.settings.client_certificates => {
-            "clients need a certificate"
+            "clients must present a certificate"
         }
         Some(_) => "the nodes listen on loopback addresses only",
     };

@@ -27,17 +27,23 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
     let (found, expected) = if let Some(why) = &inspection.snapshot_failure {
         (
             format!("the last snapshot on {name} failed: {why}"),
-            "a snapshot whenever the log reaches its threshold".to_owned(),
+            "a snapshot whenever the log reaches the snapshot threshold".to_owned(),
         )
     } else if since > inspection.settings.snapshot_entries.saturating_mul(2) {
         let every = inspection.settings.snapshot_entries;
         (
-            format!("{name} has not taken a snapshot for {since} entries"),
+            format!("{name} has applied {since} entries since its last snapshot"),
             format!("a snapshot every {every} entries (snapshot.entries)"),
         )
     } else if log > usual.saturating_mul(LONG) {
         let found = format!("the log of {name} has grown to {}", bytes(log));
-        (found, format!("about {}; the rest may be retained for a member that is down or far behind", bytes(usual)))
+        (
+            found,
+            format!(
+                "about {}; older entries may have been retained for a member that is down or far behind",
+                bytes(usual)
+            ),
+        )
     } else {
         return None;
     };
@@ -45,7 +51,10 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
         Finding::warning(CHECK, found)
             .of([node.node])
             .expected(expected)
-            .advice("without snapshots, the log grows until the disk is full. To take one now, or see why it fails:")
+            .advice(
+                "without snapshots, the log grows until the disk is full. To take a snapshot now, or to see why \
+                snapshots fail:",
+            )
             .next(format!("d-engine snapshot make --endpoints {}", address_of(node))),
     )
 }

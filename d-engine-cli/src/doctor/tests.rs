@@ -119,7 +119,7 @@ fn two_members_that_do_not_reach_each_other_are_named() {
     );
     let mut nodes = healthy();
     nodes[1].1.as_mut().unwrap().inspection.peers[1].round_trip_micros = Some(150_000);
-    only(&evidence(nodes, &[]), Verdict::Warning, "connections", "the round trip from node 2 to node 3 takes 150 ms");
+    only(&evidence(nodes, &[]), Verdict::Warning, "connections", "the round-trip time from node 2 to node 3 is 150 ms");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn an_even_number_of_voters_leads_to_the_learner_that_could_vote() {
         report.status.members[2].kind = "learner".to_owned();
     }
     let evidence = evidence(nodes, &[]);
-    only(&evidence, Verdict::Warning, "quorum", "2 voters tolerate no more failures than 1");
+    only(&evidence, Verdict::Warning, "quorum", "2 voters provide no more fault tolerance than 1");
     let findings = judge(&evidence);
     let quorum = findings.iter().find(|finding| finding.check == "quorum").unwrap();
     assert_eq!(quorum.next.as_deref(), Some("d-engine member promote 3"));
@@ -159,7 +159,7 @@ fn a_node_that_does_not_catch_up_is_named_and_one_a_moment_behind_is_not() {
         "node 3 is 40 entries and more than 400 ms behind the leader",
     );
     nodes[2].0.status.receiving = Some(TransferProgress { done: 1, total: 4 });
-    only(&evidence(nodes, &[]), Verdict::Warning, "replication", "from a snapshot: 25 % received");
+    only(&evidence(nodes, &[]), Verdict::Warning, "replication", "from a snapshot: 25% received");
 }
 
 #[test]
@@ -202,7 +202,12 @@ fn a_log_that_no_snapshot_shortens_is_named() {
         report.status.snapshot = Some(4_500_000);
     }
     nodes[1].0.status.snapshot = None;
-    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "node 2 has not taken a snapshot for 5000000 entries");
+    only(
+        &evidence(nodes, &[]),
+        Verdict::Warning,
+        "snapshots",
+        "node 2 has applied 5000000 entries since its last snapshot",
+    );
 }
 
 #[test]

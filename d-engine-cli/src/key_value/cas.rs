@@ -24,7 +24,7 @@ pub(crate) struct Cas {
     /// Value that the key must currently have, or - for standard input
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     expect: Option<OsString>,
-    /// Requires that the key does not exist
+    /// Succeeds only if the key does not exist
     #[arg(long)]
     absent: bool,
     /// Deletes the key instead of setting it

@@ -12,6 +12,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::Spelling;
 use crate::common::output::Format;
+use crate::common::text::counted;
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
@@ -65,7 +66,7 @@ async fn delete_range(range: d_engine_net::Delete, client: &ClientArguments) -> 
         return Ok(removed);
     }
     let json = json!({ "deleted": deleted, "prev": records_json(prev, false), "revision": revision, "index": index });
-    client.output.print(format_args!("deleted {deleted}, revision {revision}"), deleted, json);
+    client.output.print(format_args!("deleted {}, revision {revision}", counted(*deleted, "key")), deleted, json);
     if client.output == Format::Table && !prev.is_empty() {
         print_records(prev, false);
     }

@@ -25,7 +25,7 @@ pub(crate) enum History {
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Discards all past revisions and stops keeping new ones
+    /// Turns history off and discards all past revisions
     Off(ClientArguments),
 }
 

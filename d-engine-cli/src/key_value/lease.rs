@@ -13,7 +13,7 @@ use crate::common::input::ttl;
 use crate::common::output::{Format, json_keys, print, print_error};
 use crate::common::signals::until_ctrl_c;
 use crate::common::streams;
-use crate::common::text::readable;
+use crate::common::text::{counted, readable};
 
 /// Between two attempts to reach a node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -27,7 +27,7 @@ pub(crate) enum Lease {
         /// Time to live (TTL) in seconds; the lease expires unless it is renewed within this time
         #[arg(value_name = "SECONDS", value_parser = ttl)]
         ttl: Duration,
-        /// Id for the lease; assigned automatically by default
+        /// ID for the lease; assigned automatically by default
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
         #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) enum Lease {
     Revoke(OfLease),
     /// Renews a lease for its full TTL
     KeepAlive {
-        /// Keeps renewing until Ctrl-C, or until the lease expires or is revoked
+        /// Keeps renewing the lease until Ctrl-C, or until it expires or is revoked
         #[arg(long)]
         forever: bool,
         #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) enum Lease {
 
 #[derive(Debug, Args)]
 pub(crate) struct OfLease {
-    /// Id of the lease
+    /// ID of the lease
     id: u64,
     #[command(flatten)]
     client: ClientArguments,
@@ -77,7 +77,11 @@ pub(crate) async fn lease(command: Lease) -> Result<(), Failure> {
             let revoked = client.connect()?.lease_revoke(id).await.map_err(failed)?;
             let (keys, revision) = (revoked.keys, revoked.revision);
             let json = json!({ "keys": keys, "revision": revision, "index": revoked.index });
-            client.output.print(format_args!("revoked, {keys} keys deleted, revision {revision}"), keys, json);
+            client.output.print(
+                format_args!("revoked lease {id} and deleted {}, revision {revision}", counted(keys, "key")),
+                keys,
+                json,
+            );
             Ok(())
         }
         Lease::KeepAlive { lease, forever } => until_ctrl_c(keep_alive(lease, forever)).await,
@@ -134,7 +138,11 @@ async fn time_to_live(OfLease { id, client }: OfLease, keys: bool) -> Result<(),
         "id": lease.id, "ttl_ms": lease.ttl_ms, "remaining_ms": lease.remaining_ms, "renewals": renewals,
         "key_count": count, "keys": json_keys(&lease.keys), "revision": found.revision, "index": found.index,
     });
-    let people = format_args!("{left} s of {whole} s left, {count} keys, renewed {renewals} times");
+    let people = format!(
+        "{left} s of {whole} s remaining, {} attached, renewed {}",
+        counted(count, "key"),
+        counted(renewals, "time")
+    );
     client.output.print(people, left, json);
     match client.output {
         Format::Table => lease.keys.iter().for_each(|key| print(format_args!("  {}", readable(key)))),

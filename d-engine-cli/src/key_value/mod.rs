@@ -37,13 +37,13 @@ pub(crate) enum KeyValue {
     Cas(cas::Cas),
     /// Lists keys in order
     Range(range::RangeArguments),
-    /// Runs a transaction: one list of operations if all comparisons are true, another if not
+    /// Runs a transaction, which executes one of two lists of operations depending on a set of comparisons
     Txn(txn::TxnArguments),
     /// Prints changes as they happen, or runs a command for each change
     Watch(watch::WatchArguments),
     /// Exports keys and values as JSON lines or in Consul's format
     Export(transfer::export::Export),
-    /// Imports keys from a file written by `export` or Consul, or from etcd
+    /// Imports keys from etcd, or from a file written by `export` or by Consul
     Import(transfer::import::Import),
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Put {
     /// Deletes the key after this many seconds, by attaching it to a new lease
     #[arg(long, value_name = "SECONDS", value_parser = ttl, conflicts_with = "keep_lease")]
     ttl: Option<Duration>,
-    /// Keeps the key attached to its current lease; by default a put detaches it
+    /// Keeps the key attached to its current lease; by default, a put detaches the key from its lease
     #[arg(long)]
     keep_lease: bool,
     /// Prints the previous value

@@ -118,7 +118,8 @@ impl Listing {
             let at = at.map(|revision| format!(" --revision {revision}")).unwrap_or_default();
             let next = format!("{}{flags}{limit}{at}{}", command_for(&keys), freshness.flag());
             let next = client.with_endpoints(next);
-            print_error(format_args!("showing the first {} keys; for the next page, run: {next}", records.len()));
+            let first = if records.len() == 1 { "key".to_owned() } else { format!("{} keys", records.len()) };
+            print_error(format_args!("showing the first {first}; for the next page, run: {next}"));
         }
         Ok(records.len() as u64)
     }

@@ -74,7 +74,7 @@ impl Description {
         };
         let parsed: Option<Self> = serde_json::from_str(&text).ok();
         let described = parsed.filter(|description| !description.nodes.is_empty());
-        described.map(Some).ok_or_else(|| format!("{} does not describe a cluster", path.display()))
+        described.map(Some).ok_or_else(|| format!("{} is not a valid cluster description", path.display()))
     }
 
     fn write(&self, directory: &Path) -> io::Result<()> {
@@ -279,6 +279,6 @@ mod tests {
         description.write(directory.path()).unwrap();
         assert_eq!(Description::read(directory.path()).unwrap(), Some(description));
         fs::write(directory.path().join(DESCRIPTION), "{}").unwrap();
-        assert!(Description::read(directory.path()).unwrap_err().contains("does not describe a cluster"));
+        assert!(Description::read(directory.path()).unwrap_err().contains("is not a valid cluster description"));
     }
 }

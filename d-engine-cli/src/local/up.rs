@@ -17,6 +17,7 @@ use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{print, print_error};
 use crate::common::signals::interrupted;
 use crate::common::streams;
+use crate::common::text::counted;
 
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_PORT: u16 = 9081;
@@ -35,13 +36,13 @@ pub(crate) struct Up {
     /// Storage engine for a new cluster; `file` by default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
-    /// Port of the first node in a new cluster, 9081 by default; the other nodes use consecutive ports
+    /// Port of the first node in a new cluster (9081 by default); the other nodes use consecutive ports
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: Option<u16>,
     /// Uses TLS for all connections and requires client certificates, which are generated in the data directory
     #[arg(long)]
     tls: bool,
-    /// Also serves the etcd v3 API, on consecutive ports starting at this one (2379 by default)
+    /// Also serves the etcd v3 API, on consecutive ports starting at this port (2379 by default)
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "2379")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_000))]
     etcd: Option<u16>,
@@ -49,7 +50,9 @@ pub(crate) struct Up {
 
 pub(crate) async fn up(arguments: Up) -> Result<(), Failure> {
     // The nodes run on when the reader of the output closes the pipe.
-    streams::never_wait(|lines| format!("{lines} lines were dropped because the output was not read fast enough\n"));
+    streams::never_wait(|lines| {
+        format!("dropped {} because the output was not read fast enough\n", counted(lines, "line"))
+    });
     let (description, is_new) = arguments.description()?;
     available(description.engine)?;
     let data = arguments.data.display();
@@ -99,7 +102,7 @@ impl Up {
         let first = found.nodes.values().next().map_or("", String::as_str);
         let (count, engine) = (found.nodes.len(), found.engine);
         let other = if self.nodes.is_some_and(|nodes| usize::from(nodes) != count) {
-            format!("{count} nodes")
+            nodes(count)
         } else if self.engine.is_some_and(|wanted| wanted != engine) {
             format!("the {engine} engine")
         } else if self.port.is_some_and(|port| !first.ends_with(&format!(":{port}"))) {

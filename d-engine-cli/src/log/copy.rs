@@ -90,7 +90,7 @@ async fn read_all<L: LogStore>(log: &L) -> Result<(), Error> {
     while next <= last {
         let entries = log.get_entries(next..=last.min(next + CHUNK - 1)).await?;
         if entries.is_empty() {
-            let place = format!("the log's last index is {last}, but entry {next} is missing");
+            let place = format!("the last log index is {last}, but entry {next} is missing");
             return Err(Error::Corrupt { place, indexes: Some(next..=last) });
         }
         next += entries.len() as u64;

@@ -21,7 +21,7 @@ use view::View;
 pub(crate) enum Log {
     /// Shows segments, index ranges, terms, the purge boundary, the hard state and any corruption
     Inspect(Target),
-    /// Reads and verifies every entry; exits with 1 if anything is corrupt
+    /// Reads and verifies every entry; exits with code 1 if corruption is found
     Check(Target),
 }
 
@@ -60,8 +60,8 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
 fn damage(view: &View) -> Option<String> {
     let first = view.damage.first()?;
     let places = match view.damage.len() {
-        1 => "in one place".to_owned(),
-        places => format!("in {} places, starting with", thousands(places as u64)),
+        1 => "in 1 location".to_owned(),
+        places => format!("in {} locations, starting with", thousands(places as u64)),
     };
     Some(format!("{} is corrupt {places}: {first}", view.dir.display()))
 }
@@ -76,7 +76,7 @@ async fn read(target: &Target) -> Result<View, Failure> {
     available(engine)?;
     View::read(engine, &dir).await.map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
-            "{} is in use by a running node, whose incomplete writes would look like corruption; stop the node, or \
+            "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node, or \
              inspect a copy",
             dir.display()
         ))

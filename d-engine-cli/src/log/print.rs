@@ -17,20 +17,20 @@ pub(super) fn view(view: &View, format: Format) {
     if format == Format::Json {
         return print(as_json(view));
     }
-    let facts = facts(view);
-    let segments: Vec<Vec<String>> = view.segments.iter().map(row).collect();
     let damage: Vec<String> = view.damage.iter().map(ToString::to_string).collect();
     if format == Format::Plain {
-        facts.iter().for_each(|(name, fact)| print(format!("{name}\t{fact}")));
-        segments.iter().for_each(|segment| print(format!("segment\t{}", segment.join("\t"))));
+        plain_facts(view).iter().for_each(|(name, fact)| print(format!("{name}\t{fact}")));
+        view.segments.iter().for_each(|segment| print(format!("segment\t{}", row(segment, format).join("\t"))));
         damage.iter().for_each(|place| print(format!("damage\t{place}")));
         return;
     }
-    let facts: Vec<Vec<String>> = facts.into_iter().map(|(name, fact)| vec![name.to_owned(), fact]).collect();
+    let facts: Vec<Vec<String>> =
+        table_facts(view).into_iter().map(|(name, fact)| vec![name.to_owned(), fact]).collect();
     print_table(&[&view.engine.to_uppercase(), &view.dir.display().to_string()], &facts);
+    let segments: Vec<Vec<String>> = view.segments.iter().map(|segment| row(segment, format)).collect();
     if !segments.is_empty() {
         print("");
-        print_table(&["SEGMENT", "PART", "BYTES", "BASE", "ENTRIES", "END", "SYNCED", "TERMS"], &segments);
+        print_table(&["SEGMENT", "STATE", "BYTES", "BASE", "ENTRIES", "END", "SYNCED", "TERMS"], &segments);
     }
     if !damage.is_empty() {
         print("");
@@ -58,15 +58,51 @@ pub(super) fn check(view: &View, format: Format) {
             if let (true, Some(log)) = (view.damage.is_empty(), &view.log) {
                 print(format!("no corruption found; {}", extent(log)));
             } else if view.damage.is_empty() {
-                print("the log has never been written to");
+                print("the log has not been initialized");
             }
             view.damage.iter().for_each(print);
         }
     }
 }
 
-/// Names and values, in the order of printing.
-fn facts(view: &View) -> Vec<(&'static str, String)> {
+/// The rows of the table format.
+fn table_facts(view: &View) -> Vec<(&'static str, String)> {
+    let state = view.hard_state.as_ref().map(|state| match state.voted_for {
+        Some(_) => hard_state(state),
+        None => format!("term {}, no vote cast", state.term),
+    });
+    let mut facts = vec![("hard state", state.unwrap_or_else(|| "none".to_owned()))];
+    if let Some(identity) = view.hard_state.and_then(|state| state.identity) {
+        let formed = if identity.formed { "bootstrapped" } else { "not bootstrapped yet" };
+        facts.push(("node", format!("{} in cluster {:032x} ({formed})", identity.node, identity.cluster)));
+        facts.push(("incarnation", format!("{:032x}", identity.incarnation)));
+    }
+    match &view.log {
+        None => facts.push(("log", "missing or unreadable".to_owned())),
+        Some(log) => {
+            facts.push(("log", extent(log)));
+            facts.push(("purge boundary", format!("index {}, term {}", log.purged.index, log.purged.term)));
+            facts.push(("terms", runs(&log.runs, Format::Table)));
+            for (index, membership) in &log.memberships {
+                let members: Vec<String> = membership
+                    .members
+                    .iter()
+                    .map(|member| format!("{}={} ({})", member.node, member.address, member.kind))
+                    .collect();
+                facts.push(("membership", format!("at index {index}: {}", members.join(", "))));
+            }
+        }
+    }
+    if let Some(state) = &view.state {
+        facts.push(("log UUID", format!("{:032x}", state.uuid)));
+        facts.push(("first segment", state.first_segment.to_string()));
+        facts.push(("synced up to", format!("segment {}, offset {}", state.synced.0, state.synced.1)));
+    }
+    facts
+}
+
+/// The rows of the plain format. Scripts may match these labels and values, so they must not change.
+fn plain_facts(view: &View) -> Vec<(&'static str, String)> {
     let mut facts = vec![("hard state", view.hard_state.as_ref().map_or("none".to_owned(), hard_state))];
     if let Some(identity) = view.hard_state.and_then(|state| state.identity) {
         let formed = if identity.formed { "formed" } else { "not formed yet" };
@@ -76,14 +112,18 @@ fn facts(view: &View) -> Vec<(&'static str, String)> {
     match &view.log {
         None => facts.push(("log", "none that could be opened".to_owned())),
         Some(log) => {
-            facts.push(("log", extent(log)));
+            facts.push(("log", plain_extent(log)));
             facts.push(("purged", log.purged.to_string()));
-            facts.push(("terms", runs(&log.runs)));
+            facts.push(("terms", runs(&log.runs, Format::Plain)));
             for (index, membership) in &log.memberships {
                 let members: Vec<String> = membership
                     .members
                     .iter()
-                    .map(|member| format!("{}={} {:?}", member.node, member.address, member.kind))
+                    .map(|member| {
+                        let mut kind = member.kind.to_string();
+                        kind[..1].make_ascii_uppercase();
+                        format!("{}={} {kind}", member.node, member.address)
+                    })
                     .collect();
                 facts.push(("membership", format!("at {index}: {}", members.join(", "))));
             }
@@ -107,6 +147,20 @@ fn range(log: &LogSummary) -> String {
 }
 
 fn extent(log: &LogSummary) -> String {
+    let LogId { term, index: last } = log.last;
+    match last - log.purged.index {
+        0 if last == 0 => "no entries".to_owned(),
+        0 => format!("no entries after index {last}"),
+        1 => format!("1 entry at index {last}, in term {term}"),
+        count => format!(
+            "{} entries from index {} to index {last}, ending in term {term}",
+            thousands(count),
+            log.purged.index + 1
+        ),
+    }
+}
+
+fn plain_extent(log: &LogSummary) -> String {
     if log.last == log.purged {
         return format!("no entries behind {}", log.purged);
     }
@@ -114,11 +168,12 @@ fn extent(log: &LogSummary) -> String {
     format!("{count} entries, {}, the last {}", range(log), log.last)
 }
 
-fn runs(runs: &[LogId]) -> String {
+fn runs(runs: &[LogId], format: Format) -> String {
+    let (from, noun) = if format == Format::Plain { ("from", "runs") } else { ("from index", "terms in total") };
     let mut shown: Vec<String> =
-        runs.iter().take(RUNS_SHOWN).map(|run| format!("{} from {}", run.term, run.index)).collect();
+        runs.iter().take(RUNS_SHOWN).map(|run| format!("{} {from} {}", run.term, run.index)).collect();
     if runs.len() > RUNS_SHOWN {
-        shown.push(format!("… {} runs", runs.len()));
+        shown.push(format!("… {} {noun}", runs.len()));
     }
     if shown.is_empty() { "-".to_owned() } else { shown.join(", ") }
 }
@@ -133,7 +188,7 @@ fn part(segment: &SegmentView) -> &'static str {
     }
 }
 
-fn row(segment: &SegmentView) -> Vec<String> {
+fn row(segment: &SegmentView, format: Format) -> Vec<String> {
     let number = |number: Option<u64>| number.map_or("?".to_owned(), |number| number.to_string());
     let entries = segment.entries.as_ref().map_or("-".to_owned(), |all| format!("{}..={}", all.start(), all.end()));
     vec![
@@ -144,7 +199,7 @@ fn row(segment: &SegmentView) -> Vec<String> {
         entries,
         number(segment.end),
         number(segment.synced),
-        runs(&segment.runs),
+        runs(&segment.runs, format),
     ]
 }
 

@@ -38,5 +38,5 @@ fn plan(config: &NodeConfig) -> String {
         None => format!("in {}, a new directory ({engine})", dir.display()),
     };
     let tls = config.tls.effective_mode();
-    format!("data {data}, address {}, TLS {tls}", config.node.listen.as_deref().unwrap_or_default())
+    format!("data {data}, listen address {}, TLS {tls}", config.node.listen.as_deref().unwrap_or_default())
 }

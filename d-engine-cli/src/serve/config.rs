@@ -18,8 +18,8 @@ use crate::common::output::{Format, print_error};
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "The configuration file is TOML: node.id is `id = 1` in the `[node]` section. Its environment variable is \
-        D_ENGINE__NODE__ID."
+    after_help = "The configuration file is in TOML format. For example, to set node.id, write `id = 1` in the `[node]` \
+        section, or set the environment variable D_ENGINE__NODE__ID."
 )]
 pub(crate) struct ConfigArguments {
     #[command(subcommand)]

@@ -80,7 +80,7 @@ impl Logged {
         if status.failure != self.failure {
             events.push(match &status.failure {
                 Some(failure) => {
-                    Event::Warning(format!("node {node} has a problem: {failure}{}", remedy(status, warnings)))
+                    Event::Warning(format!("node {node} is unhealthy: {failure}{}", remedy(status, warnings)))
                 }
                 None => Event::Info(format!("node {node} has recovered")),
             });
@@ -171,7 +171,7 @@ mod tests {
         let problem = failed("damaged data at x");
         assert_eq!(
             logged.check(&problem, &warnings),
-            [Event::Warning("node 1 has a problem: damaged data at x".into())]
+            [Event::Warning("node 1 is unhealthy: damaged data at x".into())]
         );
         assert_eq!(logged.check(&problem, &warnings), []);
         assert_eq!(logged.check(&status(), &warnings), [Event::Info("node 1 has recovered".into())]);

@@ -19,6 +19,7 @@ use tracing_subscriber::{EnvFilter, Layer as _, fmt};
 
 use crate::common::failure::Failure;
 use crate::common::streams::{self, Stream};
+use crate::common::text::counted;
 
 /// Target of messages for the operator. No module has this name.
 const OPERATOR: &str = "d-engine";
@@ -146,7 +147,7 @@ fn lost_as_json(lines: u64) -> String {
 }
 
 fn lost_text(lines: u64) -> String {
-    format!("dropped {lines} log lines because the output was not read fast enough")
+    format!("dropped {} because the output was not read fast enough", counted(lines, "log line"))
 }
 
 fn now() -> String {

@@ -117,7 +117,7 @@ pub(crate) struct Serve {
     /// Checks the configuration, certificates, data directory and listen address without starting the node
     #[arg(long)]
     check: bool,
-    /// Log filter, such as `info` or `d_engine=debug`; essential operator messages are always logged
+    /// Log filter, such as `info` or `d_engine=debug`; essential messages for operators are logged regardless of the filter
     #[arg(long, value_name = "FILTER", env = "RUST_LOG", default_value = "warn")]
     log: String,
     /// Writes log lines as JSON objects, on both standard output and standard error
@@ -165,7 +165,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
     let etcd_server = etcd::serve(etcd_port, &node)?;
     tokio::select! {
-        () = interrupted() => info(format_args!("node {id} is shutting down after a signal")),
+        () = interrupted() => info(format_args!("node {id} received a signal and is shutting down")),
         () = parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
         () = events::log_until_end(&node, &warnings) => {}
         () = warnings.if_join_has_no_effect(&node) => {}

@@ -99,8 +99,8 @@ async fn report_life(node: &Node, request_timeout: Duration) {
 fn in_words(status: &NodeStatus) -> String {
     let NodeStatus { node, term, .. } = status;
     match status.leader {
-        _ if status.failure.is_some() => format!("has a problem: {}", status.failure.as_deref().unwrap_or_default()),
-        Some(leader) if leader == *node => format!("leads in term {term}"),
+        _ if status.failure.is_some() => format!("unhealthy: {}", status.failure.as_deref().unwrap_or_default()),
+        Some(leader) if leader == *node => format!("leader in term {term}"),
         Some(leader) => format!("following node {leader} in term {term}"),
         None if !status.waiting_for.is_empty() => {
             let others: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
@@ -142,12 +142,12 @@ mod tests {
     fn the_state_is_one_plain_line() {
         let status = NodeStatus { node: 1, cluster: 7, term: 3, ..NodeStatus::default() };
         let said = |status: NodeStatus| in_words(&status);
-        assert_eq!(said(NodeStatus { leader: Some(1), ..status.clone() }), "leads in term 3");
+        assert_eq!(said(NodeStatus { leader: Some(1), ..status.clone() }), "leader in term 3");
         assert_eq!(said(NodeStatus { leader: Some(2), ..status.clone() }), "following node 2 in term 3");
         assert!(said(status.clone()).starts_with("no leader"));
         assert!(
             said(NodeStatus { waiting_for: vec![2, 3], ..status.clone() }).ends_with("bootstrap the cluster: 2, 3")
         );
-        assert_eq!(said(NodeStatus { failure: Some("x".into()), ..status }), "has a problem: x");
+        assert_eq!(said(NodeStatus { failure: Some("x".into()), ..status }), "unhealthy: x");
     }
 }

@@ -76,7 +76,7 @@ impl Warnings {
             let node = self.node;
             let own_id = match self.is_id_given {
                 true => "",
-                false => "; to join as a new node, start it with an unused id: --id N",
+                false => "; to join as a new node, start it with an unused ID: --id N",
             };
             format!(
                 "{own_id}; if node {node} has lost its data directory, add it back with: d-engine member replace \
@@ -94,8 +94,8 @@ impl Warnings {
             let ours = node.status().cluster;
             if theirs != ours {
                 warn(format_args!(
-                    "WARNING: --join has no effect: this data directory already belongs to cluster {ours:032x}, but \
-                     the node at {join} belongs to another cluster, {theirs:032x}. To join that cluster, start with \
+                    "WARNING: --join has no effect: this data directory already belongs to cluster {ours:032x}, but the \
+                     node at {join} belongs to another cluster ({theirs:032x}). To join that cluster, start with \
                      an empty data directory: d-engine serve --data EMPTY_DIR --id {} --listen {} --join {join}",
                     self.node,
                     self.address()
@@ -129,8 +129,8 @@ impl Warnings {
         let alone = self.peers.is_empty() && status.members.len() == 1;
         (alone && term <= FIRST_TERM_LED).then(|| {
             format!(
-                "note: node {} is bootstrapping a NEW cluster of one, {:032x}, because its data directory is empty \
-                 and --peers is not set; do not start a member of an existing cluster this way",
+                "note: node {} is bootstrapping a NEW cluster ({:032x}) with itself as the only member, because its \
+                 data directory is empty and --peers is not set; do not start a member of an existing cluster this way",
                 self.node, status.cluster
             )
         })
@@ -143,7 +143,7 @@ impl Warnings {
         let mut differences = Vec::new();
         for member in &status.members {
             match self.peers.iter().find(|(node, _)| *node == member.node) {
-                None => differences.push(format!("node {} is also a member", member.node)),
+                None => differences.push(format!("node {} is a member but is not listed", member.node)),
                 Some((_, address)) if *address != member.address => {
                     differences.push(format!("node {} is at {}, not {address}", member.node, member.address));
                 }
@@ -151,12 +151,12 @@ impl Warnings {
             }
         }
         let unknown = self.peers.iter().filter(|(node, _)| status.members.iter().all(|member| member.node != *node));
-        differences.extend(unknown.map(|(node, _)| format!("node {node} is not a member")));
+        differences.extend(unknown.map(|(node, _)| format!("node {node} is listed but is not a member")));
         (!differences.is_empty()).then(|| {
             let differences = differences.join(", ");
             format!(
-                "note: the cluster is already bootstrapped, so --peers does not change its membership, in which \
-                 {differences}. Where addresses differ, both are tried"
+                "note: the cluster is already bootstrapped, so --peers does not change its membership. Differences from \
+                 --peers: {differences}. If a node has two addresses, both are tried"
             )
         })
     }
@@ -172,8 +172,7 @@ impl Warnings {
         (!same && !known.is_empty()).then(|| {
             format!(
                 "note: the membership lists node {} at {known}, but the node is now at {own}. Other nodes switch to \
-                 the new address if they can reach it and cannot reach {known}; set --advertise {own} to make them \
-                 switch in any case",
+                 the new address if they can reach it and cannot reach {known}; to force the switch, set --advertise {own}",
                 self.node
             )
         })
@@ -238,7 +237,7 @@ mod tests {
         let config = config("10.0.0.1:9081");
         let warnings = Warnings::new(&config, true);
         let said = warnings.new_cluster(&status, FIRST_TERM_LED).unwrap();
-        assert!(said.contains("NEW cluster of one, 00000000000000000000000000000abc"), "{said}");
+        assert!(said.contains("NEW cluster (00000000000000000000000000000abc) with itself"), "{said}");
         assert!(warnings.new_cluster(&status, FIRST_TERM_LED + 1).is_none(), "a later start");
         assert!(warnings.new_cluster(&formed(&[(1, "a:1"), (2, "b:1")]), FIRST_TERM_LED).is_none());
         assert!(
@@ -253,7 +252,9 @@ mod tests {
         let said = Warnings::new(&config, true).after_start(&status);
         assert_eq!(said.len(), 1, "{said:?}");
         assert!(
-            said[0].contains("node 2 is at b:1, not b:2, node 3 is also a member, node 4 is not a member"),
+            said[0].contains(
+                "node 2 is at b:1, not b:2, node 3 is a member but is not listed, node 4 is listed but is not a member"
+            ),
             "{said:?}"
         );
     }

@@ -68,9 +68,7 @@ fn verdict(view: &ClusterView) -> [String; 2] {
     let why = match (view.leader(), view.summary()) {
         (Some(leader), Ok(_)) => {
             let (node, term, needed) = (leader.node, leader.term, view.quorum());
-            format!(
-                "node {node} leads in term {term}; {healthy} of {voters} voters are active, and a quorum needs {needed}"
-            )
+            format!("node {node} is the leader in term {term}; {healthy} of {voters} voters active, quorum is {needed}")
         }
         (_, Ok(why) | Err(why)) => why,
     };
@@ -78,7 +76,7 @@ fn verdict(view: &ClusterView) -> [String; 2] {
 }
 
 fn load(load: &ClusterLoad, past: &Past, width: usize) -> Vec<String> {
-    let rate = |rate: Option<f64>| rate.map_or_else(|| "-".to_owned(), |rate| format!("{} /s", rounded(rate)));
+    let rate = |rate: Option<f64>| rate.map_or_else(|| "-".to_owned(), |rate| format!("{}/s", rounded(rate)));
     let time = |micros: Option<u64>| micros.map_or_else(|| "-".to_owned(), duration);
     let commit = match load.commit_micros_p99 {
         Some(p99) => format!("p50 {}, p99 {}", time(load.commit_micros_p50), duration(p99)),
@@ -125,7 +123,7 @@ fn cells(node: &NodeView) -> Vec<String> {
         return vec![id, "unreachable".to_owned(), silent, "-".to_owned(), node.address.clone()];
     };
     let behind = match (node.behind, status.receiving) {
-        (_, Some(snapshot)) => format!("snapshot {} %", 100 * snapshot.done / snapshot.total.max(1)),
+        (_, Some(snapshot)) => format!("snapshot {}%", 100 * snapshot.done / snapshot.total.max(1)),
         _ if status.role == "leader" => "-".to_owned(),
         (Some(_), _) if node.is_in_step => "up to date".to_owned(),
         (Some(behind), _) => thousands(behind),
@@ -222,7 +220,7 @@ mod tests {
 d-engine  cluster 8f3a2b1c
 
 Cannot tolerate another failure
-Node 1 leads in term 5; 2 of 3 voters are active, and a quorum needs 2
+Node 1 is the leader in term 5; 2 of 3 voters active, quorum is 2
 
 Writes     -
 Reads      -

@@ -17,7 +17,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::{Exit, Failure, OrFail as _};
 use crate::common::input::{Spelling, input_as_file, open_file, quoted, seconds};
 use crate::common::output::{Format, print_error, progress_bar};
-use crate::common::text::thousands;
+use crate::common::text::{counted, thousands};
 
 const HELP: &str = "d-engine help import etcd";
 const OVERWRITE: &str = "d-engine import etcd --overwrite …";
@@ -37,7 +37,7 @@ Examples:
   d-engine import etcd --from http://127.0.0.1:2379
   d-engine import etcd --snapshot backup.db --prefix /service/
 
-All data is read and validated before the first key is written. Leases keep their ids and restart with their full TTL. Revisions,
+All data is read and validated before the first key is written. Leases keep their IDs and restart with their full TTL. Revisions,
 history, users and roles are not copied, so stop etcd's clients before the import and restart them afterwards. --endpoints and the
 --tls-* flags refer to the target cluster.")]
 pub(crate) struct Etcd {
@@ -50,8 +50,8 @@ pub(crate) struct Etcd {
     /// Imports only the keys with this prefix, and their leases
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Imports even if the target already has keys (under --prefix); keys that also exist in etcd are overwritten, and others are
-    /// kept
+    /// Imports even if the target already has keys (under --prefix); keys that also exist in etcd are overwritten, and all other
+    /// keys are kept
     #[arg(long)]
     overwrite: bool,
     /// Reads and validates the data without writing anything
@@ -178,9 +178,8 @@ async fn write(import: Import) -> Result<Summary, Failure> {
     let summary = import.summary();
     let bar = bar("writing", summary.keys);
     import.run(|keys| bar.set_position(keys)).await.map_err(|error| {
-        let (written, keys) = (thousands(bar.position()), thousands(summary.keys));
-        let failure =
-            Failure::new(format!("{error}. The import is incomplete: it stopped after {written} of {keys} keys"));
+        let (written, keys) = (thousands(bar.position()), counted(summary.keys, "key"));
+        let failure = Failure::new(format!("{error}. The import is incomplete: it stopped after {written} of {keys}"));
         // Other transactions were in flight, whatever became of the one that failed.
         Failure { exit: Exit::Unknown, ..failure.next(OVERWRITE) }
     })?;
@@ -220,10 +219,10 @@ fn notes(summary: Summary, has_hash: bool, is_kubernetes: bool) -> Vec<String> {
     let kubernetes =
         "Kubernetes resource versions are reset; restart the API servers, then every controller, scheduler and kubelet";
     let notes = [
-        (!has_hash, "the file has no hash, so corruption inside a key or a value cannot be detected"),
-        (expired_keys > 0, &format!("skipped {} keys whose leases have expired", thousands(expired_keys))),
-        (shortened_leases > 0, &format!("the TTL of {} leases was capped at ten years", thousands(shortened_leases))),
-        (true, "revisions, history, users and roles are not copied; restart clients that remember a revision"),
+        (!has_hash, "the snapshot has no integrity hash, so corruption inside a key or a value cannot be detected"),
+        (expired_keys > 0, &format!("skipped {} with an expired lease", counted(expired_keys, "key"))),
+        (shortened_leases > 0, &format!("the TTL of {} was capped at ten years", counted(shortened_leases, "lease"))),
+        (true, "revisions, history, users and roles are not copied; restart any clients that have cached a revision"),
         (is_kubernetes, kubernetes),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
@@ -240,9 +239,9 @@ fn report(summary: Summary, notes: &[String], dry_run: bool, format: Format) {
         "dry_run": dry_run,
         "notes": notes,
     });
-    let (keys, leases) = (thousands(summary.keys), thousands(summary.leases));
+    let (keys, leases) = (counted(summary.keys, "key"), counted(summary.leases, "lease"));
     let done = if dry_run { "can be imported" } else { "imported" };
-    let line = format!("{keys} keys and {leases} leases {done}, as of etcd revision {}", summary.source_revision);
+    let line = format!("{keys} and {leases} {done}, as of etcd revision {}", summary.source_revision);
     format.print(line, summary.keys, json);
     if format != Format::Json {
         notes.iter().for_each(|note| print_error(format_args!("note: {note}")));

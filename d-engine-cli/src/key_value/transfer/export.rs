@@ -16,7 +16,7 @@ use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::Spelling;
 use crate::common::output::print_error;
 use crate::common::streams;
-use crate::common::text::{shown, thousands};
+use crate::common::text::{counted, shown};
 use crate::key_value::Freshness;
 
 #[derive(Debug, Args)]
@@ -29,15 +29,15 @@ Examples:
 The output has one line per key: {\"key\":\"colour\",\"value\":\"blue\"}. Data that is not valid UTF-8 is base64-encoded in a field
 with the suffix _base64.
 
-Keys attached to a lease, such as locks and service registrations, are skipped because they belong to running processes. With --leased
-they are exported too, and become permanent keys when imported.
+Keys attached to a lease, such as locks and service registrations, are skipped because they belong to running processes. With
+--leased, they are exported too, and become permanent keys when imported.
 
 Keys are read page by page, so concurrent writes can make the export inconsistent. For a consistent export, pass --revision, which
 requires `d-engine history on`. `d-engine snapshot save` is always consistent and includes leases.")]
 pub(crate) struct Export {
     /// Exports only the keys with this prefix; all keys by default
     prefix: Option<OsString>,
-    /// Output file, which appears only once it is complete; standard output if omitted or -
+    /// Output file, created atomically when the export completes; if omitted or -, writes to standard output
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Writes the format that `consul kv import` reads
@@ -83,12 +83,12 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
     let Written { keys, left_out, revision, .. } = written;
     if left_out > 0 {
         print_error(format_args!(
-            "skipped {} keys that are attached to a lease; use --leased to include them",
-            thousands(left_out)
+            "skipped {} attached to a lease; use --leased to include such keys",
+            counted(left_out, "key")
         ));
     }
     let json = json!({ "keys": keys, "left_out": left_out, "revision": revision });
-    client.output.print(format_args!("{} keys, revision {revision}", thousands(keys)), keys, json);
+    client.output.print(format_args!("{} exported, revision {revision}", counted(keys, "key")), keys, json);
     Ok(())
 }
 
@@ -156,7 +156,7 @@ impl Written {
     fn written(&mut self, to: &mut impl Write, key: &Bytes, value: &Bytes) -> Result<bool, Failure> {
         let text = if self.consul {
             let object = consul_object(key, value).ok_or_else(|| {
-                let why = format!("the key {} is not valid UTF-8, which Consul requires", shown(key));
+                let why = format!("the key {} is not valid UTF-8, and Consul supports only UTF-8 keys", shown(key));
                 Failure::new(why).next("d-engine export")
             })?;
             object.map(|object| format!("{}\t{object}", if self.keys == 0 { "[\n" } else { ",\n" }))

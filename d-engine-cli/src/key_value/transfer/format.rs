@@ -96,7 +96,9 @@ fn described(name: &str, error: &serde_json::Error) -> String {
     let hint = match error.classify() {
         Category::Io => return format!("cannot read {name}: {text}"),
         Category::Eof => "; the file is truncated",
-        Category::Syntax if what.contains("unicode") => "; the file is not valid UTF-8, so save it as UTF-8",
+        Category::Syntax if what.contains("unicode") => {
+            "; the file is not valid UTF-8. Convert it to UTF-8 and try again"
+        }
         _ => "",
     };
     format!("{name}:{line}:{column}: {what}{hint}")
@@ -177,9 +179,9 @@ fn bytes(name: &str, text: Option<String>, base64: Option<String>, hex: Option<S
             .map_err(|error| format!("the {name} is not valid base64: {}", error.to_string().trim_end_matches('.'))),
         (None, None, Some(digits)) => from_hex(digits.as_bytes())
             .map(Bytes::from)
-            .ok_or_else(|| format!("{name}_hex is not an even number of hexadecimal digits")),
+            .ok_or_else(|| format!("invalid {name}_hex: expected an even number of hexadecimal digits")),
         (None, None, None) => Err(format!("the {name} is missing: expected \"{name}\" or \"{name}_base64\"")),
-        _ => Err(format!("the {name} is given twice")),
+        _ => Err(format!("the {name} is specified more than once")),
     }
 }
 
@@ -247,8 +249,8 @@ mod tests {
             (b"key,value", "2:1: expected value"),
             (b"\"text\"", "expected an object such as {\"key\":\"colour\",\"value\":\"blue\"}"),
             (b"{\"key\":\"b\",\"value_base64\":\"?\"}", "the value is not valid base64"),
-            (b"{\"key\":\"b\",\"key_hex\":\"61\",\"value\":\"\"}", "the key is given twice"),
-            (b"{\"key\":\"k\xe4se\",\"value\":\"\"}", "save it as UTF-8"),
+            (b"{\"key\":\"b\",\"key_hex\":\"61\",\"value\":\"\"}", "the key is specified more than once"),
+            (b"{\"key\":\"k\xe4se\",\"value\":\"\"}", "Convert it to UTF-8"),
             (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}]}", "etcdctl"),
         ];
         for (bad, expected) in cases {

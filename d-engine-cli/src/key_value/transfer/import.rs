@@ -21,7 +21,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
 use crate::common::input::{Spelling, input_as_file, open_file, quoted};
 use crate::common::output::progress_bar;
-use crate::common::text::{shown, thousands};
+use crate::common::text::{counted, shown};
 
 /// Keys that are set in one transaction, at most; the store allows no more.
 const KEYS_MAX: usize = 128;
@@ -36,15 +36,15 @@ Examples:
   d-engine import all.jsonl
   consul kv export config/ | d-engine import --strip-prefix config/ --prefix app/ -
 
-The input is the output of `d-engine export` or `consul kv export`. The whole file is validated before the first key is written. Each
-transaction writes up to 128 keys, so other clients can see a larger import while it is incomplete. Keys that are not in the file are
-left unchanged, and imported keys have no lease. The import is idempotent: if it is interrupted, run it again.")]
+The input is the output of `d-engine export` or `consul kv export`. The whole file is validated before the first key is written.
+Each transaction writes up to 128 keys, so a larger import is not atomic: other clients can see partial results. Keys that are not
+in the file are left unchanged, and imported keys have no lease. The import is idempotent: if it is interrupted, run it again.")]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub(crate) struct Import {
     #[cfg(feature = "etcd")]
     #[command(subcommand)]
     store: Option<super::etcd::Store>,
-    /// File to import; standard input if omitted or -
+    /// File to import; if omitted or -, reads standard input
     file: Option<PathBuf>,
     /// Adds this prefix to every key
     #[arg(long, value_name = "PREFIX")]
@@ -99,7 +99,7 @@ pub(crate) async fn import(arguments: Import) -> Result<(), Failure> {
     // A session that stays open is evicted one day.
     let _ = connection.close_session().await;
     let json = json!({ "keys": keys, "transactions": transactions, "revision": revision });
-    client.output.print(format_args!("{} keys imported, revision {revision}", thousands(keys)), keys, json);
+    client.output.print(format_args!("{} imported, revision {revision}", counted(keys, "key")), keys, json);
     Ok(())
 }
 
@@ -179,9 +179,9 @@ async fn write(
             let written = written.map_err(|error| Failure::new(format!("the import failed: {error}")))?;
             let (batch, revision) = written.map_err(|failure| {
                 let why = format!(
-                    "{}. {} keys were imported before the failure; fix the cause and run the import again",
+                    "{}. The import stopped after {}; fix the cause and run the import again",
                     failure.why,
-                    thousands(done)
+                    counted(done, "key")
                 );
                 Failure { why, ..failure }
             })?;

@@ -15,7 +15,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::read_text;
 use crate::common::output::{Format, print};
-use crate::common::text::shown;
+use crate::common::text::{counted, shown};
 
 const FORM: &str = r#"A transaction has up to three sections, in this order. A # starts a comment, except inside a word.
 
@@ -40,7 +40,7 @@ Keys and values are bare words or quoted strings. Text in 'single quotes' is lit
 #[derive(Debug, Args)]
 #[command(after_help = FORM)]
 pub(crate) struct TxnArguments {
-    /// File that contains the transaction; standard input if omitted or -
+    /// File that contains the transaction; if omitted or -, reads standard input
     file: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArguments,
@@ -124,14 +124,18 @@ fn print_for_people(result: &KvOpResult) {
             prev.iter().for_each(|record| print_record("previous: ", record));
         }
         KvOpResult::Deleted { deleted, prev } => {
-            print(format_args!("deleted {deleted}"));
+            print(format_args!("deleted {}", counted(*deleted, "key")));
             prev.iter().for_each(|record| print_record("previous: ", record));
         }
         KvOpResult::Range { records, more } => {
-            print(format_args!("found {}{}", records.len(), if *more { ", more available" } else { "" }));
+            print(format_args!(
+                "found {}{}",
+                counted(records.len() as u64, "key"),
+                if *more { ", more available" } else { "" }
+            ));
             records.iter().for_each(|record| print_record("", record));
         }
-        KvOpResult::Count { count } => print(format_args!("counted {count}")),
+        KvOpResult::Count { count } => print(format_args!("counted {}", counted(*count, "key"))),
         _ => {}
     }
 }

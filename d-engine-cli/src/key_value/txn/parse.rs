@@ -100,7 +100,11 @@ pub(super) fn parse(text: &str) -> Result<Txn, Wrong> {
     }
     let line = text.lines().count().saturating_sub(1);
     let end = text.lines().last().map_or(0, str::len);
-    Err(Wrong { line, columns: end..end, why: "the transaction does nothing: `then` has no operations".to_owned() })
+    Err(Wrong {
+        line,
+        columns: end..end,
+        why: "the transaction has no effect: the `then` section has no operations".to_owned(),
+    })
 }
 
 /// The words of one line that are still to be read.
@@ -188,7 +192,7 @@ impl Words {
         match self.next() {
             None => Ok(()),
             Some(word) => {
-                Err(self.wrong(word.columns, "unexpected extra word; quote keys and values that contain spaces"))
+                Err(self.wrong(word.columns, "unexpected extra argument; quote keys and values that contain spaces"))
             }
         }
     }
@@ -248,7 +252,7 @@ impl Words {
                 return Err(self.wrong(word.columns, "a put accepts only one of lease, ttl and keep-lease"));
             }
             put = match word.bare() {
-                "lease" => put.lease(self.number("the lease id")?),
+                "lease" => put.lease(self.number("the lease ID")?),
                 "ttl" => put.ttl(self.seconds()?),
                 "keep-lease" => put.keep_lease(),
                 "prev" => put.prev(),
@@ -323,7 +327,7 @@ fn quoted(line: usize, text: &str, start: usize) -> Result<Word, Wrong> {
                 }
                 other => {
                     let end = other.map_or(text.len(), |(place, c)| place + c.len_utf8());
-                    return Err(wrong(place..end, "unknown escape; expected \\n \\t \\r \\\\ \\\" or \\xNN"));
+                    return Err(wrong(place..end, "unknown escape sequence; expected \\n \\t \\r \\\\ \\\" or \\xNN"));
                 }
             },
             c => content.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
@@ -405,12 +409,12 @@ mod tests {
             ("then\nput a b c", "t:2:9: unknown put option"),
             ("then\nput a b lease 1 ttl 1", "one of lease, ttl and keep-lease"),
             ("then\nput a b ttl soon", "the TTL must be"),
-            ("then\nget a b", "t:2:7: unexpected extra word"),
+            ("then\nget a b", "t:2:7: unexpected extra argument"),
             ("then\nput a \"b\"c", "expected a space"),
             ("put a b", "t:1:1: a transaction must start with"),
             ("else\nget a\nthen\nput a b", "t:3:1: the sections"),
-            ("if\nexists a", "t:2:9: the transaction does nothing"),
-            ("", "t:1:1: the transaction does nothing"),
+            ("if\nexists a", "t:2:9: the transaction has no effect"),
+            ("", "t:1:1: the transaction has no effect"),
             ("if\nlike a b", "t:2:1: a comparison must start with"),
             ("then\nset a b", "t:2:1: an operation must start with"),
             ("if\nversion a > many\n", "must be a whole number"),

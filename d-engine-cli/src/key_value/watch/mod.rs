@@ -29,8 +29,8 @@ Examples:
   d-engine watch --prefix user/
   d-engine watch --prefix config/ -- ./reload.sh       # runs the script for each change
 
-The command runs for one change at a time, in order. Changes are queued by this process, so a slow command misses none. The command
-receives the new value on standard input, which is empty if the key was deleted. Its environment contains:
+The command runs once per change, sequentially and in order. Changes are queued locally, so a slow command does not miss any. The
+command receives the new value on standard input, which is empty if the key was deleted. Its environment contains:
   D_ENGINE_WATCH_TYPE       put or delete
   D_ENGINE_WATCH_KEY        the key
   D_ENGINE_WATCH_VALUE      the new value, unless it is too long for an environment variable
@@ -43,7 +43,7 @@ pub(crate) struct WatchArguments {
     /// Watches every key that starts with KEY
     #[arg(long, requires = "key")]
     prefix: bool,
-    /// Starts at this revision, if it has not been compacted; by default starts with the next change
+    /// Revision to start from, which must not have been compacted; by default, the watch starts with the next change
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
     /// Includes the previous value in each change
@@ -59,7 +59,7 @@ pub(crate) struct WatchArguments {
     spelling: Spelling,
     #[command(flatten)]
     client: ClientArguments,
-    /// Command to run for each change instead of printing it, with its arguments
+    /// Command and arguments to run for each change; if omitted, changes are printed
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -79,7 +79,8 @@ pub(crate) async fn watch(arguments: WatchArguments) -> Result<(), Failure> {
 /// The time is over, with fewer changes than the limit.
 fn timed_out(timeout: Duration, limit: Option<u64>) -> Result<(), Failure> {
     let Some(limit) = limit else { return Ok(()) };
-    let why = format!("received fewer than {limit} changes within {} s", timeout.as_secs_f64());
+    let received = if limit == 1 { "no changes".to_owned() } else { format!("fewer than {limit} changes") };
+    let why = format!("received {received} within {} s", timeout.as_secs_f64());
     Err(Failure::new(why).next("d-engine watch, with a longer --timeout or without one"))
 }
 

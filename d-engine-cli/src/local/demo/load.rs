@@ -183,7 +183,7 @@ impl Found {
         };
         let Some(version) = version else {
             self.wrong += 1;
-            self.examples.push(format!("{} holds a value that was never written to it", name(key.number)));
+            self.examples.push(format!("{} has a value that was never written to it", name(key.number)));
             return;
         };
         if version == key.acked || Some(version) == key.unknown {
@@ -276,7 +276,7 @@ impl Writer {
         let started = Instant::now();
         while key.unknown.is_none() && self.try_write(key).await? == Outcome::Refused {
             if started.elapsed() > DEADLINE {
-                return Err(format!("a write kept failing for {} s", DEADLINE.as_secs()));
+                return Err(format!("a write still failed after {} s of retries", DEADLINE.as_secs()));
             }
             sleep(PAUSE).await;
         }
@@ -308,7 +308,7 @@ async fn read(client: &Client, number: u32) -> Result<Option<Bytes>, String> {
             Ok(got) => return Ok(got.value),
             Err(error @ ClientError::Rejected { .. }) => return Err(format!("a read was rejected: {error}")),
             Err(error) if started.elapsed() > DEADLINE => {
-                return Err(format!("a read kept failing for {} s: {error}", DEADLINE.as_secs()));
+                return Err(format!("a read still failed after {} s of retries: {error}", DEADLINE.as_secs()));
             }
             Err(_) => sleep(PAUSE).await,
         }

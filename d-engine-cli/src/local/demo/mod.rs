@@ -105,7 +105,9 @@ pub(crate) async fn demo(arguments: Demo) -> Result<(), Failure> {
         report.print_table()
     }
     if cfg!(debug_assertions) {
-        print_error("This is a debug build. For release figures, run: cargo run --release -p d-engine-cli -- demo");
+        print_error(
+            "This is a debug build. To measure a release build, run: cargo run --release -p d-engine-cli -- demo",
+        );
     }
     let written = arguments.report.as_ref().map_or(Ok(()), |path| report.write_page(path));
     if let Some(kept) = &report.kept {
@@ -229,7 +231,7 @@ impl Run<'_> {
         let watched = watches.end(&self.client).await?;
         let (received, wrong) = (thousands(watched.received), thousands(watched.wrong));
         print_error(format_args!(
-            "{NODES} watches received {received} changes each; {wrong} were missing, duplicated or out of order"
+            "{NODES} watches received {received} changes each; missing, duplicated or out of order: {wrong}"
         ));
         self.report.watched_events = Some(watched.received);
         self.report.wrong_events = watched.wrong;
@@ -249,9 +251,9 @@ impl Run<'_> {
                 let is_equal = digests.iter().all(|digest| digest.digest == digests[0].digest);
                 (self.report.caught_up_ms, self.report.digests_equal) = (Some(took), is_equal);
                 print_error(format_args!(
-                    "node {killed} restarted and caught up in {took} ms; the states of all nodes at entry {} are {}",
+                    "node {killed} restarted and caught up in {took} ms; at entry {}, the state is {}",
                     applied[0],
-                    if is_equal { "equal" } else { "DIFFERENT" }
+                    if is_equal { "identical on all nodes" } else { "DIFFERENT between nodes" }
                 ));
                 return Ok(());
             }

@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use crate::common::output::{print, print_table, write_report};
-use crate::common::text::thousands;
+use crate::common::text::{counted, thousands};
 use crate::local::cluster::LocalCluster;
 
 /// Everything that was measured and checked so far; in JSON, the fields have these names.
@@ -77,16 +77,16 @@ impl Report {
     pub(super) fn reasons(&self) -> String {
         let mut reasons: Vec<String> = self.failure.iter().cloned().collect();
         if self.lost_writes > 0 {
-            reasons.push(format!("{} acknowledged writes were lost", self.lost_writes));
+            reasons.push(format!("lost acknowledged writes: {}", self.lost_writes));
         }
         if self.wrong_reads > 0 {
-            reasons.push(format!("{} reads returned a wrong value", self.wrong_reads));
+            reasons.push(format!("reads that returned an incorrect value: {}", self.wrong_reads));
         }
         if self.not_linearizable > 0 {
-            reasons.push(format!("the history is not linearizable: {} violations", self.not_linearizable));
+            reasons.push(format!("the history is not linearizable: {}", counted(self.not_linearizable, "violation")));
         }
         if self.wrong_events > 0 {
-            reasons.push(format!("{} watch events were missing, duplicated or out of order", self.wrong_events));
+            reasons.push(format!("missing, duplicated or out-of-order watch events: {}", self.wrong_events));
         }
         if !self.digests_equal && self.failure.is_none() {
             reasons.push("the nodes have different states".to_owned());
@@ -129,7 +129,7 @@ impl Report {
             ("nodes", format!("{} processes, {} storage, fsync before every acknowledgement", self.nodes, self.engine)),
             ("acknowledged writes", thousands(self.acked_writes)),
             ("lost writes", thousands(self.lost_writes)),
-            ("wrong reads", thousands(self.wrong_reads)),
+            ("incorrect reads", thousands(self.wrong_reads)),
             ("writes with unknown outcome", thousands(self.unknown_writes)),
             ("write throughput", format!("{} requests/s", thousands(self.writes_per_s))),
             (
@@ -143,7 +143,10 @@ impl Report {
             ("catch-up: restart of the killed node", millis(self.caught_up_ms)),
             ("watches during the failover", self.watches()),
             ("concurrent clients on the same keys", self.linearizability()),
-            ("states of the three nodes", if self.digests_equal { "equal" } else { "NOT VERIFIED EQUAL" }.to_owned()),
+            (
+                "state on all three nodes",
+                if self.digests_equal { "identical" } else { "DIFFERENT OR NOT CHECKED" }.to_owned(),
+            ),
             ("idle CPU per node", self.idle_cpu()),
             ("memory per node", self.rss()),
             ("result", if self.ok() { "all checks passed" } else { "FAILED" }.to_owned()),
@@ -167,12 +170,12 @@ impl Report {
             Some(received) if self.wrong_events == 0 => {
                 format!("one per node, {} changes, each delivered once and in order", thousands(received))
             }
-            Some(_) => format!("{} WRONG EVENTS", thousands(self.wrong_events)),
+            Some(_) => format!("FAILED: {}", counted(self.wrong_events, "incorrect event")),
         }
     }
 
     pub(super) fn idle_cpu(&self) -> String {
-        let shown: Vec<String> = self.idle_cpu_percent.iter().map(|percent| format!("{percent:.1} %")).collect();
+        let shown: Vec<String> = self.idle_cpu_percent.iter().map(|percent| format!("{percent:.1}%")).collect();
         if shown.is_empty() { "-".to_owned() } else { shown.join(", ") }
     }
 
@@ -217,7 +220,7 @@ impl Kept {
             "  d-engine put colour blue && d-engine get colour".to_owned(),
             "to stop it:".to_owned(),
             format!("  kill {}", pids.join(" ")),
-            "after that, to restart it or to delete its data:".to_owned(),
+            "once it has stopped, to restart it or delete its data:".to_owned(),
             format!("  d-engine up --data {}{}", self.directory, self.tls),
             format!("  rm -r {}", self.directory),
         ]);

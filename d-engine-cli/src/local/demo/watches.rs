@@ -104,9 +104,12 @@ impl Received {
         self.received += 1;
         if at != *before + 1 {
             // A repeated revision is one wrong change, a gap one for each missing revision.
-            self.miss(at.saturating_sub(*before + 1).max(1), format!("a watch received revision {at} after {before}"));
+            self.miss(
+                at.saturating_sub(*before + 1).max(1),
+                format!("a watch received revision {at} after revision {before}"),
+            );
         } else if changes != 1 {
-            self.miss(1, format!("a watch received {changes} changes for revision {at}, expected 1"));
+            self.miss(1, format!("a watch received {changes} changes for revision {at} instead of 1"));
         }
         *before = at.max(*before);
     }

@@ -38,8 +38,11 @@ pub(super) fn check(arguments: Check) -> Result<(), Failure> {
         set(|origin| matches!(origin, Origin::File(_))),
         set(|origin| matches!(origin, Origin::Environment(_) | Origin::Override)),
     );
-    let elsewhere =
-        if elsewhere > 0 { format!(", and {elsewhere} come from the environment or flags") } else { String::new() };
+    let elsewhere = if elsewhere > 0 {
+        format!(", and environment variables or flags set {elsewhere} more")
+    } else {
+        String::new()
+    };
     let name = name.unwrap_or_else(|| "the configuration".to_owned());
     print(format_args!("{name} is valid: it sets {in_file} of {} keys{elsewhere}", keys.len()));
     Ok(())
