@@ -34,6 +34,19 @@ pub struct Member {
     pub kind: MemberKind,
 }
 
+impl std::fmt::Display for MemberKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // These names appear in JSON output, so they must not change.
+        f.pad(match self {
+            Self::Voter => "voter",
+            Self::Learner => "learner",
+            Self::Joining => "joining",
+            Self::Leaving => "leaving",
+            Self::Demoting => "demoting",
+        })
+    }
+}
+
 impl Member {
     /// Creates a member.
     pub fn new(node: u64, incarnation: u128, address: impl Into<String>, kind: MemberKind) -> Self {

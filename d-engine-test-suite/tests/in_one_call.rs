@@ -71,7 +71,7 @@ fn run_with(fault: Fault) -> (bool, String, usize) {
 #[test]
 fn a_correct_store_keeps_all_laws_and_leaves_nothing_behind() {
     let (passed, said, left) = run_with(Fault::None);
-    assert!(passed && said.contains(" 0 broken"), "{said}");
+    assert!(passed && said.contains(" passed, 0 failed, "), "{said}");
     assert_eq!(left, 0, "{said}");
 }
 
@@ -80,7 +80,7 @@ fn a_missing_sync_is_named_first_and_once_and_nothing_is_left_behind() {
     let (passed, said, left) = run_with(Fault::FlushDoesNotSync);
     assert!(!passed, "{said}");
     let first = said.split("the law `").nth(1).unwrap_or_default();
-    assert!(first.starts_with("what_is_flushed_is_synced` is broken"), "{said}");
+    assert!(first.starts_with("what_is_flushed_is_synced` failed"), "{said}");
     assert_eq!(said.matches("the law `what_is_flushed_is_synced`").count(), 1, "{said}");
     assert_eq!(left, 0, "{said}");
 }
@@ -88,6 +88,6 @@ fn a_missing_sync_is_named_first_and_once_and_nothing_is_left_behind() {
 #[test]
 fn a_panic_in_some_laws_ends_no_other() {
     let (passed, said, left) = run_with(Fault::FlushPanics);
-    assert!(!passed && said.contains("a panic: a flush of nothing") && said.contains(" laws held"), "{said}");
+    assert!(!passed && said.contains("a panic: a flush of nothing") && said.contains(" not checked, "), "{said}");
     assert_eq!(left, 0, "{said}");
 }

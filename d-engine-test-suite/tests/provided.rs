@@ -90,7 +90,7 @@ fn a_log_is_not_put_into_a_store_with_other_keys() {
     batch.put("colour", "blue");
     store.write(batch).unwrap();
     let error = KvStorageEngine::new(store).err().unwrap();
-    assert!(error.to_string().contains("a store of its own"), "{error}");
+    assert!(error.to_string().contains("requires a dedicated store"), "{error}");
 }
 
 /// What a future gives that waits for nothing.

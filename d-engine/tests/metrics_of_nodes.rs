@@ -20,7 +20,7 @@ fn value(text: &str, metric: &str) -> Option<f64> {
 async fn nodes_of_one_process_are_told_apart_and_what_is_gone_is_not_reported() {
     d_engine::metrics::install().unwrap();
     let again = d_engine::metrics::install().unwrap_err().to_string();
-    assert!(again.contains("has another recorder"), "{again}");
+    assert!(again.contains("another recorder is already installed"), "{again}");
     let cluster = Cluster::builder(3).configure(support::stable_leader).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let id = leader.id();

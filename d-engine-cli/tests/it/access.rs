@@ -41,7 +41,7 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
     server.run_as(&app, &["put", "app/k", "x"]).failed(1, "requires write");
     server.run_as(&admin, &["access", "revoke", "admin"]).failed(1, "the last admin");
     let renewed = server.run_as(&admin, &["access", "token", "app"]).ok();
-    server.run_as(&app, &["get", "app/k"]).failed(1, "it was replaced");
+    server.run_as(&app, &["get", "app/k"]).failed(1, "the token was replaced");
     assert_eq!(server.run_as(&renewed, &["get", "app/k"]).ok(), "w");
     server.run_as(&admin, &["access", "revoke", "app"]).ok();
     server.run_as(&renewed, &["get", "app/k"]).failed(1, "the user was removed");

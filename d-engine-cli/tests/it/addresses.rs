@@ -68,7 +68,7 @@ fn a_join_without_an_id_or_with_the_directory_of_another_cluster_causes_a_warnin
     let join = ["--join", &first.address];
     let data = dir.path().join("n4");
     let nameless = Server::start_as(d_engine(&[]), &data, &free_address(), &join);
-    let said = nameless.wait_for_line("with an unused id: --id N");
+    let said = nameless.wait_for_line("with an unused ID: --id N");
     assert!(said.contains("node 1 is already a member with another data directory"), "{said}");
     drop(nameless);
 

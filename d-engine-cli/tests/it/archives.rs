@@ -82,7 +82,7 @@ fn a_damaged_archive_is_a_clear_error() {
     fs::write(&file, &bad).unwrap();
     run(&["snapshot", "inspect", path]).failed(1, "damaged data at");
     fs::write(&file, &good[..good.len() - 1]).unwrap();
-    run(&["snapshot", "inspect", path, "-o", "plain"]).failed(1, "it was truncated or appended to");
+    run(&["snapshot", "inspect", path, "-o", "plain"]).failed(1, "the file is truncated or has trailing data");
     fs::write(&file, b"something else entirely, though not empty").unwrap();
     run(&["snapshot", "inspect", path]).failed(1, "not a d-engine archive");
     run(&["snapshot", "inspect", dir.path().join("none").to_str().unwrap()]).failed(1, "opening the archive");

@@ -12,14 +12,14 @@ fn all_errors_of_a_configuration_are_shown_at_once_with_their_places() {
     let ran = run(&["serve", "--config", file.to_str().unwrap(), "--id", "zero"]);
     let ran = ran.failed(2, "did you mean raft.election_timeout_min_ms?");
     assert!(ran.err.contains("node.toml:2:1"), "{ran:?}");
-    assert!(ran.err.contains("must be at least 3 heartbeat intervals: 500 ms < 3 × 400 ms"), "{ran:?}");
-    assert!(ran.err.contains("node.id must be a whole number"), "{ran:?}");
+    assert!(ran.err.contains("must be at least 3 heartbeat intervals (3 × 400 ms), found 500 ms"), "{ran:?}");
+    assert!(ran.err.contains("node.id must be a non-negative integer"), "{ran:?}");
 }
 
 #[test]
 fn contradictory_timeouts_are_refused_with_the_values() {
     let ran = run(&["serve", "--set", "raft.election_timeout_min_ms=900", "--set", "raft.election_timeout_max_ms=900"]);
-    ran.failed(2, "must be greater than election_timeout_min_ms: 900 ms ≤ 900 ms");
+    ran.failed(2, "must be greater than election_timeout_min_ms (900 ms), found 900 ms");
     run(&["serve", "--set", "raft.no_such_key=1"]).failed(2, "raft.no_such_key is not a known key");
     run(&["serve", "--peers", "2=127.0.0.1:1,3=127.0.0.1:2"]).failed(2, "must include this node");
     run(&["serve", "--listen", "0.0.0.0:9081"]).failed(2, "node.advertise");

@@ -32,7 +32,7 @@ fn all_mistakes_are_shown_with_line_and_caret() {
         .unwrap();
     let ran = run(&["config", "check", file.to_str().unwrap()]).failed(2, "has 3 errors");
     for part in [
-        "must be at least 3 heartbeat intervals: 500 ms < 3 × 400 ms",
+        "must be at least 3 heartbeat intervals (3 × 400 ms), found 500 ms",
         "    3 | lease_reads = yes\n      |               ^^^\n",
         "did you mean limits.max_connections?",
         "    5 | \tmax_conections = 9\n      | \t^^^^^^^^^^^^^^\n",

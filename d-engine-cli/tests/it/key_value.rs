@@ -37,7 +37,7 @@ fn keys_are_set_read_changed_listed_and_removed() {
         "colour\ncolours"
     );
     let limited = server.run(&["range", "--limit", "1", "-o", "plain"]);
-    assert!(limited.err.contains("showing the first 1 keys"), "{limited:?}");
+    assert!(limited.err.contains("showing the first key;"), "{limited:?}");
     assert!(server.run(&["range"]).ok().starts_with("KEY"));
 
     assert!(server.run(&["del", "colour"]).ok().starts_with("deleted"));
@@ -62,7 +62,7 @@ fn transactions_leases_and_watches_have_their_commands() {
     assert!(server.run(&["lease", "keep-alive", &lease]).ok().contains("60 s"));
     assert!(server.run(&["lease", "ttl", &lease, "--keys"]).ok().ends_with("  k"));
     assert_eq!(server.run(&["lease", "list", "-o", "plain"]).ok(), lease);
-    assert!(server.run(&["lease", "revoke", &lease]).ok().contains("1 keys deleted"));
+    assert!(server.run(&["lease", "revoke", &lease]).ok().contains("deleted 1 key,"));
     server.run(&["lease", "revoke", &lease]).failed(3, "does not exist");
     server.run(&["get", "k"]).failed(3, "does not exist");
 
@@ -72,7 +72,7 @@ fn transactions_leases_and_watches_have_their_commands() {
     let watched = server.run(&["watch", "k", "--from", "1", "--limit", "2", "-o", "plain"]).ok();
     assert!(watched.starts_with("put\t2\tk\tv\ndelete\t3\tk"), "{watched}");
     server.run(&["watch", "--timeout", "0.3"]).ok();
-    server.run(&["watch", "--timeout", "0.3", "--limit", "1"]).failed(1, "fewer than 1 changes within 0.3 s");
+    server.run(&["watch", "--timeout", "0.3", "--limit", "1"]).failed(1, "received no changes within 0.3 s");
     assert!(server.run(&["delete", "", "--prefix"]).ok().starts_with("deleted 2"));
 }
 
@@ -227,7 +227,7 @@ fn transactions_are_read_as_people_save_them() {
     assert_eq!(server.run(&["get", "name"]).ok(), "a b");
     txn(b"if\n value name = a#b\nthen\n delete name\n").failed(3, "the `else` branch ran");
     let utf16: Vec<u8> = "\u{feff}then\n put a 1\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    txn(&utf16).failed(2, "standard input is UTF-16 text; save it as UTF-8");
+    txn(&utf16).failed(2, "standard input is encoded as UTF-16; save it as UTF-8");
     txn(b"then\n put a k\xe4se\n").failed(2, "line 2 contains the byte 0xe4");
 }
 

@@ -52,7 +52,7 @@ fn first_segment(dir: &Path) -> PathBuf {
 fn a_sound_directory_is_shown_in_all_formats_and_checked() {
     let dir = stopped();
     let table = look("inspect", dir.path(), &[]).ok();
-    for part in ["hard state", "voted for node 1", "SEGMENT", "active", "at 1: 1=", "log uuid"] {
+    for part in ["hard state", "voted for node 1", "SEGMENT", "active", "at index 1: 1=", "log UUID"] {
         assert!(table.contains(part), "{part:?} is not in {table}");
     }
     let shown = json(&look("inspect", dir.path(), &["-o", "json"]).out);
@@ -89,7 +89,7 @@ fn damage_is_shown_with_its_place_and_entries_and_the_check_fails() {
     assert_eq!(shown["hard_state"]["voted_for"], 1, "what is sound is shown");
     assert!(look("inspect", dir.path(), &[]).ok().contains("CORRUPTION"));
 
-    let checked = look("check", dir.path(), &[]).failed(1, "is corrupt in one place");
+    let checked = look("check", dir.path(), &[]).failed(1, "is corrupt in 1 location");
     assert!(
         checked.err.contains("entries 1..=") && checked.err.contains("never put an older copy back"),
         "{checked:?}"
@@ -121,7 +121,7 @@ fn a_running_node_and_a_directory_of_something_else_are_refused() {
     server.run(&["put", "k", "w"]).ok();
 
     let other = tempfile::tempdir().unwrap();
-    look("inspect", other.path(), &[]).failed(1, "does not contain a file engine log");
+    look("inspect", other.path(), &[]).failed(1, "does not contain a log written by the file engine");
     let nowhere = other.path().join("nowhere");
     run(&["log", "check", nowhere.to_str().unwrap()]).failed(1, "nowhere");
 }

@@ -57,7 +57,7 @@ fn the_service_manager_learns_that_a_node_is_ready_lives_and_ends() {
     let node = manager.start(&[]);
     let start = manager.wait_for("READY=1");
     assert_eq!(start[0], "STATUS=loading data", "{start:?}");
-    manager.wait_for("STATUS=leads in term 2");
+    manager.wait_for("STATUS=leader in term 2");
     for _ in 0..3 {
         manager.wait_for("WATCHDOG=1");
     }

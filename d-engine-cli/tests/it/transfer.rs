@@ -17,8 +17,8 @@ fn what_is_exported_is_imported_byte_by_byte() {
     let path = file.to_str().unwrap();
 
     let exported = one.run(&["export", "--file", path]);
-    assert!(exported.err.contains("skipped 1 keys that are attached to a lease; use --leased"), "{exported:?}");
-    assert!(exported.ok().starts_with("4 keys, revision "));
+    assert!(exported.err.contains("skipped 1 key attached to a lease; use --leased"), "{exported:?}");
+    assert!(exported.ok().starts_with("4 keys exported, revision "));
     let text = read_to_string(&file).unwrap();
     assert!(text.contains("{\"key\":\"colour\",\"value\":\"blue\"}\n"), "{}", &text[..200]);
     assert!(text.contains("{\"key_base64\":\"AP8=\",\"value_base64\":\"/gA=\"}\n"), "{}", &text[..200]);
@@ -111,7 +111,7 @@ fn a_snapshot_of_etcd_is_imported_and_each_refusal_says_what_helps() {
     assert!(import(&snapshot, &["--dry-run"]).ok().contains("can be imported"));
     let imported = server.run(&["import", "etcd", "--snapshot", file.path().to_str().unwrap()]);
     assert!(imported.err.contains("restart the API servers"), "{imported:?}");
-    assert_eq!(imported.ok(), "1 keys and 0 leases imported, as of etcd revision 9");
+    assert_eq!(imported.ok(), "1 key and 0 leases imported, as of etcd revision 9");
     assert_eq!(server.run(&["get", key]).ok(), "1");
     import(&snapshot, &[]).failed(1, "try: d-engine import etcd --overwrite");
     import(&snapshot, &["--overwrite"]).ok();

@@ -31,7 +31,7 @@ fn a_watch_of_compacted_revisions_names_the_command_to_go_on_and_a_timeout_ends_
         gone.err.rsplit_once("try: d-engine watch 'a key' --from ").unwrap().1.split(' ').next().unwrap().to_owned();
     let found = server.run(&["watch", "a key", "--from", &next, "--limit", "1", "-o", "plain"]).ok();
     assert!(found.starts_with(&format!("put\t{next}\ta key\t")), "{:.40}", found);
-    server.run(&["watch", "k", "--limit", "1", "--timeout", "0.2"]).failed(1, "fewer than 1 changes within 0.2 s");
+    server.run(&["watch", "k", "--limit", "1", "--timeout", "0.2"]).failed(1, "received no changes within 0.2 s");
     assert_eq!(server.run(&["watch", "k", "--timeout", "0.2"]).ok(), "");
 }
 

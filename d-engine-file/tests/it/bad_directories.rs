@@ -62,7 +62,10 @@ fn refused_as_newer(dir: &Path, file: &str) {
     match refused(dir) {
         Error::Unsupported { what } => {
             assert!(what.contains(file), "{file} is not in {what}");
-            assert!(what.contains("use the build that wrote it") || what.contains("newer version wrote it"), "{what}");
+            assert!(
+                what.contains("use the build that wrote the") || what.contains("written by a newer version"),
+                "{what}"
+            );
         }
         other => panic!("{other:?}"),
     }
@@ -186,12 +189,15 @@ fn a_segment_of_another_log_is_named_as_such() {
     for (mine, other) in [(&all[1], &others[1]), (all.last().unwrap(), others.last().unwrap())] {
         let good = fs::read(mine).unwrap();
         fs::copy(other, mine).unwrap();
-        refused_as_corrupt(dir.path(), &["it belongs to another log", mine.file_name().unwrap().to_str().unwrap()]);
+        refused_as_corrupt(
+            dir.path(),
+            &["the segment belongs to another log", mine.file_name().unwrap().to_str().unwrap()],
+        );
         fs::write(mine, good).unwrap();
     }
     let good = fs::read(&all[1]).unwrap();
     fs::copy(&all[0], &all[1]).unwrap();
-    refused_as_corrupt(dir.path(), &["0000000000000002.wal", "its header belongs to segment 1 of this log"]);
+    refused_as_corrupt(dir.path(), &["0000000000000002.wal", "identifies the file as segment 1 of this log"]);
     fs::write(&all[1], good).unwrap();
     assert_eq!(content(&open(dir.path())).1.len(), 100);
 }
@@ -201,7 +207,7 @@ fn a_state_file_of_another_log_does_not_take_this_one_over() {
     let (dir, _) = used();
     let (other, _) = used();
     fs::copy(other.path().join("log_state"), dir.path().join("log_state")).unwrap();
-    refused_as_corrupt(dir.path(), &["it belongs to another log"]);
+    refused_as_corrupt(dir.path(), &["the segment belongs to another log"]);
 }
 
 #[test]

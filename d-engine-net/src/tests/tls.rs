@@ -215,15 +215,20 @@ async fn matrix_of_certificates_and_what_each_may_open() {
         ("client, files exchanged", "calls", call(there, with("swapped")).await, "may be swapped"),
         ("client without TLS", "calls", call(there, None).await, "requires TLS"),
         ("client", "calls to a plain node", call(to_plain, with("client")).await, "does not use TLS"),
-        ("client", "calls to another name", call(to_misnamed, with("client")).await, "is for node9, not for 127.0.0.1"),
+        (
+            "client",
+            "calls to another name",
+            call(to_misnamed, with("client")).await,
+            "is valid for node9, not 127.0.0.1",
+        ),
         (
             "node of another cluster",
             "frames between nodes",
             dial(other.node(true), there).await,
-            "not by the CA of that name",
+            "does not match the CA with that name",
         ),
         ("node", "frames to a plain node", dial(files.node(true), to_plain).await, "does not use TLS"),
-        ("node", "frames to another name", dial(files.node(true), to_misnamed).await, "is for node9"),
+        ("node", "frames to another name", dial(files.node(true), to_misnamed).await, "is valid for node9"),
     ];
     for (who, what, answer, _) in &rows {
         println!(

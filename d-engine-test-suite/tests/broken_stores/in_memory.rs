@@ -143,7 +143,7 @@ impl StorageEngineBuilder for LogFault {
 
 fn expect_broken(fault: impl std::fmt::Debug, result: Result<(), Error>, law: &str) {
     let report = result.expect_err(&format!("{fault:?} is found")).to_string();
-    assert!(report.contains(&format!("the law `{law}` is broken")), "{fault:?}: {report}");
+    assert!(report.contains(&format!("the law `{law}` failed")), "{fault:?}: {report}");
     for part in ["expected:", "found:", "why:"] {
         assert!(report.contains(part), "{fault:?}: {report}");
     }

@@ -129,7 +129,7 @@ impl StateMachineBuilder for Said {
 async fn a_machine_is_told_what_its_builder_has_to_say() {
     for (said, advice) in [
         (Said::Nothing, "override `StateMachineBuilder::command`, `key`"),
-        (Said::Commands, "override `key` as well"),
+        (Said::Commands, "also override `key`"),
         (Said::CommandsAndKeys, "return true from `StateMachineBuilder::is_volatile`"),
     ] {
         expect_advice(StateMachineTestSuite::run_all_tests_with(said, &Child::none()).await, advice);

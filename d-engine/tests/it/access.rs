@@ -196,7 +196,7 @@ async fn a_refusal_names_what_is_needed_and_the_command_that_grants_it() {
     client.put("app/colour", "blue").await.unwrap();
     let renewed = node.access_token("app").await.unwrap();
     let old = client.get("app/colour").await.unwrap_err().to_string();
-    assert!(old.contains("it was replaced") && old.ends_with("d-engine access token app"), "{old}");
+    assert!(old.contains("the token was replaced") && old.ends_with("d-engine access token app"), "{old}");
     client.with_token(renewed).get("app/colour").await.unwrap();
     node.access_off().await.unwrap();
     client_of(&node).get("app/colour").await.unwrap();

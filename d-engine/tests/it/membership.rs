@@ -126,7 +126,7 @@ async fn what_cannot_be_added_or_removed_is_refused_with_the_arithmetic() {
     until("node 3 is silent", silent).await;
     let why = refusal(leader.remove(2).await);
     assert_eq!(why, MembershipError::QuorumLost { node: 2, voters: 2, answering: 1, needed: 2 });
-    assert!(why.to_string().contains("would leave 1 of 2 voters reachable, but a quorum needs 2"), "{why}");
+    assert!(why.to_string().contains("would leave 1 of 2 voters reachable, but a quorum requires 2"), "{why}");
     leader.remove(3).await.unwrap();
 }
 

@@ -55,7 +55,7 @@ async fn an_isolated_leader_answers_nothing_and_follows_again_when_healed() {
     eventually(|| new.put("key", "new")).await;
     let read = old.get("key").await.unwrap_err();
     let ClientError::Unavailable { why } = read else { panic!("{read}") };
-    assert!(why.contains("no leader is known") || why.contains("no quorum confirmed"), "{why}");
+    assert!(why.contains("no leader was found") || why.contains("a quorum did not confirm"), "{why}");
     cluster.heal();
     cluster.digests_agree().await.unwrap();
     assert_eq!(eventually(|| old.get("key")).await.value.unwrap(), "new");

@@ -75,10 +75,10 @@ fn essence(line: &str) -> Vec<&str> {
     let is_row = line.contains(" UTC") || line.contains("127.0.0.1") && words.iter().any(|word| ROLES.contains(word));
     let differs = |place: usize| {
         let word = words[place];
-        let is_number = word.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        let is_number = word.trim_end_matches('%').bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         let is_id = word.len() >= ID_LEN_MIN && !is_number && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let before = place.checked_sub(1).is_some_and(|place| BEFORE.contains(&words[place]));
-        let after = words.get(place + 1).is_some_and(|word| AFTER.contains(word));
+        let after = word.ends_with('%') || words.get(place + 1).is_some_and(|word| AFTER.contains(word));
         is_id || is_number && (is_row || before || after || words[place + 1..].starts_with(&["is", "the", "leader"]))
     };
     (0..words.len()).map(|place| if differs(place) { "#" } else { words[place] }).collect()

@@ -28,7 +28,7 @@ const TOKENS: &str = "the lifetime of tokens cannot be set";
 
 const ETCDCTL: Suite = Suite {
     name: "etcdctl",
-    title: "etcdctl, commands with equal output",
+    title: "etcdctl (output comparison)",
     source: "apt",
     install: "",
     run: r#"bash "$SCRIPTS/etcdctl.sh" "$@""#,

@@ -81,28 +81,28 @@ fn foreign_and_truncated_files_are_named() {
     assert_refused(b"\x1f\x8b\x08", "gzip");
     assert_refused(&[b'{'; 10_000], "has no bbolt header");
     assert_refused(&SAVED_BY_ETCD[..3 * PAGE_LEN], "truncated: it is 12288 bytes long");
-    assert_refused(&SAVED_BY_ETCD[..SAVED_BY_ETCD.len() - 1], "31 bytes follow the database");
+    assert_refused(&SAVED_BY_ETCD[..SAVED_BY_ETCD.len() - 1], "31 trailing bytes after the database");
     let file = with_leaves(1);
     let name = file.windows(3).position(|bytes| bytes == b"key").unwrap();
-    assert_refused(&patched(&file, name, b"kex"), "without the bucket \"key\"");
+    assert_refused(&patched(&file, name, b"kex"), "has no \"key\" bucket");
 }
 
 #[test]
 fn damage_is_named() {
-    assert_refused(&patched(SAVED_BY_ETCD, 3000, b"?"), "does not match the SHA-256");
+    assert_refused(&patched(SAVED_BY_ETCD, 3000, b"?"), "SHA-256 checksum mismatch");
     let file = with_leaves(3);
     let (leaf, branch) = (2 * PAGE_LEN, 5 * PAGE_LEN);
     let first_child = branch + 24;
     for (offset, bytes, cause) in [
-        (first_child, &[5][..], "the tree has a cycle"),
+        (first_child, &[5][..], "the tree contains a cycle"),
         (first_child, &[4], "out of order"),
         (first_child, &[200], "refers to page 200"),
-        (branch + 10, &[0], "a branch without children"),
+        (branch + 10, &[0], "a branch page with no children"),
         (leaf, &[9], "has the id 9 instead of 2"),
-        (leaf + 8, &[0x10], "neither a branch nor a leaf"),
-        (leaf + 10, &[0xff; 2], "element count that exceeds its size"),
+        (leaf + 8, &[0x10], "neither a branch page nor a leaf page"),
+        (leaf + 10, &[0xff; 2], "too small for the number of elements"),
         (leaf + 12, &[0xff; 4], "has an invalid length of 4294967296 pages"),
-        (leaf + 28, &[0xff; 4], "wrong position or length"),
+        (leaf + 28, &[0xff; 4], "invalid offset or length"),
     ] {
         assert_refused(&patched(&file, offset, bytes), cause);
     }

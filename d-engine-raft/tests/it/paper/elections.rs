@@ -51,10 +51,10 @@ fn timeouts_that_contradict_each_other_are_refused() {
     let slow = Config { heartbeat_interval: millis(200), ..config() };
     assert_eq!(
         refusal(slow),
-        "raft.election_timeout_min_ms: must be at least 3 heartbeat intervals: 500 ms < 3 × 200 ms"
+        "raft.election_timeout_min_ms: must be at least 3 heartbeat intervals (3 × 200 ms), found 500 ms"
     );
     let fixed = Config { election_timeout_max: millis(500), ..config() };
-    assert!(refusal(fixed).contains("must be greater than election_timeout_min_ms: 500 ms ≤ 500 ms"));
+    assert!(refusal(fixed).contains("must be greater than election_timeout_min_ms (500 ms), found 500 ms"));
     assert!(refusal(Config { heartbeat_interval: millis(0), ..config() }).contains("must be greater than 0 ms"));
 }
 

@@ -67,7 +67,10 @@ const PROMOTION: Change = Change::Promote { node: 2 };
 fn a_learner_that_has_acknowledged_no_entry_is_not_promoted() {
     let mut node = leader_with_learner();
     node.accepts(2, 0);
-    assert_eq!(node.change(1, PROMOTION).refusals(), ["node 2 has 0 of 22 entries; promote it when it has caught up"]);
+    assert_eq!(
+        node.change(1, PROMOTION).refusals(),
+        ["node 2 has replicated only 0 of 22 entries; promote it once it has caught up"]
+    );
     node.accepts(2, 22);
     assert_eq!(node.change(2, PROMOTION).refusals(), [""; 0]);
 }

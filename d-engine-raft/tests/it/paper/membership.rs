@@ -83,7 +83,10 @@ fn a_leader_that_has_committed_nothing_yet_changes_nothing() {
 fn a_change_made_for_another_configuration_is_refused() {
     let mut node = leader_of(&voters(3));
     let out = node.input(Input::ChangeMembership { id: 1, base: Some(9), change: learner(4) });
-    assert_eq!(out.refusals(), ["the membership has changed: it is now at entry 1, not 9; check it and try again"]);
+    assert_eq!(
+        out.refusals(),
+        ["the membership has changed: it is now at entry 1, not 9; check the member list and try again"]
+    );
     let out = node.input(Input::ChangeMembership { id: 2, base: Some(1), change: learner(4) });
     assert_eq!(out.refusals(), [""; 0]);
 }
@@ -165,7 +168,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     node.persist();
     node.accepts(2, 3);
     let early = node.change(2, Change::Promote { node: 4 });
-    assert_eq!(early.refusals(), ["node 4 has 0 of 3 entries; promote it when it has caught up"]);
+    assert_eq!(early.refusals(), ["node 4 has replicated only 0 of 3 entries; promote it once it has caught up"]);
     node.accepts(4, 3);
     assert_eq!(node.change(3, Change::Promote { node: 4 }).refusals(), [""; 0]);
 }
@@ -176,7 +179,7 @@ fn a_learner_that_is_a_window_behind_is_not_promoted() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Learner)]));
     (0..4_097).for_each(|id| drop(node.propose(id)));
     let why = node.change(1, Change::Promote { node: 2 }).refusals();
-    assert_eq!(why, ["node 2 has 2 of 4099 entries; promote it when it has caught up"]);
+    assert_eq!(why, ["node 2 has replicated only 2 of 4099 entries; promote it once it has caught up"]);
     node.accepts(2, 3);
     assert_eq!(node.change(2, Change::Promote { node: 2 }).refusals(), [""; 0]);
 }
@@ -314,7 +317,7 @@ fn changes_that_cannot_be_are_refused_in_words() {
     for done in [learner(2), Change::Promote { node: 1 }, Change::Remove { node: 9 }] {
         assert_eq!(words(node.change(1, done)), as_it_is);
     }
-    let nobody = "the change would leave no voters; a cluster needs at least one";
+    let nobody = "the change would leave no voters; a cluster requires at least one voter";
     assert_eq!(words(node.change(1, Change::Remove { node: 1 })), nobody);
     assert_eq!(words(node.change(1, Change::SetVoters { voters: vec![] })), nobody);
     let level = node.change(1, Change::RaiseFeatureLevel { level: 2 });

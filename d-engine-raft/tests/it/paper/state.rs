@@ -161,7 +161,7 @@ fn a_directory_that_lost_half_of_its_state_does_not_start_and_says_why() {
     let refusal = |restored| Raft::new(config(), restored, boot, millis(0)).unwrap_err().to_string();
     let no_hard_state = refusal(Restored { hard_state: None, ..restored(&whole) });
     assert!(no_hard_state.contains("the hard state is missing, but the log has entries up to 2.3"));
-    assert!(no_hard_state.contains("may have forgotten a vote"), "{no_hard_state}");
+    assert!(no_hard_state.contains("may have lost the record of a vote"), "{no_hard_state}");
     let no_log = refusal(restored(&Disk { log: Vec::new(), ..whole.clone() }));
     assert!(no_log.contains("the log is missing, but this node belongs to cluster"), "{no_log}");
     assert!(no_log.contains("Do not restore an older copy"), "what not to do: {no_log}");

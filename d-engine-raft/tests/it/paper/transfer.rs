@@ -76,7 +76,7 @@ fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     assert_eq!(
         out.refusals(),
         [
-            "leadership was not transferred to node 2: it did not take over within an election timeout; this node remains the leader"
+            "leadership was not transferred to node 2: the target did not take over within an election timeout; this node remains the leader"
         ]
     );
     assert!(matches!(node.propose(10).answers()[..], [Answer::Accepted { id: 10, .. }]));
@@ -98,9 +98,9 @@ fn a_transfer_to_nobody_is_refused_in_words() {
     assert_eq!(transfer(&mut node, 2).refusals(), ["this node is not the leader"]);
     node.lead_and_commit();
     let stranger = transfer(&mut node, 9).refusals();
-    assert_eq!(stranger, ["leadership was not transferred to node 9: it is not a voter of this cluster"]);
+    assert_eq!(stranger, ["leadership was not transferred to node 9: the target is not a voter of this cluster"]);
     let learner = transfer(&mut node, 4).refusals();
-    assert_eq!(learner, ["leadership was not transferred to node 4: it is not a voter of this cluster"]);
+    assert_eq!(learner, ["leadership was not transferred to node 4: the target is not a voter of this cluster"]);
     assert_eq!(transfer(&mut node, 1).answers(), [&Answer::Transferred { id: 1 }], "to itself: done");
     transfer(&mut node, 2);
     let second = transfer(&mut node, 2).refusals();
@@ -122,7 +122,7 @@ fn a_leader_with_a_full_disk_hands_over_and_refuses_writes_with_the_cause() {
     let mut node = Node::leader(3, &[]);
     let out = node.input(Input::StorageFull { why: "12 bytes left on /data".into() });
     assert_eq!(orders(&out).len(), 1, "to one that has everything");
-    let words = "the leader cannot write to its storage: 12 bytes left on /data. Reads still work, and writes resume automatically once this is resolved";
+    let words = "the leader cannot write to its storage: 12 bytes left on /data. Reads are still served, and writes will resume automatically once the problem is resolved";
     assert_eq!(node.propose(1).refusals(), [words]);
     assert_eq!(node.change(2, d_engine_raft::Change::Remove { node: 3 }).refusals(), [words]);
     node.input(Input::Read { id: 3, by_lease: false });
