@@ -24,7 +24,7 @@ const ELECTION: Duration = Duration::from_secs(10);
 pub(crate) enum Lease {
     /// Creates a lease
     Grant {
-        /// Time to live (TTL) in seconds; the lease expires unless it is renewed within this time
+        /// Time to live (TTL) in seconds; the lease expires unless a keep-alive renews it within this time
         #[arg(value_name = "SECONDS", value_parser = ttl)]
         ttl: Duration,
         /// ID for the lease; assigned automatically by default

@@ -66,7 +66,7 @@ mod tests {
         label(&data, Engine::Rocksdb).unwrap();
         assert_eq!(engine_of(&data).unwrap(), Some(Engine::Rocksdb));
         fs::write(data.join(ENGINE), "paper\n").unwrap();
-        assert!(engine_of(&data).unwrap_err().to_string().contains("says \"paper\""));
+        assert!(engine_of(&data).unwrap_err().to_string().contains("storage engine \"paper\""));
     }
 
     #[test]

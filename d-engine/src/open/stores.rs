@@ -119,6 +119,8 @@ pub(super) fn engine_for(dir: &Path, wanted: Option<Engine>) -> Result<Engine, S
 fn file_log(dir: &Path, storage: &StorageSection) -> Result<Log, StartupError> {
     let mut options = FileStorageOptions::default();
     options.segment_bytes_max = storage.segment_bytes_max;
+    // The minimum would otherwise override a smaller maximum.
+    options.segment_bytes_min = options.segment_bytes_min.min(storage.segment_bytes_max);
     options.tail_cache_bytes = storage.tail_bytes;
     opened_log(FileStorageEngine::open_with(dir, &options)).map(Log::File)
 }

@@ -190,6 +190,12 @@ mod tests {
         })
     }
 
+    /// Advances the paused clock first: the observer tells one look from the next by its start time.
+    async fn look(observer: &mut ClusterObserver) -> ClusterView {
+        tokio::time::advance(Duration::from_millis(1)).await;
+        observer.look(PATIENCE).await
+    }
+
     fn answering(view: &ClusterView) -> Vec<u64> {
         view.nodes.iter().filter(|node| node.counts).filter_map(|node| node.node).collect()
     }
@@ -198,12 +204,12 @@ mod tests {
     async fn one_endpoint_leads_to_all_members_and_removed_ones_are_forgotten() {
         let nodes = nodes();
         let mut observer = observer(&nodes);
-        assert_eq!(answering(&observer.look(PATIENCE).await), [1, 2, 3]);
+        assert_eq!(answering(&look(&mut observer).await), [1, 2, 3]);
         for report in lock(&nodes).values_mut().flatten() {
             report.status.members.pop();
         }
-        observer.look(PATIENCE).await;
-        let view = observer.look(PATIENCE).await;
+        look(&mut observer).await;
+        let view = look(&mut observer).await;
         assert_eq!((answering(&view), view.nodes.len()), (vec![1, 2], 2));
     }
 
@@ -212,12 +218,13 @@ mod tests {
         let nodes = nodes();
         let mut fresh = observer(&nodes);
         let mut acquainted = observer(&nodes);
-        assert_eq!(answering(&acquainted.look(PATIENCE).await), [1, 2, 3]);
+        assert_eq!(answering(&look(&mut acquainted).await), [1, 2, 3]);
         lock(&nodes).remove("h3:1");
-        assert_eq!(answering(&acquainted.look(PATIENCE).await), [1, 2, 3]);
-        let view = fresh.look(PATIENCE).await;
+        assert_eq!(answering(&look(&mut acquainted).await), [1, 2, 3]);
+        let view = look(&mut fresh).await;
         assert!(view.nodes[2].report.as_ref().unwrap_err().starts_with("no response for 0."), "{view:?}");
         // Its first question is still under way.
+        tokio::time::advance(Duration::from_millis(1)).await;
         let view = tokio::time::timeout(LONG, fresh.look(LONG * 2)).await.expect("nobody is waited for");
         assert_eq!(answering(&view), [1, 2]);
     }
@@ -227,8 +234,8 @@ mod tests {
         let nodes = nodes();
         let mut observer = observer(&nodes);
         let back = lock(&nodes).insert("h2:1".to_owned(), Err("connection refused".to_owned()));
-        assert_eq!(observer.look(PATIENCE).await.nodes[1].report, Err("connection refused".to_owned()));
+        assert_eq!(look(&mut observer).await.nodes[1].report, Err("connection refused".to_owned()));
         lock(&nodes).extend(back.map(|answer| ("h2:1".to_owned(), answer)));
-        assert_eq!(answering(&observer.look(PATIENCE).await), [1, 2, 3]);
+        assert_eq!(answering(&look(&mut observer).await), [1, 2, 3]);
     }
 }

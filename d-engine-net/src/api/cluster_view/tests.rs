@@ -62,7 +62,7 @@ fn only_members_that_follow_the_leader_and_are_heard_by_it_take_part() {
     let lost = changed(|statuses| statuses[2].leader = None);
     assert_eq!(lost, (2, "not participating: it does not know of a leader".to_owned()));
     let old = changed(|statuses| (statuses[2].term, statuses[2].leader) = (4, Some(2)));
-    assert_eq!(old, (2, "takes no part: it follows node 2 in term 4".to_owned()));
+    assert_eq!(old, (2, "not participating: it follows node 2 in term 4".to_owned()));
     let unheard = changed(|statuses| statuses[0].members[2].silent_for_ms = Some(12_000));
     assert_eq!(unheard, (2, "not participating: the leader (node 1) has not heard from it for 12 s".to_owned()));
     let full = changed(|statuses| statuses[0].failure = Some("the disk is full".to_owned()));
@@ -93,7 +93,7 @@ fn nodes_of_other_clusters_do_not_count_even_if_they_lead() {
     let view = ClusterView::of(&[leading(answer("h3:1", 3, 8), 9), answer("h1:1", 1, 7), answer("h2:1", 2, 7)]);
     assert_eq!((view.cluster, view.voters, view.voters_taking_part), (7, 3, 2));
     assert!(view.leader().is_none());
-    assert!(view.nodes[2].note.starts_with("belongs to another cluster, 0000"));
+    assert!(view.nodes[2].note.starts_with("belongs to another cluster (0000"));
     assert_eq!(view.foreign().count(), 1);
     let view = ClusterView::of(&[answer("h3:1", 3, 0), answer("h1:1", 1, 7), silent("h2:1")]);
     assert_eq!((view.voters_taking_part, view.nodes[2].note.as_str()), (1, "does not belong to a cluster"));
