@@ -13,11 +13,16 @@ pub(super) async fn encode(call: &Call, response: impl Message, is_read: bool) -
     if len < LARGE_BYTES {
         return Ok(response.encode_to_vec().into());
     }
+    encode_large(call, len, &|| response.encode_to_vec(), is_read).await
+}
+
+/// Not generic, so that it is compiled once instead of once for each method.
+async fn encode_large(call: &Call, len: usize, encode: &(dyn Fn() -> Vec<u8> + Sync), is_read: bool) -> Result<Bytes> {
     let waiting = call.large_responses.try_acquire();
     match (is_read, &waiting) {
         (true, _) if len > call.client.response_bytes_max() => Err(errors::response_too_large()),
         (true, Err(_)) => Err(errors::BUSY.into()),
-        (false, Err(_)) => Ok(response.encode_to_vec().into()),
-        (_, Ok(_)) => Ok(call.client.large_response(len, || response.encode_to_vec()).await),
+        (false, Err(_)) => Ok(encode().into()),
+        (_, Ok(_)) => Ok(call.client.large_response(len, encode).await),
     }
 }

@@ -34,6 +34,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -88,14 +89,33 @@ impl From<TcpListener> for Listeners {
 /// Dropping the future ends everything at once.
 ///
 /// # Errors
-/// None: a connection that fails ends alone, and a failed accept is repeated.
+/// None: a failed connection does not affect the others, and a failed accept is retried.
 pub async fn serve(
     listeners: impl Into<Listeners>,
     service: Arc<dyn NodeService>,
     peers: Arc<Peers>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), ServeError> {
-    let listeners = listeners.into();
+    boxed(listeners.into(), service, peers, Box::pin(shutdown)).await
+}
+
+/// Compiles the server in this crate. An unboxed future is compiled in every crate that awaits it.
+#[inline(never)]
+fn boxed(
+    listeners: Listeners,
+    service: Arc<dyn NodeService>,
+    peers: Arc<Peers>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(run(listeners, service, peers, shutdown))
+}
+
+async fn run(
+    listeners: Listeners,
+    service: Arc<dyn NodeService>,
+    peers: Arc<Peers>,
+    shutdown: BoxFuture<'static, ()>,
+) -> Result<(), ServeError> {
     let address =
         listeners.node.local_addr().map_or_else(|_| "an unknown address".to_owned(), |address| address.to_string());
     let (phase, stop) = Stop::channel();

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::codegen::Service;
@@ -47,14 +48,16 @@ pub(crate) async fn dial(address: &str, security: &Security) -> Result<Channel, 
     dial_with(address, security, |endpoint| endpoint).await
 }
 
-/// [`dial`] with other settings.
-pub(crate) async fn dial_with(
+/// [`dial`] with other settings. The future is boxed so that the HTTP/2 client is compiled here, and not again in each calling crate.
+#[inline(never)]
+pub(crate) fn dial_with(
     address: &str,
     security: &Security,
-    set: impl FnOnce(Endpoint) -> Endpoint,
-) -> Result<Channel, String> {
+    set: fn(Endpoint) -> Endpoint,
+) -> BoxFuture<'static, Result<Channel, String>> {
     let connector = Connector { address: host_and_port(address).to_owned(), security: security.clone() };
-    set(endpoint(address)?).connect_with_connector(connector).await.map_err(|error| causes(&error))
+    let endpoint = endpoint(address).map(set);
+    Box::pin(async move { endpoint?.connect_with_connector(connector).await.map_err(|error| causes(&error)) })
 }
 
 /// Opens a socket for calls; gives the address that it was opened to as well.

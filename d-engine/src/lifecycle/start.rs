@@ -9,6 +9,7 @@ use d_engine_net::Hello;
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, NodeTls};
 use d_engine_raft::Input;
+use futures_util::future::BoxFuture;
 #[cfg(feature = "server")]
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -55,7 +56,14 @@ pub(crate) struct Storage {
 }
 
 /// Starts the node, within a tokio runtime that outlives it.
-pub(crate) async fn start(setup: Setup) -> Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError> {
+///
+/// The future is boxed so that the node is compiled in this crate. An unboxed future is compiled in every crate that awaits it.
+#[inline(never)]
+pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError>> {
+    Box::pin(run(setup))
+}
+
+async fn run(setup: Setup) -> Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError> {
     let Setup { mut config, shutdown, storage, machine, router, clock } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     if !is_volatile {

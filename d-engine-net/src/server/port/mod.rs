@@ -115,8 +115,20 @@ struct Port {
     large_response: Semaphore,
 }
 
-/// Serves `protocol` until `shutdown` completes; calls in flight then have half a second. Dropping the future ends all at once.
-pub async fn serve(
+/// Serves `protocol` until `shutdown` completes; requests in flight then have half a second. Dropping the future stops everything.
+// Boxed so that the server is compiled in this crate, and not again in the caller's.
+#[inline(never)]
+pub fn serve(
+    listener: TcpListener,
+    tls: Option<NodeTls>,
+    node: Arc<dyn NodeService>,
+    protocol: Box<dyn Protocol>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(run(listener, tls, node, protocol, shutdown))
+}
+
+async fn run(
     listener: TcpListener,
     tls: Option<NodeTls>,
     node: Arc<dyn NodeService>,
