@@ -50,7 +50,7 @@ enum Task {
     #[command(disable_help_flag = true)]
     /// Simulates clusters under faults from seeds, as in `simulate --seeds 100000` or `simulate --seed 7 --trace`
     Simulate {
-        /// Goes to d-engine-raft's example `simulate`; --help lists its flags
+        /// Passed to d-engine-raft's example `simulate`; --help lists its flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -92,43 +92,43 @@ enum Task {
     #[command(disable_help_flag = true)]
     /// Searches every state that a small cluster can reach, as in `explore` or `explore --crashes 1 --messages 2`
     Explore {
-        /// Goes to d-engine-raft's example `explore`; --help lists its flags
+        /// Passed to d-engine-raft's example `explore`; --help lists its flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
     #[command(disable_help_flag = true)]
     /// Breaks the rules of Raft one at a time and shows that the simulation notices
     Mutants {
-        /// Goes to d-engine-raft's example `mutants`; --help lists its flags
+        /// Passed to d-engine-raft's example `mutants`; --help lists its flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
     #[command(disable_help_flag = true)]
-    /// Runs nodes as processes under random faults and checks every answer, as in `chaos --minutes 30 --nodes 5`
+    /// Runs nodes as processes under random faults and checks every response, as in `chaos --minutes 30 --nodes 5`
     Chaos {
-        /// Goes to the program of the crate d-engine-chaos; --help lists its flags
+        /// Passed to the program in d-engine-chaos; --help lists its flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
     #[command(disable_help_flag = true)]
-    /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every answer
+    /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every response
     Upgrade {
-        /// Goes to the program of the crate d-engine-chaos, as --json
+        /// Passed to the program in d-engine-chaos, as --json
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Makes the packages of every library and the binary, builds them, and runs the README's program on them
+    /// Creates the packages of every library and the binary, builds them, and runs the README's program on them
     Package(package::Arguments),
-    /// Makes what is installed on machines: a static binary in an archive, and a Debian package
+    /// Builds the release artefacts: a static binary in an archive, and a Debian package
     Dist(dist::Arguments),
     #[command(disable_help_flag = true)]
-    /// Sends bad traffic to three local nodes and measures what an honest client notices, as in `bad-traffic --only slow`
+    /// Sends bad traffic to three local nodes and measures what a well-behaved client observes, as in `bad-traffic --only slow`
     BadTraffic {
-        /// Goes to the program of the crate d-engine-chaos; --help lists its flags
+        /// Passed to the program in d-engine-chaos; --help lists its flags
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measures and compares; for a quiet machine
+    /// Runs benchmarks; requires an idle machine
     #[command(subcommand)]
     Bench(Bench),
 }
@@ -142,7 +142,7 @@ struct Client {
 
 #[derive(Subcommand)]
 enum Bench {
-    /// Storage: the logs beside the device and beside others, the key-value stores
+    /// Storage: the logs compared with the raw device and other libraries; the key-value stores
     Storage(bench::Measured),
     /// The key-value state machine: applying, reads, watchers, leases, snapshots
     Kv(bench::Measured),
@@ -150,17 +150,17 @@ enum Bench {
     Embedded(bench::cluster::Cluster),
     /// Three nodes under load, called through a client
     Grpc(bench::cluster::Cluster),
-    /// Where the time of one call to three nodes goes, from seam to seam
+    /// The latency of one request to three nodes, stage by stage
     Budget(bench::cluster::Budget),
     /// Counts allocations and system calls of the hot paths, which any machine can judge, against committed figures
     Gate(bench::gate::Gate),
-    /// Three nodes beside etcd and the crate of the name d-engine on crates.io, consensus beside openraft, in one run
+    /// Three nodes compared with etcd and the unrelated d-engine on crates.io; consensus compared with openraft
     Peers(bench::peers::PeersArguments),
     /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
     Scale(bench::scale::Scale),
-    /// What a living cluster costs: a node that rejoins, restarts or is far behind, and a transfer of leadership
+    /// The cost of a node rejoining, restarting or catching up, and of a leadership transfer
     Living(bench::scale::Living),
-    /// The etcd API beside etcd, with the same client; 10,000 watchers, 100,000 leases, the cost of history
+    /// The etcd API compared with etcd, using the same client; 10,000 watchers, 100,000 leases, the cost of history
     Etcd(bench::scale::Scale),
 }
 

@@ -21,8 +21,7 @@ fn root() -> &'static Path {
 fn rejected() -> Vec<String> {
     let guide = fs::read_to_string(root().join("CONTRIBUTING.md")).unwrap();
     let rows = guide.lines().skip_while(|line| *line != GLOSSARY).skip(2).take_while(|line| line.starts_with('|'));
-    let phrases: Vec<String> =
-        rows.flat_map(|row| row.split('|').nth(1).unwrap().split(',')).map(|phrase| words(phrase)).collect();
+    let phrases: Vec<String> = rows.flat_map(|row| row.split('|').nth(1).unwrap().split(',')).map(words).collect();
     assert!(phrases.len() > 10, "the glossary is missing: {phrases:?}");
     phrases
 }

@@ -73,7 +73,7 @@ fn a_file_with_a_mistake_changes_nothing_and_the_line_is_named() {
     assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "0");
     let large = format!("{good}{{\"key\":\"b\",\"value\":\"{}\"}}", "x".repeat(3 << 20));
     import(&large, &[]).failed(2, "the key b: the value is 3145728 bytes long");
-    assert!(import(good, &[]).ok().starts_with("1 keys"));
+    assert!(import(good, &[]).ok().starts_with("1 key "));
 }
 
 #[test]

@@ -91,7 +91,7 @@ async fn a_fetch_of_the_wrong_length_or_that_breaks_is_an_error() {
     let server = FakeServer::start().await;
     for (bytes, why) in [
         (&b"abcd"[..], "ended after 4 of 6 bytes"),
-        (b"abcdefgh", "(bytes 6 to 8) after 6 of 6 bytes"),
+        (b"abcdefgh", "(bytes 6 to 8) after receiving 6 of 6 bytes"),
         (b"abc", "the disk is broken"),
     ] {
         *lock(&server.node.snapshot) = Some(bytes.to_vec());

@@ -243,7 +243,7 @@ mod tests {
     fn election_timeouts_that_hardly_differ_are_refused() {
         let check = |max| NodeConfig::for_dir("x").election_timeout_ms(500, max).check();
         let text = check(501).unwrap_err().to_string();
-        assert!(text.contains("must exceed election_timeout_min_ms by at least 2 ms"), "{text}");
+        assert!(text.contains("must exceed election_timeout_min_ms (500 ms) by at least 2 ms"), "{text}");
         check(502).unwrap();
     }
 

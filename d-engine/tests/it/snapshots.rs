@@ -84,7 +84,7 @@ async fn a_machine_that_is_behind_the_purged_log_starts_from_the_snapshot() {
     std::fs::remove_dir_all(dir.path().join("kv")).unwrap();
     std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
     let refused = on_files(config(dir.path())).await.start().await.unwrap_err().to_string();
-    assert!(refused.contains("neither the log nor a snapshot"), "{refused}");
+    assert!(refused.contains("neither the log nor any snapshot"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
