@@ -212,7 +212,7 @@ impl Clients {
         if request.chosen_at != 0 {
             return Err(Breach::new(
                 "Rejected Requests Have No Effect",
-                format!("#{id} was rejected but stands in the log at {}", request.chosen_at),
+                format!("#{id} was rejected but is in the log at {}", request.chosen_at),
             ));
         }
         request.outcome = Outcome::Rejected;

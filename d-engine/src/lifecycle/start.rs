@@ -55,15 +55,17 @@ pub(crate) struct Storage {
     pub(crate) survives_power_loss: bool,
 }
 
+type Started = Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError>;
+
 /// Starts the node, within a tokio runtime that outlives it.
 ///
 /// The future is boxed so that the node is compiled in this crate. An unboxed future is compiled in every crate that awaits it.
 #[inline(never)]
-pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError>> {
+pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
     Box::pin(run(setup))
 }
 
-async fn run(setup: Setup) -> Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError> {
+async fn run(setup: Setup) -> Started {
     let Setup { mut config, shutdown, storage, machine, router, clock } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     if !is_volatile {

@@ -66,7 +66,7 @@ pub(super) const STEPS: &[Step] = &[
         "clippy finds nothing",
         Cargo(
             "clippy --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
-             --all-targets -- -D warnings",
+             --all-targets --keep-going -- -D warnings",
         ),
     )
     .with(CLIPPY),
@@ -77,7 +77,7 @@ pub(super) const STEPS: &[Step] = &[
         "rustdoc builds without warnings",
         Cargo(
             "doc --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
-             --no-deps --lib --example=demo --config=build.rustdocflags=['-Dwarnings']",
+             --no-deps --keep-going --lib --example=demo --config=build.rustdocflags=['-Dwarnings']",
         ),
     ),
     step(Everyday, "codegen", "the committed gRPC code matches proto/", Xtask("codegen --check")),

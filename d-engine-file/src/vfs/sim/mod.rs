@@ -35,13 +35,13 @@ pub enum Operation {
     Write,
     /// [`VfsFile::sync_data`].
     Sync,
-    /// [`Vfs::open`] and [`Vfs::create`].
+    /// [`Vfs::open`](super::Vfs::open) and [`Vfs::create`](super::Vfs::create).
     Open,
-    /// [`Vfs::rename`].
+    /// [`Vfs::rename`](super::Vfs::rename).
     Rename,
-    /// [`Vfs::remove`].
+    /// [`Vfs::remove`](super::Vfs::remove).
     Remove,
-    /// [`Vfs::sync_dir`].
+    /// [`Vfs::sync_dir`](super::Vfs::sync_dir).
     SyncDir,
 }
 
