@@ -1,15 +1,19 @@
 #!/usr/bin/env python3
-"""Prints a Rust file that uses every public item of the libraries, and so compiles as long as none is gone or changed."""
+"""Prints a Rust file that uses every public item of the libraries, and so compiles only if none was removed or changed.
+
+Usage: api.py [EARLIER.rs ...]. Checks that one of the earlier files already contains are left out.
+"""
 import json
 import os
 import re
 import subprocess
+import sys
 from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-LIBRARIES = ["d-engine"] + ["d-engine-" + name for name in "core file kv mem net raft sled test-suite".split()]
-FEATURES = ",".join("d-engine/" + name for name in "mem sled test-suite testing".split())
+LIBRARIES = ["d-engine"] + ["d-engine-" + name for name in "core etcd file harness kv mem net raft sled test-suite".split()]
+FEATURES = ",".join("d-engine/" + name for name in "mem prometheus sled test-suite testing".split())
 PUBLIC = {}  # full path of a definition -> the shortest path by which others reach it
 # Where the standard library and others keep what they export elsewhere.
 PRIVATE = {
@@ -22,6 +26,12 @@ PRIVATE = {
     "core::ops::drop::": "std::ops::", "core::str::traits::": "std::str::",
     "core::task::wake::": "std::task::", "serde_core::ser::": "serde::", "tokio::time::instant::": "tokio::time::",
     "tokio::net::tcp::listener::": "tokio::net::", "d_engine_test_suite::crash::process::": "d_engine_test_suite::",
+    "core::ops::arith::": "std::ops::", "core::ops::async_function::": "std::ops::", "core::slice::iter::": "std::slice::",
+    "core::iter::adapters::cloned::": "std::iter::", "core::iter::adapters::filter_map::": "std::iter::",
+    "bytes::buf::buf_impl::": "bytes::", "bytes::buf::buf_mut::": "bytes::", "futures_core::future::": "futures_util::future::",
+    "http::": "tonic::codegen::http::", "metrics_exporter_prometheus::common::": "metrics_exporter_prometheus::",
+    "prost::error::": "prost::", "prost::message::": "prost::", "serde_json::value::": "serde_json::",
+    "tonic::codec::decode::": "tonic::", "tonic::status::": "tonic::",
     "core::convert::": "std::convert::", "bytes::bytes::": "bytes::", "core::fmt::": "std::fmt::",
     "core::error::": "std::error::", "core::": "std::", "alloc::": "std::",
 }
@@ -31,6 +41,8 @@ PRELUDE = {
 }
 # Every type has or lacks these by its fields; those of others say nothing about an API.
 SILENT = {"StructuralPartialEq", "Freeze", "UnsafeUnpin", "Unpin", "Drop", "UnwindSafe", "RefUnwindSafe"}
+# The clients that tonic generates are pinned by name only: their methods follow from the .proto files and are slow to compile.
+GENERATED_CLIENT = re.compile(r"d_engine_etcd::proto::\w+::\w+_client::")
 
 
 def kind(item):
@@ -235,6 +247,11 @@ def function(crate, item, path, owner=None, generics=()):
 MORE_FIELDS = {"d_engine_raft::Config": ["..d_engine_raft::Config::new(1, String::new())"]}
 
 
+def identifier(name: str) -> str:
+    """A field or method name as it is written in source code."""
+    return "r#type" if name == "type" else name
+
+
 def members(crate, item, path):
     what, inner = kind(item)
     signature = Signature(crate)
@@ -246,7 +263,7 @@ def members(crate, item, path):
         plain = inner["kind"].get("plain") if isinstance(inner["kind"], dict) else None
         fields = [crate.index[str(id)] for id in plain["fields"]] if plain else []
         fields = [field for field in fields if field["visibility"] == "public"]
-        types = [(field["name"], signature.type(field["inner"]["struct_field"])) for field in fields]
+        types = [(identifier(field["name"]), signature.type(field["inner"]["struct_field"])) for field in fields]
         if fields and not plain["has_stripped_fields"] and "non_exhaustive" not in str(item["attrs"]):
             arguments = ", ".join(f"{name}: {t}" for name, t in types)
             given = ", ".join([name for name, _ in types] + MORE_FIELDS.get(path, []))
@@ -272,7 +289,7 @@ def members(crate, item, path):
                 member = crate.index[str(id)]
                 if member["visibility"] != "public":
                     continue
-                target = f"<{of.self_type}>::{member['name']}"
+                target = f"<{of.self_type}>::{identifier(member['name'])}"
                 if "function" in member["inner"]:
                     function(crate, member, target, of.self_type, [block["generics"]])
                 elif "assoc_const" in member["inner"] and not names:
@@ -329,13 +346,24 @@ ASSOCIATED = {
 
 def documented():
     """What rustdoc knows of the libraries, as JSON files."""
-    target = ROOT / "target/api"
+    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "api"
     command = [os.environ.get("CARGO", "cargo"), "doc", "--locked", "--no-deps", "--lib", "--target-dir", target, "--features", FEATURES]
     # This output of rustdoc is unstable; the variable allows it on a stable toolchain.
     flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": "-Z unstable-options --output-format json"}
     packages = [argument for name in LIBRARIES for argument in ("--package", name)]
     subprocess.run(command + packages, cwd=ROOT, env=os.environ | flags, check=True)
     return [target / "doc" / (name.replace("-", "_") + ".json") for name in LIBRARIES]
+
+
+def without_number(check: str) -> str:
+    """The check without its function's serial number, which differs between runs."""
+    return re.sub(r"\bfn f\d+", "fn f", check, count=1)
+
+
+def not_pinned(checks: list[str], earlier: list[str]) -> list[str]:
+    """The checks that none of the earlier files contains."""
+    pinned = {without_number(line) for path in earlier for line in Path(path).read_text().splitlines()}
+    return [check for check in checks if without_number(check) not in pinned]
 
 
 def main():
@@ -352,6 +380,8 @@ def main():
             if item is None:
                 continue
             path, (what, inner) = min(paths, key=len), kind(item)
+            if GENERATED_CLIENT.match(path):
+                continue
             if what == "function":
                 function(crate, item, path)
             elif what in ("struct", "enum"):
@@ -360,9 +390,9 @@ def main():
                 trait(crate, item, path)
             elif what in ("constant", "static"):
                 emit(f"const _: {Signature(crate).type(inner['type'])} = {path};")
-    print("//! Every public item. Written by `api.py` at the release.")
+    print("//! Every public item that no earlier release pins. Generated by `api.py` from the released commit.")
     print('#![allow(dead_code, deprecated, unused, clippy::all, clippy::pedantic, reason = "generated; it only has to compile")]')
-    print("\n".join(OUT))
+    print("\n".join(not_pinned(OUT, sys.argv[1:])))
 
 
 main()

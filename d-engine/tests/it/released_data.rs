@@ -1,22 +1,73 @@
-//! The directories that released versions have written open whole, with the state that those versions had in them.
+//! Data directories written by released versions open with the same state that those versions had.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use d_engine::access::{AccessRights, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::command::{KvAnswer, KvQuery, KvRecord};
 use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::key_value::Range;
 use d_engine::sled::{SledKvStore, SledStorageEngine};
 use d_engine::state_machine::SnapshotContent;
 use d_engine::{KvStateMachine, KvStore, LocalRouter, Node, StorageEngine};
+use serde_json::Value;
+use tempfile::TempDir;
 
-use crate::support;
+use crate::support::{self, eventually};
 
-/// What the released binary says about an archive of the state (`d-engine snapshot inspect`).
+/// What the released binary reports for an archive of the state (`d-engine snapshot inspect`).
 struct State {
     digest: &'static str,
     revision: u64,
     keys: u64,
+}
+
+impl State {
+    fn assert_is_in(&self, archive: &Path, what: &str) {
+        let found = SnapshotContent::read(Archive::open(archive).unwrap().snapshot().unwrap()).unwrap();
+        let found = (found.digest.to_string(), found.revision, found.keys);
+        assert_eq!(found, (self.digest.to_owned(), self.revision, self.keys), "{what}");
+    }
+}
+
+fn unpack(archive: &str) -> TempDir {
+    let unpacked = tempfile::tempdir().unwrap();
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../released/data").join(archive);
+    let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
+    tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
+    unpacked
+}
+
+/// Starts the three nodes in `cluster`, and checks that each of them reports the expected state.
+async fn start_with_state<L: StorageEngine, D: KvStore>(
+    cluster: &Path,
+    expected: &State,
+    start: &str,
+    log: impl Fn(&Path) -> L,
+    data: impl Fn(&Path) -> D,
+) -> Vec<Node> {
+    // The addresses in the stored membership are no longer in use.
+    let router = LocalRouter::new();
+    let mut nodes: Vec<Node> = Vec::new();
+    for id in 1..=3 {
+        let dir = cluster.join(format!("n{id}"));
+        let config = support::founder_in_process(id, &dir);
+        let node = support::builder(config).in_process(&router).storage_engine(Arc::new(log(&dir)));
+        let machine = Arc::new(KvStateMachine::new(data(&dir)).unwrap());
+        nodes.push(node.state_machine(machine).start().await.unwrap());
+    }
+    for node in &nodes {
+        node.wait_ready(support::WITHIN).await.unwrap();
+        // This includes everything that the cluster has committed, not just the node's local state.
+        let (snapshot, path) = (eventually(|| node.fetch_snapshot(false)).await, cluster.join("archive"));
+        save(snapshot, &path, SaveOptions::default().replacing(), |_, _| {}).await.unwrap();
+        expected.assert_is_in(&path, &format!("node {} at the {start} start", node.id()));
+    }
+    nodes
 }
 
 /// Unpacks the directories of three nodes, starts them twice, and compares their states.
@@ -27,36 +78,19 @@ async fn open_whole<L: StorageEngine, D: KvStore>(
     log: impl Fn(&Path) -> L,
     data: impl Fn(&Path) -> D,
 ) {
-    let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../released/data").join(archive);
-    let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
-    tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
+    let unpacked = unpack(archive);
     for start in ["first", "second"] {
-        // Their membership has addresses of sockets that are not there any more.
-        let router = LocalRouter::new();
-        let mut nodes: Vec<Node> = Vec::new();
-        for id in 1..=3 {
-            let dir: PathBuf = unpacked.path().join(directory).join(format!("n{id}"));
-            let config = support::founder_in_process(id, &dir);
-            let node = support::builder(config).in_process(&router).storage_engine(Arc::new(log(&dir)));
-            let machine = Arc::new(KvStateMachine::new(data(&dir)).unwrap());
-            nodes.push(node.state_machine(machine).start().await.unwrap());
-        }
-        for node in &nodes {
-            node.wait_ready(support::WITHIN).await.unwrap();
-            // Not the node's own state alone: everything that the cluster has committed.
-            let (snapshot, path) = (node.fetch_snapshot(false).await.unwrap(), unpacked.path().join("archive"));
-            save(snapshot, &path, SaveOptions::default().replacing(), |_, _| {}).await.unwrap();
-            let found = SnapshotContent::read(Archive::open(&path).unwrap().snapshot().unwrap()).unwrap();
-            let found = (found.digest.to_string(), found.revision, found.keys);
-            assert_eq!(found, (expected.digest.to_owned(), expected.revision, expected.keys), "at the {start} start");
-        }
+        let nodes = start_with_state(&unpacked.path().join(directory), &expected, start, &log, &data).await;
         support::shut_down(nodes).await;
     }
 }
 
 fn file_log(dir: &Path) -> FileStorageEngine {
     FileStorageEngine::open(dir.join("log")).unwrap()
+}
+
+fn sled_log(dir: &Path) -> SledStorageEngine {
+    SledStorageEngine::open(dir.join("log")).unwrap()
 }
 
 fn file_data(dir: &Path) -> FileKvStore {
@@ -77,15 +111,14 @@ async fn files_of_5db9283_whose_nodes_were_killed() {
     open_whole("5db9283/file-killed.tar.zst", "killed", expected, file_log, file_data).await;
 }
 
-/// What the example `three-nodes-standalone` has written on every backend.
+/// The state that the example `three-nodes-standalone` wrote on every backend.
 const STANDALONE: State =
     State { digest: "9ba9a7ec0be37aa25bce60ff6af4e88a22da05da8c61aeaf8bb850cb9553fd54", revision: 43, keys: 41 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sled_of_5db9283() {
-    let log = |dir: &Path| SledStorageEngine::open(dir.join("log")).unwrap();
     let data = |dir: &Path| SledKvStore::open(dir.join("data")).unwrap();
-    open_whole("5db9283/sled.tar.zst", "st-sled", STANDALONE, log, data).await;
+    open_whole("5db9283/sled.tar.zst", "st-sled", STANDALONE, sled_log, data).await;
 }
 
 #[cfg(feature = "rocksdb")]
@@ -95,4 +128,107 @@ async fn rocksdb_of_5db9283() {
     let log = |dir: &Path| RocksStorageEngine::open(dir.join("log")).unwrap();
     let data = |dir: &Path| RocksKvStore::open(dir.join("data")).unwrap();
     open_whole("5db9283/rocksdb.tar.zst", "st-rocksdb", STANDALONE, log, data).await;
+}
+
+/// Like `open_whole`, but also checks `gold.archive`, the history, the lease and access control.
+async fn open_4cd7b43<L: StorageEngine, D: KvStore>(
+    engine: &str,
+    digest: &'static str,
+    gold_digest: &'static str,
+    log: impl Fn(&Path) -> L,
+    data: impl Fn(&Path) -> D,
+) {
+    let unpacked = unpack(&format!("4cd7b43/{engine}.tar.zst"));
+    let dir = unpacked.path();
+    // The archive was saved before the last 20 writes.
+    State { digest: gold_digest, revision: 96, keys: 54 }.assert_is_in(&dir.join("gold.archive"), "gold.archive");
+    let expected = State { digest, revision: 116, keys: 74 };
+    for start in ["first", "second"] {
+        let nodes = start_with_state(&dir.join("cluster"), &expected, start, &log, &data).await;
+        for node in &nodes {
+            assert_records_and_lease(node, dir, expected.keys as usize).await;
+            assert_access_control(node, dir).await;
+        }
+        support::shut_down(nodes).await;
+    }
+}
+
+/// Parses a record that was read through the etcd API, whose revisions are one higher and which omits default values.
+fn etcd_record(line: &str) -> KvRecord {
+    let json: Value = serde_json::from_str(line).unwrap();
+    let bytes = |field: &str| STANDARD.decode(json[field].as_str().unwrap_or_default()).unwrap();
+    let number = |field: &str| json[field].as_u64().unwrap_or_default();
+    let (created, modified) = (number("create_revision") - 1, number("mod_revision") - 1);
+    let mut record = KvRecord::new(bytes("key"), bytes("value"), created, modified, number("version"));
+    record.lease = number("lease");
+    record
+}
+
+/// `facts.txt` lists the current records, followed by those at `past-revision`.
+async fn assert_records_and_lease(node: &Node, dir: &Path, keys: usize) {
+    let facts = std::fs::read_to_string(dir.join("facts.txt")).unwrap();
+    let records: Vec<KvRecord> = facts.lines().filter(|line| line.starts_with('{')).map(etcd_record).collect();
+    let (current, past) = records.split_at(keys);
+    let etcd_revision: u64 = std::fs::read_to_string(dir.join("past-revision")).unwrap().trim().parse().unwrap();
+    assert_eq!(eventually(|| node.range(Range::all())).await.records, current);
+    assert_eq!(eventually(|| node.range_at(Range::all(), etcd_revision - 1)).await.records, past);
+    assert_eq!(eventually(|| node.history()).await.first_revision, Some(5));
+
+    // The lease lasts ten years from each start, so it cannot expire during the test.
+    let leased = current.iter().find(|record| record.lease != 0).unwrap();
+    assert_eq!(eventually(|| node.lease_list(0, 0)).await.ids, [leased.lease]);
+    let lease = eventually(|| node.lease_time_to_live(leased.lease, true)).await.lease.unwrap();
+    assert_eq!((lease.ttl_ms, lease.keys), (315_360_000_000, vec![leased.key.clone()]));
+}
+
+async fn assert_access_control(node: &Node, dir: &Path) {
+    let reply = eventually(|| node.read(KvQuery::Access.encode())).await;
+    let KvAnswer::Access { is_on, users, roles, .. } = KvAnswer::decode(&reply.response).unwrap() else {
+        panic!("expected the users and roles");
+    };
+    assert!(is_on);
+    let admin = AccessRights::none().admin();
+    let writes_app = AccessRights::none().write(KeySpan::prefix("app/"));
+    let reads_config = AccessRights::none().read(KeySpan::prefix("config/"));
+    let rights: Vec<_> = users.iter().map(|user| (user.name.as_str(), &user.rights)).collect();
+    assert_eq!(rights, [("admin", &admin), ("app", &writes_app), ("reader", &reads_config), ("root", &admin)]);
+    assert_eq!(users[2].roles, ["config"]);
+    assert_eq!(roles.iter().find(|role| role.name == "config").unwrap().grants, reads_config.grants);
+
+    // The servers authenticate every request with this.
+    let control = node.service().access_control().unwrap();
+    let permissions = |file: &str| {
+        let token = std::fs::read_to_string(dir.join(file)).unwrap();
+        control.authenticate(Some(token.trim())).unwrap().1
+    };
+    assert!(permissions("admin.token").is_admin());
+    let app = permissions("app.token");
+    assert!(app.may_write(b"app/k1") && !app.may_read(b"config/k1"));
+    assert!(control.authenticate(None).is_err());
+    assert!(control.password_parameters("root").is_some() && control.password_parameters("reader").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_4cd7b43() {
+    let digest = "21969e88b11411758b22da1d9ecf8e90fee8d784fffaf1f6fac03c77100b94bc";
+    let gold_digest = "5faa3afb03a17bf7ea39c17efbc6bb418bea7194d1dc1d7f5aa10bce5482f848";
+    open_4cd7b43("file", digest, gold_digest, file_log, file_data).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_4cd7b43() {
+    let digest = "49c777bd44220db19dc4e9f651599a198beef8ad8d913a328b298a77513ac94e";
+    let gold_digest = "c40248b1ffcf80a98da70690e30296d34bf542bc0f0e377f90508ae15cf88517";
+    let data = |dir: &Path| SledKvStore::open(dir.join("kv")).unwrap();
+    open_4cd7b43("sled", digest, gold_digest, sled_log, data).await;
+}
+
+/// This engine keeps its log in files.
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_4cd7b43() {
+    let digest = "eaecff39a39e741ff273dba267c6814b730cc4c829de865d84d2ed331cea23b0";
+    let gold_digest = "764c398535912423722e9cfd518b688d043a8f035aca96cf9b915d355764eb25";
+    let data = |dir: &Path| d_engine::rocksdb::RocksKvStore::open(dir.join("kv")).unwrap();
+    open_4cd7b43("rocksdb", digest, gold_digest, file_log, data).await;
 }

@@ -1,0 +1,70 @@
+//! Every message, field, enum value and method in `proto/` and `d-engine-etcd/proto/`.
+
+use std::path::{Path, PathBuf};
+
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
+
+use crate::support::{Lines, assert_still_there};
+
+/// One line for each message, field, enum value and method.
+fn lines(file: &FileDescriptorProto, found: &mut Lines) {
+    for service in &file.service {
+        for method in &service.method {
+            let stream = |is_stream| if is_stream { "stream " } else { "" };
+            found.insert(format!(
+                "{}.{}.{}({}{}) -> {}{}",
+                file.package(),
+                service.name(),
+                method.name(),
+                stream(method.client_streaming()),
+                method.input_type(),
+                stream(method.server_streaming()),
+                method.output_type()
+            ));
+        }
+    }
+    let package = format!("{}.", file.package());
+    file.message_type.iter().for_each(|message| of_message(&package, message, found));
+    file.enum_type.iter().for_each(|values| of_enum(&package, values, found));
+}
+
+fn of_message(prefix: &str, message: &DescriptorProto, found: &mut Lines) {
+    let name = format!("{prefix}{}", message.name());
+    for field in &message.field {
+        let kind = format!("{:?} {:?} {}", field.label(), field.r#type(), field.type_name());
+        let choice = field.oneof_index.map(|index| message.oneof_decl[index as usize].name().to_owned());
+        let choice = choice.map(|choice| format!(" in {choice}")).unwrap_or_default();
+        found.insert(format!("{name}.{} = {}: {}{choice}", field.name(), field.number(), kind.trim_end()));
+    }
+    found.insert(name.clone());
+    message.nested_type.iter().for_each(|nested| of_message(&format!("{name}."), nested, found));
+    message.enum_type.iter().for_each(|values| of_enum(&format!("{name}."), values, found));
+}
+
+fn of_enum(prefix: &str, values: &EnumDescriptorProto, found: &mut Lines) {
+    let line = |name: &str, number: i32| format!("{prefix}{}.{name} = {number}", values.name());
+    found.extend(values.value.iter().map(|value| line(value.name(), value.number())));
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] });
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "proto")).collect()
+}
+
+fn today(dir: &str) -> Lines {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(dir);
+    let mut found = Lines::new();
+    protox::compile(files_below(&dir), [&dir]).unwrap().file.iter().for_each(|file| lines(file, &mut found));
+    found
+}
+
+#[test]
+fn the_native_protocol_is_still_there() {
+    assert_still_there("protocol.txt", include_str!("protocol.txt"), &today("proto"));
+}
+
+#[test]
+fn the_etcd_protocol_is_still_there() {
+    assert_still_there("protocol_etcd.txt", include_str!("protocol_etcd.txt"), &today("d-engine-etcd/proto"));
+}
