@@ -1,6 +1,6 @@
 //! A simulated disk: it knows what was synced, and makes every image that a crash may leave.
 //!
-//! For tests of code that does its I/O through [`Vfs`]. All state is in memory, all randomness comes from the seeds given, and
+//! For tests of code that does its I/O through [`Vfs`](super::Vfs). All state is in memory, all randomness comes from the seeds given, and
 //! clones are handles of the same disk.
 //!
 //! * [`SimDisk::burn_after`] makes the power fail after some operations; the images come from
