@@ -1,5 +1,5 @@
 //! The interface that commit 4cd7b43 (version 0.3.0) added to the one in `v0_3`. See this crate's README for the rules.
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a test")]
 
 #[rustfmt::skip]
 mod api;

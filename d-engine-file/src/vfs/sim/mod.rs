@@ -29,11 +29,11 @@ const PAGE: usize = 4096;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation {
-    /// [`VfsFile::read_exact_at`].
+    /// [`VfsFile::read_exact_at`](super::VfsFile::read_exact_at).
     Read,
-    /// [`VfsFile::write_all_at`].
+    /// [`VfsFile::write_all_at`](super::VfsFile::write_all_at).
     Write,
-    /// [`VfsFile::sync_data`].
+    /// [`VfsFile::sync_data`](super::VfsFile::sync_data).
     Sync,
     /// [`Vfs::open`](super::Vfs::open) and [`Vfs::create`](super::Vfs::create).
     Open,
