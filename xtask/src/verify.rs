@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     /// Runs only these steps and the steps that they depend on
     #[arg(long, value_name = "STEP", value_delimiter = ',', conflicts_with_all = ["lanes", "all"])]
     only: Vec<String>,
-    /// Leaves out these steps
+    /// Leaves out these steps, unless another step depends on them
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     skip: Vec<String>,
     /// Lists the steps instead of running them; without a lane, lists all of them

@@ -71,6 +71,7 @@ pub(super) const STEPS: &[Step] = &[
     )
     .with(CLIPPY),
     step(Everyday, "features", "clippy finds nothing with other feature combinations", Xtask("features")).with(CLIPPY),
+    // Selecting an example makes cargo enable the features of the tests, and so reuse the work of clippy.
     step(
         Everyday,
         "docs",
