@@ -25,14 +25,14 @@ const FILL_TASKS: u32 = 200;
 
 #[derive(Debug, Args)]
 pub(crate) struct Bench {
-    /// Comma-separated workloads to measure; each is measured in a separate run
+    /// Comma-separated list of workloads; each workload is measured in a separate run
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Put, Work::Get])]
     works: Vec<Work>,
-    /// Comma-separated numbers of concurrent clients; each is measured in a separate run
+    /// Comma-separated list of concurrent client counts; each count is measured in a separate run
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 10, 100])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: Vec<u32>,
-    /// Fixed request rate per second (open loop); by default, each client waits for a response before sending its next request
+    /// Fixed rate in requests per second (open loop). By default, each client waits for a response before sending its next request
     /// (closed loop)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     rate: Option<u64>,
@@ -51,7 +51,7 @@ pub(crate) struct Bench {
     /// Number of rounds per run, not counting one warm-up round
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Also writes an HTML report with plots to this file; with -, the report goes to standard output and the results to standard
+    /// Also writes an HTML report with plots to this file; use - to write the report to standard output and the results to standard
     /// error
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,

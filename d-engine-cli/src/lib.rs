@@ -68,7 +68,7 @@ enum Command {
     /// Runs three local nodes, kills the leader under load, and verifies every response
     Demo(local::demo::Demo),
     Up(local::up::Up),
-    /// Runs one node until Ctrl-C or SIGTERM
+    /// Runs one node until it receives SIGINT (Ctrl-C) or SIGTERM
     Serve(serve::Serve),
     #[command(flatten)]
     KeyValue(KeyValue),

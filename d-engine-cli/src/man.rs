@@ -18,7 +18,7 @@ Examples:
   d-engine man | man -l -                     # shows the main page
   d-engine man ~/.local/share/man/man1        # installs all pages; then try: man d-engine-serve")]
 pub(crate) struct ManArguments {
-    /// Directory to write the pages to, created if necessary; if omitted, the main page is printed
+    /// Directory to write the pages to, which is created if necessary. If no directory is given, the main page is printed
     #[arg(value_name = "DIR")]
     directory: Option<PathBuf>,
 }

@@ -30,7 +30,7 @@ pub(crate) enum Snapshot {
         output: Format,
     },
     Restore(restore::Restore),
-    /// Takes a snapshot on the node at the first endpoint, so that the node can purge its log
+    /// Takes a snapshot on the node at the first endpoint, which allows that node to purge its log
     Make(ClientArguments),
 }
 
@@ -63,7 +63,7 @@ fn open(file: &Path) -> Result<Archive, Failure> {
 fn unusable(error: &Error) -> Failure {
     match error {
         Error::Corrupt { .. } => {
-            Failure::new(format!("{error}. The archive is unusable; use another copy or a different archive"))
+            Failure::new(format!("{error}. This archive cannot be restored; use another copy or a different archive"))
                 .next("d-engine snapshot inspect ANOTHER_FILE")
         }
         Error::Unsupported { .. } => Failure::new(error).next("d-engine --version"),

@@ -86,7 +86,7 @@ fn warning(survivor: &Survivor) -> Vec<String> {
     if !membership.is_voter(node) {
         lines.push(format!(
             "  - Node {node} is a learner and may be far behind the voters. If a voter's data directory is still \
-             available, recover from that instead."
+             available, recover from that directory instead."
         ));
     }
     lines.push(

@@ -38,7 +38,8 @@ pub(crate) struct Restore {
     /// Name that distinguishes this cluster from others restored from the same archive with the same members
     #[arg(long, value_name = "NAME", default_value = "")]
     cluster_name: String,
-    /// Turns access control off in the new cluster; use this if all admin tokens are lost. If set, it must be set for every member
+    /// Turns access control off in the new cluster; use this if all admin tokens are lost. Pass this flag for every member or for
+    /// none
     #[arg(long)]
     access_off: bool,
     /// Output format
@@ -96,7 +97,7 @@ fn refusal(error: &RebuildError) -> Failure {
         }
         RebuildError::Startup(StartupError::Storage { source: source @ Error::Corrupt { .. }, .. }) => unusable(source),
         RebuildError::TooNew { .. } => Failure::new(error).next("d-engine --version"),
-        _ => Failure::new(error).next("d-engine snapshot restore, after fixing the cause"),
+        _ => Failure::new(error).next("d-engine snapshot restore, after resolving the error above"),
     }
 }
 

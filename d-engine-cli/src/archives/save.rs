@@ -24,12 +24,13 @@ const SMALL: u64 = 8 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct Save {
-    /// Archive file to write; with -, the archive goes to standard output and the summary to standard error
+    /// Archive file to write; use - to write the archive to standard output and the summary to standard error
     file: PathBuf,
     /// Overwrites an existing file
     #[arg(long)]
     force: bool,
-    /// Saves the local state of the node at the first endpoint; does not require a quorum, but acknowledged writes may be missing
+    /// Saves the local state of the node at the first endpoint. This does not require a quorum, but the archive may be missing
+    /// acknowledged writes
     #[arg(long)]
     local: bool,
     /// Saves the state from a stopped node's data directory, up to the last entry that the node applied

@@ -75,11 +75,11 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     let joins = hosts.len() == 1 && !made.is_empty() && !made.iter().any(|file| file == "nodes-ca.pem");
     if joins {
         print(
-            "existing nodes reload their certificates automatically. To add a new node to the running cluster, use an \
-             unused ID and the address of any member:",
+            "existing nodes reload their certificates automatically. To add a new node to the running cluster, start it \
+             with an unused ID and the address of any existing member:",
         );
     } else if hosts.len() > 1 {
-        print("to start the nodes, copy each node's certificate and key and both *-ca.pem files to its host, and run:");
+        print("copy both *-ca.pem files and the node's own certificate and key to each host, then start the nodes:");
     } else {
         print("to start the node:");
     }

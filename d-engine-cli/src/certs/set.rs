@@ -180,7 +180,7 @@ impl CertificateSet {
 
 fn params(subject: &str, hosts: Vec<String>, lasts: Duration) -> Result<CertificateParams, String> {
     let params = CertificateParams::new(hosts);
-    let mut params = params.map_err(|error| format!("invalid certificate name {subject}: {error}"))?;
+    let mut params = params.map_err(|error| format!("invalid certificate name \"{subject}\": {error}"))?;
     params.distinguished_name.push(DnType::CommonName, subject);
     let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // The clocks of the other machines may be behind.

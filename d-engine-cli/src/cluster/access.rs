@@ -24,14 +24,14 @@ pub(crate) enum Access {
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Turns access control off, which gives full access to anyone who can reach a node; users are kept
+    /// Turns access control off, which gives full access to anyone who can reach a node. Existing users are kept
     Off(ClientArguments),
     /// Lists users and their permissions
     List(ClientArguments),
-    /// Grants permissions to a user; if the user does not exist, creates the user and prints the new token
+    /// Grants permissions to a user. If the user does not exist, this command creates the user and prints a new token
     Grant(OfUser),
-    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. Without a permission flag, removes the
-    /// user
+    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. If no permission flag is given, the user
+    /// is removed
     Revoke(OfUser),
     /// Issues and prints a new token for a user; the old token stops working
     Token {
@@ -134,7 +134,8 @@ async fn turn_on(admin: &str, client: &ClientArguments) -> Result<(), Failure> {
         Err(ClientError::Unknown) => {
             // Without it nobody could get in if access control is on.
             print_token(&token, client.output);
-            let why = "access control may or may not have been turned on; keep the printed admin token in case it was";
+            let why = "access control may or may not have been turned on. Keep the printed admin token, because you will \
+                need it if access control is on";
             Err(Failure { exit: Exit::Unknown, ..Failure::new(why).next(CHECK) })
         }
         Err(error) => Err(error).or_check(CHECK),
@@ -148,7 +149,7 @@ fn print_token(token: &AccessToken, format: Format) {
     if format == Format::Table {
         print_error(format_args!(
             "the token for user {user} is shown only once. Store it in a file that is readable only by its owner, and \
-             use it with --token-file FILE"
+             pass that file with --token-file"
         ));
     }
 }

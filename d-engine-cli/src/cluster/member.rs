@@ -49,7 +49,8 @@ pub(crate) enum Member {
     Promote(OfMember),
     /// Removes a member, unless the cluster would lose its quorum
     Remove(OfMember),
-    /// Replaces a member that has failed or lost its data, in a single step; the new node may reuse the member's ID
+    /// Replaces a member that has failed or lost its data. The replacement is a single step, and the new node may reuse the old
+    /// member's ID
     Replace {
         /// ID of the member to remove
         old: u64,
@@ -153,8 +154,8 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         }
         if last_progress.elapsed() > client.timeout().max(Duration::from_secs(30)) {
             let why = format!(
-                "node {node} is still a learner and is not making progress; the leader will promote it once it has \
-                 caught up"
+                "node {node} is not making progress, so it is still a learner. Check that the node is running and that \
+                 the leader can reach it. The node will be promoted automatically if it catches up"
             );
             return Err(Failure::new(why).next("d-engine status"));
         }

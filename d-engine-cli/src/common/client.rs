@@ -28,8 +28,8 @@ pub(crate) struct ClientArguments {
     #[arg(long, env = ENDPOINTS, value_name = "HOST:PORT,…", value_delimiter = ',')]
     #[arg(default_value = DEFAULT_ENDPOINT)]
     pub(crate) endpoints: Vec<String>,
-    /// Request timeout in seconds; 5 by default. For `watch`, this limits the total run time; for `lock` and `elect`, it limits the
-    /// time spent waiting. These three commands have no timeout by default
+    /// Request timeout in seconds; 5 by default. For `watch`, the timeout limits the total run time. For `lock` and `elect`, it
+    /// limits the time spent waiting. These three commands have no timeout by default
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0.001, 86_400.0))]
     pub(crate) timeout: Option<Duration>,
     /// File that contains the access token; by default the token is read from D_ENGINE_TOKEN

@@ -19,7 +19,7 @@ pub(crate) enum Format {
     /// Human-readable output; `get` writes the raw value when its output is a file or a pipe
     #[default]
     Table,
-    /// A single JSON object. Keys and values are strings; data that is not valid UTF-8 is hex-encoded in a field with the suffix
+    /// A single JSON object. Keys and values are strings. Data that is not valid UTF-8 is hex-encoded in a field with the suffix
     /// _hex,
     /// such as key_hex
     Json,

@@ -26,7 +26,7 @@ command's environment contains D_ENGINE_ELECTION_KEY and D_ENGINE_ELECTION_TOKEN
 pub(crate) struct Elect {
     /// Name of the election; must not contain a slash
     name: String,
-    /// Value to publish if this process is elected; if omitted, prints each winner's value until Ctrl-C
+    /// Value to publish if this process is elected. If no value is given, each winner's value is printed until you press Ctrl-C
     value: Option<OsString>,
     #[command(flatten)]
     spelling: Spelling,

@@ -9,7 +9,8 @@ use crate::common::failure::Failure;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Options must come before the command. While the command runs, d-engine renews the lease and forwards signals. If the lock is
-lost, for example because the cluster is unreachable for longer than --ttl, the command receives SIGTERM, then SIGKILL after 10 seconds.
+lost, for example because the cluster is unreachable for longer than --ttl, the command receives SIGTERM, followed by SIGKILL
+after 10 seconds.
 
 The command's environment contains:
   D_ENGINE_LOCK_KEY     the key that exists while the lock is held

@@ -32,10 +32,10 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What is common to `lock` and `elect`.
 #[derive(Debug, Args)]
 pub(crate) struct Holding {
-    /// Command to run, with its arguments; if omitted, the lock or leadership is held until Ctrl-C
+    /// Command to run, with its arguments. If no command is given, the lock or leadership is held until you press Ctrl-C
     #[arg(trailing_var_arg = true, value_hint = clap::ValueHint::CommandWithArguments)]
     command: Vec<OsString>,
-    /// Lease TTL in seconds; if this process dies or cannot reach the cluster, another process can take over after this time
+    /// Lease TTL in seconds. If this process dies or cannot reach the cluster, another process can take over once the lease expires
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1.0, 86_400.0), default_value = "10")]
     ttl: Duration,
     #[command(flatten)]

@@ -130,7 +130,7 @@ fn apart(clocks: &[(u64, Clock)]) -> Vec<Finding> {
         )
         .of(*node)
         .expected("an offset below 1 s; log timestamps and certificate validity depend on the clock")
-        .advice("enable time synchronization on that machine:")
+        .advice("enable time synchronization on the affected machine:")
         .next("sudo timedatectl set-ntp true")
     };
     all.iter().filter(|clock| is_apart(clock)).map(finding).collect()

@@ -54,7 +54,10 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
             .next(format!("d-engine status --endpoints {}", node.address)),
         Ok(_) => Finding::problem(MEMBERS, format!("{name} is reachable but not active: {why}"))
             .expected("the node follows the leader and can write to its storage")
-            .advice("check the node's log and fix the cause; restart the node if the log recommends it"),
+            .advice(
+                "check the node's log output for storage or network errors, and follow the instructions in the error \
+                message",
+            ),
     };
     Some(finding.of(node.node))
 }
@@ -67,12 +70,12 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     if !by.is_empty() {
         return Finding::warning(
             MEMBERS,
-            format!("{name} is unreachable from this machine, although {} can reach it: {why}", named(&by)),
+            format!("{name} is reachable from {}, but unreachable from this machine: {why}", named(&by)),
         )
         .of(node.node)
         .expected("clients can reach every member")
         .advice(
-            "allow traffic from this machine to that address, or set --advertise to an address that clients can reach",
+            "allow traffic from this machine to the node's address, or set --advertise to an address that clients can reach",
         );
     }
     if security::is_about_certificates(why) {
@@ -80,8 +83,7 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
     }
     let leader = evidence.view.leader().map(|leader| leader.node);
     let never = leader.filter(|_| node.silent_for_ms.is_none() && node.kind.is_some());
-    let never =
-        never.map(|leader| format!("; node {leader} has received no response from it since becoming the leader"));
+    let never = never.map(|leader| format!("; the node has not responded since node {leader} became the leader"));
     let found = format!("{name} is unreachable: {why}{}", never.unwrap_or_default());
     let finding = Finding::problem_if(node.kind.as_deref() != Some("learner"), MEMBERS, found)
         .of(node.node)
@@ -167,7 +169,7 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
     let finding = match view.voters {
         1 => Finding::warning(
             QUORUM,
-            "the cluster has only one voter: if it fails, writes stop and there is no other copy of the data",
+            "the cluster has only one voter. If that voter fails, writes stop and there is no other copy of the data",
         )
         .expected("3 voters to tolerate one failure, or 5 to tolerate two"),
         voters if voters % 2 == 0 => {
@@ -230,7 +232,7 @@ fn replication(evidence: &Evidence) -> Vec<Finding> {
         Some(
             Finding::warning(REPLICATION, found)
                 .of([id])
-                .expected("every node keeps up with the leader; a lagging node cannot take over if another node fails")
+                .expected("every node keeps up with the leader; a lagging node reduces fault tolerance")
                 .advice(
                     "do not stop any other node until this node has caught up. If the value in the BEHIND column \
                     does not decrease, the node's disk or network is too slow:",
@@ -329,7 +331,7 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
                 "pass an admin token with --token-file or D_ENGINE_TOKEN:",
             ),
             Err(Untold::Lost(why)) => {
-                (format!("node {id} did not report host diagnostics: {why}"), "run the command again")
+                (format!("node {id} did not report host diagnostics: {why}"), "run `d-engine doctor` again")
             }
         };
         let finding = Finding::warning(VERSIONS, found).of([id]).advice(advice);

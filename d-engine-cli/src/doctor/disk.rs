@@ -32,11 +32,8 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
     let in_words = |micros: u64| milliseconds(micros as f64);
     let slow = syncs.iter().filter(|(_, syncs)| syncs.p99 > good).map(|(node, Syncs { p50, p99 })| {
         let whose = node.map_or_else(|| "this disk".to_owned(), |node| named(&[node]));
-        let found = format!(
-            "fsync latency on {whose} is {} (median) and {} (99th percentile)",
-            in_words(*p50),
-            in_words(*p99)
-        );
+        let found =
+            format!("fsync latency on {whose} is {} (median) and {} (99th percentile)", in_words(*p50), in_words(*p99));
         // A candidate and its voters sync before a vote counts.
         let finding = Finding::problem_if(p99 * 2 > timeout, SYNC, found).of(*node).expected(format!(
             "less than {} (a tenth of the election timeout), because votes and writes wait for fsync",
@@ -45,8 +42,8 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
         match node {
             Some(_) => finding
                 .advice(
-                    "to find out whether the disk is slow or just busy, stop other processes that write to it, then run \
-                     this command on that machine:",
+                    "the disk may be slow or overloaded. Stop other processes that write to the disk, then measure the \
+                     latency again on the node's host:",
                 )
                 .next("d-engine doctor --data DIR"),
             None => finding
@@ -173,8 +170,8 @@ impl<'a> Disk<'a> {
                     bytes(self.needed)
                 ))
                 .advice(
-                    "free up space or use a larger disk; writes fail when the disk is full. To see what is using the \
-                     space, run this command on that machine:",
+                    "free up space or use a larger disk; writes fail when the disk is full. To list the largest \
+                     directories, run the following on the affected host:",
                 )
                 .next(format!("sudo du -xhd2 \"$(df --output=target {} | tail -1)\" | sort -h | tail", quoted(path))),
         )
@@ -186,9 +183,10 @@ impl<'a> Disk<'a> {
             "tmpfs" | "ramfs" => {
                 ("data on this file system is lost when the machine shuts down", "use a directory on a persistent disk")
             }
-            "overlay" => {
-                ("data on this file system is lost when the container is removed", "use a directory on a volume")
-            }
+            "overlay" => (
+                "data on this file system is lost when the container is removed",
+                "use a directory on a persistent volume",
+            ),
             _ => (
                 "on a network file system, fsync and file locks depend on a remote server",
                 "use a directory on a local disk",

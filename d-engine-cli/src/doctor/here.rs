@@ -81,7 +81,10 @@ fn cannot_write(directory: &Path, error: &std::io::Error) -> Finding {
         ErrorKind::PermissionDenied => finding
             .advice("make that user the owner of the directory:")
             .next(format!("sudo install -d -o \"$USER\" -m 700 {}", directory.display())),
-        _ => finding.advice("fix the cause, or use another directory (--data)"),
+        _ => finding.advice(
+            "check that the path is a directory on a writable file system with free space, or choose \
+            another directory with --data",
+        ),
     }
 }
 
@@ -103,7 +106,10 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
                 let who = found.map_or_else(|_| "another program".to_owned(), |status| format!("node {}", status.node));
                 Finding::problem(CHECK, format!("{listen} is in use by {who}"))
                     .expected("a free port")
-                    .advice("use another port (--listen), or stop that process. To identify the process:")
+                    .advice(
+                        "choose another port with --listen, or stop the process that is using the port. To identify \
+                        the process:",
+                    )
                     .next(format!("sudo ss -ltnp 'sport = :{port}'"))
             }
         },
@@ -112,7 +118,7 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
             .advice("to list this machine's addresses:")
             .next("ip -brief address"),
         _ => Finding::problem(CHECK, format!("cannot listen on {listen}: {error}"))
-            .advice("use another address (--listen)"),
+            .advice("choose another address with --listen"),
     }
 }
 

@@ -115,8 +115,8 @@ fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
         let finding = Finding::warning(MEMORY, found).of(subject.node);
         return Some(
             finding
-                .expected("no swapping; a leader that stalls on swapping can lose leadership")
-                .advice("add memory or reduce the load on that machine, then disable swap:")
+                .expected("no swap usage; swapping can stall the leader long enough to trigger an election")
+                .advice("add memory or reduce the load on the node's host, then disable swap:")
                 .next("sudo swapoff -a"),
         );
     }
@@ -168,14 +168,14 @@ fn enough_memory(subjects: &[Subject<'_>]) -> Option<Finding> {
 
 fn slow_clock(subject: &Subject<'_>) -> Option<Finding> {
     let source = subject.host.clock_source.as_deref().filter(|source| SLOW_CLOCKS.contains(source))?;
-    let found = format!("{} uses the slow clock source {source}", subject.name());
+    let found = format!("{} uses the slow clock source \"{source}\"", subject.name());
     let finding = Finding::warning("clock source", found)
         .of(subject.node)
         .expected("a CPU-based clock source, because each request reads the clock several times");
     let better = FAST_CLOCKS.iter().find(|fast| subject.host.other_clock_sources.iter().any(|other| other == *fast));
     Some(match better {
         Some(better) => finding
-            .advice("switch the clock source on that machine:")
+            .advice("change the clock source on the affected host:")
             .next(format!("echo {better} | sudo tee /sys/devices/system/clocksource/clocksource0/current_clocksource")),
         None => finding
             .advice("no faster clock source is available on this system; consider a different type of virtual machine"),

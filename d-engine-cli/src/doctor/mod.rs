@@ -39,10 +39,10 @@ verifies that the port is free and that the peers' host names resolve. These che
 
 The exit code is 1 if a problem is found. Warnings do not affect the exit code.")]
 pub(crate) struct Doctor {
-    /// Checks whether this machine can run a node with this data directory, which does not have to exist yet
+    /// Checks whether this machine can run a node with the given data directory, which does not have to exist yet
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Checks whether this machine can run a node with this configuration file; - reads standard input
+    /// Checks whether this machine can run a node with the given configuration file; use - for standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Sets a configuration key for the node being checked

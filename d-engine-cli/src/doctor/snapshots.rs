@@ -27,7 +27,7 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
     let (found, expected) = if let Some(why) = &inspection.snapshot_failure {
         (
             format!("the last snapshot on {name} failed: {why}"),
-            "a snapshot whenever the log reaches the snapshot threshold".to_owned(),
+            "a successful snapshot each time the log reaches the snapshot threshold".to_owned(),
         )
     } else if since > inspection.settings.snapshot_entries.saturating_mul(2) {
         let every = inspection.settings.snapshot_entries;

@@ -102,7 +102,7 @@ fn a_member_that_only_this_machine_cannot_reach_is_a_warning() {
     let found = wrong(&evidence(nodes, &[(3, "no route to host")]));
     assert_eq!(found[0].0, Verdict::Warning);
     assert!(
-        found[0].2.contains("is unreachable from this machine, although nodes 1 and 2 can reach it: no route"),
+        found[0].2.contains("is reachable from nodes 1 and 2, but unreachable from this machine: no route"),
         "{found:?}"
     );
 }

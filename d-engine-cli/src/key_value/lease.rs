@@ -37,7 +37,7 @@ pub(crate) enum Lease {
     Revoke(OfLease),
     /// Renews a lease for its full TTL
     KeepAlive {
-        /// Keeps renewing the lease until Ctrl-C, or until it expires or is revoked
+        /// Keeps renewing the lease until you press Ctrl-C, or until the lease expires or is revoked
         #[arg(long)]
         forever: bool,
         #[command(flatten)]

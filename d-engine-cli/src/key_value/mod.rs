@@ -64,7 +64,7 @@ pub(crate) async fn key_value(command: KeyValue) -> Result<(), Failure> {
 /// How fresh an answer must be; by default it is linearizable.
 #[derive(Debug, Args)]
 pub(crate) struct Freshness {
-    /// Performs a local read on one node, which may be stale, instead of a linearizable read
+    /// Performs a local read on one node instead of a linearizable read; the result may be stale
     #[arg(long)]
     local: bool,
     /// Performs a lease read, which skips the quorum round trip but assumes bounded clock drift. Falls back to a linearizable read

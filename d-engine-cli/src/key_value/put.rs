@@ -21,10 +21,10 @@ pub(crate) struct Put {
     /// Value, or - for standard input; if omitted, the value is read from standard input and must not be empty
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked
+    /// Attaches the key to a lease; the key is deleted when the lease expires or is revoked
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_lease"])]
     lease: Option<u64>,
-    /// Deletes the key after this many seconds, by attaching it to a new lease
+    /// Attaches the key to a new lease with this TTL in seconds; the key is deleted when the lease expires
     #[arg(long, value_name = "SECONDS", value_parser = ttl, conflicts_with = "keep_lease")]
     ttl: Option<Duration>,
     /// Keeps the key attached to its current lease; by default, a put detaches the key from its lease

@@ -40,7 +40,7 @@ pub(super) struct Listing {
     /// Starts after this key; pass the last key of a page to get the next page
     #[arg(long, value_name = "KEY")]
     after: Option<OsString>,
-    /// Maximum number of records; 1000 by default
+    /// Maximum number of keys to list; 1000 by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Lists keys without values

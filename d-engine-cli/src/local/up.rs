@@ -30,7 +30,7 @@ pub(crate) struct Up {
     /// Number of nodes in a new cluster; 3 by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Directory for the nodes' data and logs; if it contains a cluster, that cluster is restarted
+    /// Directory for the nodes' data and logs. If the directory already contains a cluster, that cluster is restarted
     #[arg(long, value_name = "DIR", default_value = "d-engine-cluster")]
     data: PathBuf,
     /// Storage engine for a new cluster; `file` by default
@@ -104,13 +104,13 @@ impl Up {
         let other = if self.nodes.is_some_and(|nodes| usize::from(nodes) != count) {
             nodes(count)
         } else if self.engine.is_some_and(|wanted| wanted != engine) {
-            format!("the {engine} engine")
+            format!("the \"{engine}\" storage engine")
         } else if self.port.is_some_and(|port| !first.ends_with(&format!(":{port}"))) {
             format!("its first node on {first}")
         } else {
             return Ok((found, false));
         };
-        let why = format!("the cluster in {data} has {other}, which cannot be changed");
+        let why = format!("the cluster in {data} was created with {other}, and this setting cannot be changed");
         Err(Failure::usage(why).next(format!("d-engine up --data {data}")))
     }
 }

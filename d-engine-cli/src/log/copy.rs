@@ -21,8 +21,7 @@ impl View {
     ) -> Result<Self, Error> {
         let reading = |error| Error::io(format!("reading the directory {}", dir.display()), error);
         if !dir.join("LOCK").exists() {
-            let what =
-                format!("{} does not contain a log of the {engine} engine: there is no LOCK file", dir.display());
+            let what = format!("{} does not contain a \"{engine}\" log: the LOCK file is missing", dir.display());
             return Err(Error::invalid(what));
         }
         let Some(_lock) = ReadOnlyDisk.try_lock(&dir.join("LOCK")).map_err(reading)? else {

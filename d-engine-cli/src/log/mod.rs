@@ -31,7 +31,7 @@ pub(crate) struct Target {
     /// Data directory of a node, or its log directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Storage engine of the log, which may differ from that of the state machine; detected by default
+    /// Storage engine of the log, which may differ from that of the state machine; detected automatically by default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
     /// Output format

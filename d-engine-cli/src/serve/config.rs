@@ -47,7 +47,7 @@ enum ConfigCommand {
 /// What a configuration is made of, beside the environment.
 #[derive(Debug, Args)]
 struct Layers {
-    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override it
+    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override the file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Sets a configuration key

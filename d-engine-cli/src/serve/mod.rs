@@ -35,7 +35,7 @@ pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 /// How long a node may take to end after its parent process has; everything that it has acknowledged is on disk already.
 const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(400);
 /// What to try when the cause of a failure is outside of this program.
-const RETRY: &str = "d-engine serve, after fixing the cause";
+const RETRY: &str = "d-engine serve, after resolving the error above";
 const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST, to generate a matching set of certificates";
 
 /// Flags that set a key of the configuration, which also says what they mean.
@@ -108,10 +108,10 @@ pub(crate) struct Serve {
     engine: Option<Engine>,
     #[arg(long, help = about("allow-unsafe-voters"))]
     allow_unsafe_voters: bool,
-    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override it
+    /// Configuration file, or - for standard input; environment variables (D_ENGINE__SECTION__KEY) and flags override the file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Sets any configuration key; `d-engine config` lists them
+    /// Sets any configuration key; run `d-engine config` to list the keys
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
     /// Checks the configuration, certificates, data directory and listen address without starting the node
@@ -144,8 +144,8 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         && let Some(why) = open_to_all(&config)
     {
         warn(format_args!(
-            "WARNING: {listen} is reachable from the network, and {why}: anyone who can reach it can read and modify \
-             all data. Expose it only to a trusted network."
+            "WARNING: {listen} is reachable from the network, and {why}: anyone who can reach it can read and modify all \
+             data. Expose this address only to a trusted network."
         ));
     }
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);

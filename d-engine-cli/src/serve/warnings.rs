@@ -61,7 +61,7 @@ impl Warnings {
         (!is_there).then(|| {
             format!(
                 "WARNING: --peers lists node {} at {listed}, but {flag} is {own}. Other nodes cannot reach this node \
-                 unless {listed} routes to it. Use the same address in both flags, on every node",
+                 unless {listed} is routed to this node. Use the same address in both flags, on every node",
                 self.node
             )
         })
@@ -112,7 +112,7 @@ impl Warnings {
         if is_reachable && !self.demands_certificates && !is_access_on(node).await {
             warn(format_args!(
                 "WARNING: access control is off, and {listen} is reachable from the network: anyone who can reach it \
-                 can read and modify all data. To turn it on, run: d-engine access on --endpoints {}",
+                 can read and modify all data. To turn access control on, run: d-engine access on --endpoints {}",
                 self.address()
             ));
         }
@@ -130,7 +130,7 @@ impl Warnings {
         (alone && term <= FIRST_TERM_LED).then(|| {
             format!(
                 "note: node {} is bootstrapping a NEW cluster ({:032x}) with itself as the only member, because its \
-                 data directory is empty and --peers is not set; do not start a member of an existing cluster this way",
+                 data directory is empty and --peers is not set. Do not start a member of an existing cluster this way",
                 self.node, status.cluster
             )
         })
@@ -171,8 +171,8 @@ impl Warnings {
         // An embedded cluster of one has no address, and needs none.
         (!same && !known.is_empty()).then(|| {
             format!(
-                "note: the membership lists node {} at {known}, but the node is now at {own}. Other nodes switch to \
-                 the new address if they can reach it and cannot reach {known}; to force the switch, set --advertise {own}",
+                "note: the membership lists node {} at {known}, but the node is now at {own}. Other nodes switch to the \
+                 new address if it is reachable and {known} is not. To force the switch, set --advertise {own}",
                 self.node
             )
         })

@@ -44,14 +44,14 @@ pub(crate) struct Etcd {
     /// Comma-separated client URLs of a running etcd cluster
     #[arg(long, group = "input", value_name = "URL,…", value_delimiter = ',')]
     from: Vec<String>,
-    /// File written by `etcdctl snapshot save`, or member/snap/db of a stopped etcd; - reads standard input
+    /// File written by `etcdctl snapshot save`, or the member/snap/db file of a stopped etcd member; use - for standard input
     #[arg(long, group = "input", value_name = "FILE")]
     snapshot: Option<PathBuf>,
     /// Imports only the keys with this prefix, and their leases
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Imports even if the target already has keys (under --prefix); keys that also exist in etcd are overwritten, and all other
-    /// keys are kept
+    /// Imports even if the target cluster already has keys (under --prefix, if given). Keys that also exist in etcd are
+    /// overwritten, and all other keys are kept
     #[arg(long)]
     overwrite: bool,
     /// Reads and validates the data without writing anything
@@ -83,8 +83,8 @@ struct EtcdctlArguments {
     /// etcd user name; prompts for the password if none is given
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
-    /// Password of the etcd user. Prefer the environment variable, because other users of this machine can see command-line
-    /// arguments
+    /// Password of the etcd user. Setting the environment variable is safer, because other users of this machine can see
+    /// command-line arguments
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
     /// Timeout for each request to etcd in seconds; 30 by default

@@ -37,10 +37,10 @@ requires `d-engine history on`. `d-engine snapshot save` is always consistent an
 pub(crate) struct Export {
     /// Exports only the keys with this prefix; all keys by default
     prefix: Option<OsString>,
-    /// Output file, created atomically when the export completes; if omitted or -, writes to standard output
+    /// Output file, which is created atomically when the export completes. Use - for standard output (the default)
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Writes the format that `consul kv import` reads
+    /// Writes the output in the format that `consul kv import` reads
     #[arg(long)]
     consul: bool,
     /// Includes keys that are attached to a lease, but not the leases themselves

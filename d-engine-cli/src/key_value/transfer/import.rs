@@ -44,7 +44,7 @@ pub(crate) struct Import {
     #[cfg(feature = "etcd")]
     #[command(subcommand)]
     store: Option<super::etcd::Store>,
-    /// File to import; if omitted or -, reads standard input
+    /// File to import, or - for standard input (the default)
     file: Option<PathBuf>,
     /// Adds this prefix to every key
     #[arg(long, value_name = "PREFIX")]
@@ -179,7 +179,7 @@ async fn write(
             let written = written.map_err(|error| Failure::new(format!("the import failed: {error}")))?;
             let (batch, revision) = written.map_err(|failure| {
                 let why = format!(
-                    "{}. The import stopped after {}; fix the cause and run the import again",
+                    "{}. The import stopped after {}; it is safe to run the import again",
                     failure.why,
                     counted(done, "key")
                 );

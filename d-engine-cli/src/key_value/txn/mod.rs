@@ -40,7 +40,7 @@ Keys and values are bare words or quoted strings. Text in 'single quotes' is lit
 #[derive(Debug, Args)]
 #[command(after_help = FORM)]
 pub(crate) struct TxnArguments {
-    /// File that contains the transaction; if omitted or -, reads standard input
+    /// File that contains the transaction, or - for standard input (the default)
     file: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArguments,

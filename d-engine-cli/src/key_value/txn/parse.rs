@@ -249,7 +249,9 @@ impl Words {
         while let Some(word) = self.next() {
             let is_lease = matches!(word.bare(), "lease" | "ttl" | "keep-lease");
             if is_lease && std::mem::replace(&mut has_lease, true) {
-                return Err(self.wrong(word.columns, "a put accepts only one of lease, ttl and keep-lease"));
+                return Err(
+                    self.wrong(word.columns, "the put options `lease`, `ttl` and `keep-lease` are mutually exclusive")
+                );
             }
             put = match word.bare() {
                 "lease" => put.lease(self.number("the lease ID")?),
@@ -407,7 +409,7 @@ mod tests {
             ("then\nput a “b c”", "t:2:7: typographic quotes are not supported"),
             ("then\nput a \"\\xZ\"", "two hexadecimal digits"),
             ("then\nput a b c", "t:2:9: unknown put option"),
-            ("then\nput a b lease 1 ttl 1", "one of lease, ttl and keep-lease"),
+            ("then\nput a b lease 1 ttl 1", "`lease`, `ttl` and `keep-lease` are mutually exclusive"),
             ("then\nput a b ttl soon", "the TTL must be"),
             ("then\nget a b", "t:2:7: unexpected extra argument"),
             ("then\nput a \"b\"c", "expected a space"),

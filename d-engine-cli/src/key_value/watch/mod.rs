@@ -43,7 +43,7 @@ pub(crate) struct WatchArguments {
     /// Watches every key that starts with KEY
     #[arg(long, requires = "key")]
     prefix: bool,
-    /// Revision to start from, which must not have been compacted; by default, the watch starts with the next change
+    /// Revision to start from, which must not have been compacted. By default, the watch starts with the next change
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
     /// Includes the previous value in each change
@@ -59,7 +59,7 @@ pub(crate) struct WatchArguments {
     spelling: Spelling,
     #[command(flatten)]
     client: ClientArguments,
-    /// Command and arguments to run for each change; if omitted, changes are printed
+    /// Command to run for each change, with its arguments. If no command is given, the changes are printed
     #[arg(last = true)]
     command: Vec<OsString>,
 }

@@ -57,8 +57,8 @@ pub(crate) struct Demo {
     /// Storage engine for the nodes
     #[arg(long, value_parser = engine(), default_value = "file")]
     engine: Engine,
-    /// Also writes an HTML report with the results and plots of the failover to this file; with -, the report goes to standard
-    /// output and everything else to standard error
+    /// Also writes an HTML report with the results and failover plots to this file; use - to write the report to standard output
+    /// and all other output to standard error
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     /// Leaves the cluster running if all checks pass
@@ -74,7 +74,8 @@ pub(crate) async fn demo(arguments: Demo) -> Result<(), Failure> {
     make_room_for(arguments.report.as_deref());
     available(arguments.engine)?;
     if arguments.engine == Engine::Mem {
-        let why = "the demo kills and restarts a node, so it requires durable storage; the mem engine loses its data on restart";
+        let why = "the demo kills and restarts a node, so it requires durable storage; the \"mem\" engine loses its data \
+            on restart";
         return Err(Failure::usage(why).next("d-engine demo"));
     }
     let cluster = LocalCluster::temporary(NODES, arguments.engine, arguments.keep);
@@ -231,7 +232,7 @@ impl Run<'_> {
         let watched = watches.end(&self.client).await?;
         let (received, wrong) = (thousands(watched.received), thousands(watched.wrong));
         print_error(format_args!(
-            "{NODES} watches received {received} changes each; missing, duplicated or out of order: {wrong}"
+            "{NODES} watches received {received} changes each; missing, duplicated or out-of-order changes: {wrong}"
         ));
         self.report.watched_events = Some(watched.received);
         self.report.wrong_events = watched.wrong;

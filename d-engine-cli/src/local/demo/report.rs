@@ -220,7 +220,7 @@ impl Kept {
             "  d-engine put colour blue && d-engine get colour".to_owned(),
             "to stop it:".to_owned(),
             format!("  kill {}", pids.join(" ")),
-            "once it has stopped, to restart it or delete its data:".to_owned(),
+            "to restart the stopped cluster, or to delete its data:".to_owned(),
             format!("  d-engine up --data {}{}", self.directory, self.tls),
             format!("  rm -r {}", self.directory),
         ]);

@@ -15,7 +15,7 @@ use crate::common::output::{print, print_bytes};
 /// Creates a configuration file that documents every key in comments; never overwrites an existing file
 #[derive(Debug, Args)]
 pub(super) struct Init {
-    /// File to create; if omitted or -, writes to standard output
+    /// File to create, or - for standard output (the default)
     file: Option<PathBuf>,
     /// Sets a key in the new file
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = setting)]
