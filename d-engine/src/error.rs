@@ -52,9 +52,9 @@ pub enum StartupError {
     },
     /// The data directory was created with a different storage engine than the configured one.
     #[error(
-        "{path} was created with the storage engine {found}, not {wanted}, and the engine cannot be changed; omit \
-         storage.engine (--engine) or choose another data directory. To switch to {wanted}, replace this node with \
-         one that has an empty data directory"
+        "{path} uses the \"{found}\" storage engine, but \"{wanted}\" is configured; omit storage.engine (--engine) \
+         or choose another data directory. An existing directory cannot be converted. To switch to \"{wanted}\", \
+         replace this node with one that has an empty data directory"
     )]
     OtherEngine {
         /// The data directory.
@@ -66,8 +66,8 @@ pub enum StartupError {
     },
     /// The storage engine was not compiled into this program.
     #[error(
-        "this program was built without the storage engine {engine}: enable the `{engine}` feature of its d-engine \
-         dependency{}",
+        "this program was built without the \"{engine}\" storage engine; enable the `{engine}` feature of its \
+         d-engine dependency{}",
         if *.engine == Engine::Rocksdb { ", which requires a C++ compiler and libclang" } else { "" }
     )]
     NoEngine {
@@ -79,8 +79,9 @@ pub enum StartupError {
     Directory(#[from] StartError),
     /// A restore or recovery into the data directory is still running or was interrupted.
     #[error(
-        "{path} is incomplete: its RESTORING file shows that a restore or recovery is still running or was interrupted. \
-         No node has used this directory; if the operation is no longer running, delete the directory and start again"
+        "{path} is incomplete: its RESTORING file shows that a restore or recovery is still running or was \
+         interrupted. No node has used this directory. If the operation is no longer running, delete the directory \
+         and retry the operation"
     )]
     HalfMade {
         /// The data directory.
@@ -135,15 +136,15 @@ pub enum StartupError {
         source: std::io::Error,
     },
     /// The node had already failed when it was shut down.
-    #[error("the node had failed before shutdown: {why}")]
+    #[error("the node had already failed when it was shut down: {why}")]
     Failed {
         /// The cause.
         why: String,
     },
     /// The node has stopped, but some of its threads are still blocked on storage.
     #[error(
-        "the node has stopped, but its threads {threads} are still blocked on storage I/O; the storage will remain \
-         open until the process exits"
+        "the node has stopped, but some of its threads ({threads}) are still blocked on storage I/O; the storage will \
+         remain open until the process exits"
     )]
     StillRunning {
         /// The names of the threads.

@@ -128,7 +128,7 @@
 //! | feature | provides | also enables |
 //! |---|---|---|
 //! | `embedded` | file storage, [`start`](fn@start) and [`open`](fn@open), for one or more nodes in a single process | |
-//! | `client` | [`Client`], which connects to a cluster with plain frames and falls back to gRPC | |
+//! | `client` | [`Client`], which connects to a cluster with the framed protocol and falls back to gRPC | |
 //! | `file` (default) | | `embedded`, `client` |
 //! | `server` (default) | networking between nodes and for clients | `client` |
 //! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |

@@ -89,9 +89,8 @@ pub enum RebuildError {
     },
     /// The new data directory is complete, but could not be swapped with the old one.
     #[error(
-        "the new cluster's data directory was created at {made}, but could not be moved to {dir}: {source}. Start the \
-         node with {made} as its data directory, or move the new directory into place manually; {dir} still contains \
-         the old data"
+        "failed to move the new cluster's data directory from {made} to {dir}: {source}. Start the node with {made} \
+         as its data directory, or move the new directory into place manually; {dir} still contains the old data"
     )]
     NotInPlace {
         /// The new directory.

@@ -23,7 +23,10 @@ pub enum ImportError {
     #[error("etcd rejected the request: {}", .0.message())]
     Refused(tonic::Status),
     /// etcd has discarded the revision that was being read.
-    #[error("etcd compacted revision {0} during the download; stop writes to etcd and retry, or import a snapshot")]
+    #[error(
+        "etcd compacted revision {0} during the download; stop writes to etcd and retry, or import from a snapshot \
+         file"
+    )]
     Compacted(i64),
     /// etcd's answers do not fit each other.
     #[error("etcd returned inconsistent responses: {0}")]
@@ -41,7 +44,7 @@ pub enum ImportError {
     #[error("lease {0} already exists in the target")]
     LeaseExists(u64),
     /// The target has an unrelated lease with the id of one of etcd's.
-    #[error("lease {0} already exists in the target with a TTL that differs from its TTL in etcd")]
+    #[error("lease {0} already exists in the target, but with a different TTL than in etcd")]
     LeaseDiffers(u64),
     /// A key or its value is beyond a limit of the target.
     #[error("cannot store the key {}: {why}", shown(.key))]

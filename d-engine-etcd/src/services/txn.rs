@@ -175,8 +175,8 @@ impl Responder<'_> {
             }
             _ if self.written == 0 || self.written == self.writes => self.present(),
             _ => {
-                let why = "the transaction was applied, but its response cannot be returned: the ranges read between two of \
-                     its writes exceed 4 MiB";
+                let why = "the transaction was applied, but its response cannot be returned because the data read \
+                           between two of its writes exceeds 4 MiB";
                 return Err(errors::own(Code::Internal, why));
             }
         };

@@ -11,8 +11,8 @@ pub enum ReadError {
     Io(#[from] std::io::Error),
     /// Another process has the database open for writing.
     #[error(
-        "the file is locked by a running etcd server and may change at any time; stop etcd, or save a snapshot and \
-         import the snapshot instead"
+        "the file is locked by a running etcd server and may change at any time; stop etcd, or import from a snapshot \
+         instead"
     )]
     Locked,
     /// The file is of another kind.
@@ -22,7 +22,7 @@ pub enum ReadError {
         why: String,
     },
     /// The end of the file is missing.
-    #[error("the file is truncated: it is {len} bytes long, expected at least {expected}")]
+    #[error("the file is truncated: it is {len} bytes long, but at least {expected} bytes were expected")]
     Truncated {
         /// Its length in bytes.
         len: u64,

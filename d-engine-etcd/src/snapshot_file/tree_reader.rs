@@ -109,7 +109,7 @@ impl<'a> TreeReader<'a> {
         let page = read(page_len)?;
         let count = u64::from(page.header.overflow) + 1;
         if page.header.id != id {
-            return Err(page.damaged(&format!("has the id {} instead of {id}", page.header.id)));
+            return Err(page.damaged(&format!("has page id {}, expected {id}", page.header.id)));
         }
         if count > pages - id || count * page_len > PAGE_LEN_MAX {
             return Err(page.damaged(&format!("has an invalid length of {count} pages")));

@@ -89,8 +89,8 @@ pub enum MembershipError {
     },
     /// The node is already a member, either at a different address or in addition to the member it should replace.
     #[error(
-        "node {node} is already a member: either its address differs, or the node it should replace is also still a \
-         member; check the member list"
+        "node {node} is already a member; check the member list. Either the node is registered at a different \
+         address, or the member it should replace has not been removed"
     )]
     AlreadyMember {
         /// The node.
@@ -98,8 +98,8 @@ pub enum MembershipError {
     },
     /// The node is already a member with a different data directory.
     #[error(
-        "node {node} is already a member with another data directory; if the original directory is lost, replace the \
-         member, keeping the id {node}"
+        "node {node} is already a member with another data directory; if the original directory is lost, replace \
+         member {node} using the same id"
     )]
     OtherDirectory {
         /// The node.
@@ -167,8 +167,8 @@ pub enum MembershipError {
     },
     /// The new member belongs to another cluster.
     #[error(
-        "node {node} at {address} belongs to cluster {theirs}, not to this cluster ({ours}); start it with an empty \
-         data directory and --join"
+        "node {node} at {address} belongs to cluster {theirs}, not to this cluster ({ours}); restart that node with \
+         --join and an empty data directory"
     )]
     OtherCluster {
         /// The node.

@@ -157,7 +157,7 @@ pub enum Reason {
         limit: u64,
     },
     /// The session was closed, evicted, or never opened.
-    #[error("session {session} no longer exists; open a new one")]
+    #[error("session {session} no longer exists; open a new session")]
     SessionExpired {
         /// The session.
         session: u64,

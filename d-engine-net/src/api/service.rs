@@ -130,7 +130,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// [`NotLeader`](crate::ClientError::NotLeader), `Unavailable` without a quorum.
     async fn confirmed_status(&self) -> Result<NodeStatus> {
-        Err(Reason::Unsupported { why: "this node cannot confirm its status".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support confirmed status requests".to_owned() }.into())
     }
 
     /// What the node finds out about its machine, and how it reaches the other members, which it asks for a second at most. With

@@ -79,8 +79,8 @@ impl ClientOptions {
 ///
 /// The client connects on its first request, finds the leader and follows leader changes. It is cheap to clone, and
 /// clones share connections. Concurrent requests are pipelined on one stream, so many tasks that share one client are
-/// faster than many clients. The stream uses plain frames over TCP or TLS, and falls back to gRPC if the node or a
-/// proxy does not support them; see [`grpc_only`](Client::grpc_only). Watches and snapshot downloads always use gRPC.
+/// faster than many clients. The stream uses the framed protocol over TCP or TLS, and falls back to gRPC if the node or
+/// a proxy does not support it; see [`grpc_only`](Client::grpc_only). Watches and snapshot downloads always use gRPC.
 ///
 /// # Retries
 /// A request that is known to have had no effect is retried, on another node or after a pause, until it times out.
@@ -197,8 +197,8 @@ impl Client {
             endpoint(&address).map_err(ClientError::malformed)?;
             if matches!(security, Security::Plain) && address.starts_with(HTTPS) {
                 return Err(ClientError::malformed(format!(
-                    "{address} uses TLS, which requires the CA that signed the nodes' certificates; specify the CA \
-                     file (--tls-ca, or Client::with_tls)"
+                    "{address} uses TLS; specify the CA that signed the nodes' certificates (--tls-ca, or \
+                     Client::with_tls)"
                 )));
             }
             addresses.push(address);
@@ -238,8 +238,8 @@ impl Client {
 
     /// Returns a client with the same endpoints, options and token that uses only gRPC.
     ///
-    /// By default, a client first tries plain frames, which have less overhead, and falls back to gRPC. Behind a proxy
-    /// that supports only gRPC, this method avoids one failed attempt per connection. The new client has its own
+    /// By default, a client first tries the framed protocol, which has less overhead, and falls back to gRPC. Behind a
+    /// proxy that supports only gRPC, this method avoids one failed attempt per connection. The new client has its own
     /// connections and session.
     #[must_use]
     pub fn grpc_only(&self) -> Self {

@@ -186,11 +186,12 @@ pub(super) fn admit(
              some client connections or raise the limit (ulimit -n)",
         ),
         (_, Err(Full::Total)) => (
-            "the node has reached limits.max_connections; retry later or use another node",
+            "the node has reached its connection limit (limits.max_connections); retry later or use another node",
             "rejecting new clients because limits.max_connections has been reached",
         ),
         (_, Err(Full::Each)) => (
-            "your address has reached the node's limits.max_connections_per_address; close some connections",
+            "this client's IP address has reached the node's connection limit (limits.max_connections_per_address); \
+             close some connections",
             "rejecting new connections from an address that has reached limits.max_connections_per_address",
         ),
     };

@@ -63,8 +63,11 @@ impl Limits {
     pub(super) fn enter(&self, from: SocketAddr) -> Result<Place<SocketAddr>, ClientError> {
         self.lasting.enter(from).map_err(|full| {
             ClientError::unavailable(match full {
-                Full::Total => "this node has reached limits.max_watches",
-                Full::Each => "watches may use at most half of this node's limits.max_streams_per_connection",
+                Full::Total => "this node has reached its watch limit (limits.max_watches)",
+                Full::Each => {
+                    "too many watches on this connection; watches may use at most half of the streams allowed by \
+                     limits.max_streams_per_connection"
+                }
             })
         })
     }
@@ -280,7 +283,9 @@ impl Incoming {
         let complete = self.request.complete;
         self.request.take(data, self.limits.request_bytes).map_err(|len| {
             let limit = self.limits.request_bytes;
-            let why = format!("the request is {len} bytes long, but this node's limits.max_request_bytes is {limit}");
+            let why = format!(
+                "the request is {len} bytes long, but this node's limit is {limit} bytes (limits.max_request_bytes)"
+            );
             error_to_status(ClientError::malformed(why))
         })?;
         if self.is_stream && complete < self.request.complete {
@@ -313,8 +318,11 @@ impl Incoming {
         let number = *self.partial.get_or_insert_with(|| self.limits.partials.begin());
         self.limits.partials.poll_refused(number, context).map(|refused| {
             error_to_status(ClientError::unavailable(match refused {
-                Refused::Slow => "the request was not fully received within this node's limits.receive_timeout_ms",
-                Refused::NoRoom => "partially received requests exceed this node's limits.max_partial_bytes",
+                Refused::Slow => "timed out receiving the request (limits.receive_timeout_ms)",
+                Refused::NoRoom => {
+                    "the total size of partially received requests exceeds this node's limit \
+                     (limits.max_partial_bytes)"
+                }
             }))
         })
     }

@@ -152,7 +152,7 @@ fn check_offer(offer: v1::SnapshotOffer, local: &Hello) -> Result<SnapshotOffer,
         return Err(why);
     }
     if to != local.node {
-        return Err(format!("node {} dialled node {to} but reached node {}", hello.node, local.node));
+        return Err(format!("node {} tried to connect to node {to} but reached node {}", hello.node, local.node));
     }
     let metadata = &offer.metadata;
     if metadata.cluster != hello.cluster || metadata.membership.cluster != hello.cluster {

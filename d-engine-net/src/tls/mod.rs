@@ -141,7 +141,7 @@ impl Dialler {
         let name = ServerName::try_from(host).map_err(|_| {
             format!("cannot verify the server's certificate: {address} does not contain a valid host name")
         })?;
-        let (verifier, refusal) = Verifier::new(&self.authorities, format!("the certificate of {address}"));
+        let (verifier, refusal) = Verifier::new(&self.authorities, format!("the certificate presented by {address}"));
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

@@ -179,7 +179,7 @@ fn check_apart(nodes: &Authorities, clients: &Authorities) -> Result<(), String>
         None => Ok(()),
         Some(common) => Err(format!(
             "the client CA certificate {} in {} is also trusted for nodes in {}, so any client could impersonate a \
-             node; use separate CAs, or unset tls.client_ca",
+             node; use separate certificate authorities, or unset tls.client_ca",
             common.subject, clients.about, nodes.about
         )),
     }
@@ -264,9 +264,8 @@ impl NodeTls {
         let found = names.join(", ");
         (!names.iter().any(covers)).then(|| {
             format!(
-                "the certificate in {} is valid for {found}, but this node advertises {host}, so other nodes and \
-                 clients will refuse to connect; issue a certificate for {host}, or advertise a name listed in the \
-                 certificate",
+                "the certificate in {} is valid for {found}, but this node advertises {host}. Other nodes and clients \
+                 will refuse to connect; issue a certificate for {host}, or advertise a name listed in the certificate",
                 self.shared.files.cert.display()
             )
         })

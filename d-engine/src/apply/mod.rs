@@ -503,7 +503,9 @@ impl Applier {
                 }
                 Decided::Replaced(reply) => not_leader(reply),
                 Decided::Passed(reply) => reply.send(Err(Refusal::Unknown(
-                    "the command's log index has already been applied, and its result is no longer available".into(),
+                    "the entry at the command's log index has already been applied, and the result is no longer \
+                     available"
+                        .into(),
                 ))),
             }
         }

@@ -76,8 +76,8 @@ impl PendingWrites {
     pub(crate) fn pass(&mut self, index: u64) {
         while let Some((_, reply)) = self.waiting.pop_front_if(|(at, _)| at.index <= index) {
             reply.send(Err(Refusal::Unknown(
-                "the command's result is unavailable because this node installed a snapshot that includes its log \
-                 index"
+                "the command's result is unavailable because this node installed a snapshot that covers the command's \
+                 log index"
                     .into(),
             )));
         }

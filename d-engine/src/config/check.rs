@@ -85,8 +85,8 @@ impl NodeConfig {
         let value = limits.max_value_bytes;
         if command > COMMAND_LEN_MAX {
             let why = format!(
-                "is too large for the network protocol: a value of {value} bytes allows commands of {command} bytes, \
-                 but the maximum is {COMMAND_LEN_MAX}"
+                "is too large for the network protocol: with values of {value} bytes, a command can reach {command} \
+                 bytes, but the maximum is {COMMAND_LEN_MAX}"
             );
             problems.push(("limits.max_value_bytes".into(), why));
         }
@@ -256,7 +256,7 @@ mod tests {
         let text = config.clone().listen("127.0.0.1:9081").check().unwrap_err().to_string();
         for part in [
             "limits.max_value_bytes is too large for the network",
-            "a value of 8388608 bytes allows commands of 16842816 bytes, but the maximum is 16777216",
+            "with values of 8388608 bytes, a command can reach 16842816 bytes, but the maximum is 16777216",
             "raft.max_message_bytes is too large for the network protocol: the maximum is 33554432, found 33554433",
         ] {
             assert!(text.contains(part), "missing: {part}\n{text}");

@@ -66,7 +66,7 @@ impl TlsSection {
         };
         for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {
             let why = format!(
-                "is required because {because}: TLS requires the node's certificate (tls.cert), its private key \
+                "is required because {because}. TLS requires the node's certificate (tls.cert), its private key \
                  (tls.key) and the CA that signs node certificates (tls.ca); `d-engine certs dev DIR HOST` generates \
                  all three"
             );

@@ -340,7 +340,10 @@ impl EventLoop {
             messages.truncate(taken);
             let dropped = self.dropped.fetch_add(count - taken, Ordering::Relaxed);
             if dropped == 0 || dropped / 1000 != (dropped + count - taken) / 1000 {
-                tracing::warn!(from, "peer messages are arriving faster than they can be processed; dropping some");
+                tracing::warn!(
+                    from,
+                    "dropping peer messages because they are arriving faster than they can be processed"
+                );
             }
         }
         let messages = messages.into_iter().map(|message| Event::Message { from, message: Box::new(message) });

@@ -60,7 +60,7 @@ impl Shutdown {
             .get_or_init(|| async {
                 self.node.events.refuse_calls();
                 self.node.end_tasks();
-                self.node.events.report(d_engine_raft::Input::StorageFailed { why: "it was killed".into() });
+                self.node.events.report(d_engine_raft::Input::StorageFailed { why: "the node was killed".into() });
                 self.stop().await
             })
             .await

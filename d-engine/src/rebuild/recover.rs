@@ -260,7 +260,7 @@ impl Survivor {
         }
         let at = machine.last_applied();
         if at.index == 0 {
-            return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new one instead"));
+            return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new cluster instead"));
         }
         let snapshots = making.snapshots()?;
         let build = snapshots.begin_build()?;

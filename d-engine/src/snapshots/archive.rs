@@ -152,7 +152,7 @@ impl Archive {
         let failed = |doing| io_error(doing, path);
         let details = file.metadata().map_err(failed("reading"))?;
         if !details.is_file() {
-            return Err(Error::invalid("not a regular file, so it cannot be an archive"));
+            return Err(Error::invalid("not an archive: the path is not a regular file"));
         }
         let len = details.len();
         let (head, snapshot_at) = ArchiveHead::read(&mut file)?;

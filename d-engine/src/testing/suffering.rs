@@ -53,12 +53,12 @@ impl Cluster {
             }
             FaultKind::Snapshot(node) => {
                 if let Err(error) = self.snapshot(node).await {
-                    tracing::info!(%error, "the snapshot failed");
+                    tracing::info!(%error, "failed to take a snapshot");
                 }
             }
             FaultKind::Transfer(node) => {
                 if let Err(error) = self.any().transfer_leadership(node).await {
-                    tracing::info!(%error, "the leadership transfer failed");
+                    tracing::info!(%error, "failed to transfer leadership");
                 }
             }
             FaultKind::Wipe(node) => {

@@ -133,7 +133,7 @@ impl Inbound {
         }
         if wire.to != 0 && wire.to != local.node {
             let (node, to, here) = (hello.node, wire.to, local.node);
-            return Err(Refused::because(format!("node {node} dialled node {to} but reached node {here}")));
+            return Err(Refused::because(format!("node {node} tried to connect to node {to} but reached node {here}")));
         }
         let claim = Claims::claim(&self.peers, &hello)?;
         self.peers.greeted_by(&hello);

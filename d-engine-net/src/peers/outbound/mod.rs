@@ -139,7 +139,7 @@ impl Link {
                 len,
                 limit = MESSAGES_LEN_MAX,
                 "dropping messages that exceed the network size limit; the log contains entries that are too large to \
-                 replicate with any configuration"
+                 replicate, regardless of configuration"
             );
         }
     }

@@ -86,7 +86,7 @@ async fn identify(port: &Port, socket: TcpStream, from: SocketAddr) -> Option<(C
         return Some((Client { objection, ..client(Stream::Plain(socket), PeerIdentity::Plain).await? }, None));
     }
     let Some(tls) = &port.tls else {
-        warn("this port has no certificate");
+        warn("TLS is not configured on this port");
         refuse_handshake(socket).await;
         return None;
     };

@@ -54,7 +54,7 @@ pub(crate) fn span_from_wire(span: Option<v1::KeySpan>) -> KeySpan {
 fn put_from_wire(put: v1::PutRequest) -> Result<KvPut, Malformed> {
     let v1::PutRequest { key, value, lease_choice, keep_value, prev, session: _ } = put;
     if keep_value && !value.is_empty() {
-        return Err(Malformed("a put cannot both set a value and keep the existing value".to_owned()));
+        return Err(Malformed("a put request cannot both set a value and keep the existing value".to_owned()));
     }
     let mut put = if keep_value { KvPut::keep_value(key) } else { KvPut::new(key, value) };
     put.prev = prev;
@@ -78,7 +78,7 @@ pub(crate) fn put_command(put: v1::PutRequest) -> Result<KvCommand, Malformed> {
 
 pub(crate) fn delete_from_wire(delete: v1::DeleteRangeRequest) -> Result<KvDelete, Malformed> {
     // A missing field must not remove every key.
-    let span = delete.span.ok_or_else(|| Malformed::missing("the key range of a delete"))?;
+    let span = delete.span.ok_or_else(|| Malformed::missing("the key range of a delete operation"))?;
     let from_wire = KvDelete::new(span_from_wire(Some(span)), delete.prev);
     Ok(if delete.may_overlap { from_wire.may_overlap() } else { from_wire })
 }

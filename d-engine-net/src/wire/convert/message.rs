@@ -29,10 +29,10 @@ pub(crate) fn hello_from_wire(hello: &v1::Hello) -> Result<Hello, Malformed> {
         protocol_min: hello.protocol_min,
         protocol_max: hello.protocol_max,
         feature_level: hello.feature_level,
-        cluster: id_from_wire(&hello.cluster, "the cluster id in a Hello")?,
+        cluster: id_from_wire(&hello.cluster, "the cluster id in a Hello message")?,
         group: hello.group,
         node: hello.node,
-        incarnation: id_from_wire(&hello.incarnation, "the incarnation in a Hello")?,
+        incarnation: id_from_wire(&hello.incarnation, "the incarnation in a Hello message")?,
         election_timeout_min_ms: hello.election_timeout_min_ms,
         clock_drift_ppm: hello.clock_drift_ppm,
         address: hello.address.clone(),
@@ -130,14 +130,14 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
-            let cluster = id_from_wire(&cluster, "the cluster id in a Welcome")?;
-            Body::Welcome { cluster, receiver: id_from_wire(&receiver, "the receiver in a Welcome")? }
+            let cluster = id_from_wire(&cluster, "the cluster id in a Welcome message")?;
+            Body::Welcome { cluster, receiver: id_from_wire(&receiver, "the receiver in a Welcome message")? }
         }
     })
 }
 
 fn append_from_wire(append: wire::AppendEntries) -> Result<Append, Malformed> {
-    let receiver = id_or(0, &append.receiver, "the receiver in an AppendEntries")?;
+    let receiver = id_or(0, &append.receiver, "the receiver in an AppendEntries message")?;
     let entries = append.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
     Ok(Append {
         session: append.session,
@@ -152,7 +152,7 @@ fn append_from_wire(append: wire::AppendEntries) -> Result<Append, Malformed> {
 
 fn append_reply_from_wire(reply: wire::AppendReply) -> Result<AppendReply, Malformed> {
     use wire::append_reply::Outcome;
-    let outcome = match reply.outcome.ok_or_else(|| Malformed::missing("the outcome of an AppendReply"))? {
+    let outcome = match reply.outcome.ok_or_else(|| Malformed::missing("the outcome in an AppendReply message"))? {
         Outcome::Pending(_) => AppendOutcome::Pending,
         Outcome::Accepted(matched) => AppendOutcome::Accepted { matched },
         Outcome::Rejected(wire::Rejected { prev, hint }) => {

@@ -19,7 +19,7 @@ pub(crate) fn offer_to_wire(offer: &SnapshotOffer, hello: &Hello, to: u64) -> v1
 
 /// The offer, the Hello of its sender, and the node that it is for.
 pub(crate) fn offer_from_wire(offer: v1::SnapshotOffer) -> Result<(SnapshotOffer, Hello, u64), String> {
-    let wire = offer.hello.ok_or_else(|| Malformed::missing("the Hello of a snapshot offer"))?;
+    let wire = offer.hello.ok_or_else(|| Malformed::missing("the Hello message in a snapshot offer"))?;
     let hello = hello_from_wire(&wire)?;
     let metadata = SnapshotMetadata::decode(&offer.metadata).map_err(|error| error.to_string())?;
     let digest = digest_from_wire(&offer.digest)?;

@@ -52,8 +52,8 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
 pub(crate) fn status_from_wire(status: v1::NodeStatus) -> Result<NodeStatus, Malformed> {
     Ok(NodeStatus {
         node: status.node,
-        cluster: id_from_wire(&status.cluster, "the cluster id in a status")?,
-        incarnation: id_from_wire(&status.incarnation, "the incarnation in a status")?,
+        cluster: id_from_wire(&status.cluster, "the cluster id in a status response")?,
+        incarnation: id_from_wire(&status.incarnation, "the incarnation in a status response")?,
         role: status.role,
         term: status.term,
         leader: status.leader,

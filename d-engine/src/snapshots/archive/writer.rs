@@ -210,7 +210,7 @@ fn remove_abandoned(dir: &Path, beginning: &str) {
 /// Refuses early what would be refused at the end.
 fn check_place(path: &Path, options: SaveOptions) -> Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => Err(named(path, Error::invalid("this is a directory; specify a file name"))),
+        Ok(found) if found.is_dir() => Err(named(path, Error::invalid("the path is a directory; specify a file name"))),
         Ok(_) if !options.replace => Err(taken(path)),
         _ if path.file_name().is_none() => Err(named(path, Error::invalid("the path has no file name"))),
         _ => Ok(()),
