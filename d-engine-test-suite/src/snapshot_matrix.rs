@@ -35,12 +35,12 @@ pub fn snapshot_matrix(stores: &[(&str, &dyn KvStore)]) -> Result<(), Violation>
         fill(*from, seed)?;
         let (file, written) = write(from_name, *from)?;
         for (to_name, to) in stores.iter().filter(|(name, _)| name != from_name) {
-            let what = format!("the snapshot of {from_name}, installed in {to_name}");
+            let what = format!("a snapshot of \"{from_name}\" into \"{to_name}\"");
             fill(*to, seed + 1000)?;
             install(&what, &file, *to)?;
             let (_, shown) = write(to_name, *to)?;
-            WHY.equal(&format!("the digest of {what}"), shown.digest, written.digest)?;
-            WHY.equal(&format!("the number of records in {what}"), shown.records, written.records)?;
+            WHY.equal(&format!("after installing {what}, the digest"), shown.digest, written.digest)?;
+            WHY.equal(&format!("after installing {what}, the number of records"), shown.records, written.records)?;
         }
     }
     Ok(())
@@ -49,7 +49,7 @@ pub fn snapshot_matrix(stores: &[(&str, &dyn KvStore)]) -> Result<(), Violation>
 /// Random content: several blocks, empty values, keys of every byte.
 fn fill(store: &dyn KvStore, seed: u64) -> Result<(), Violation> {
     let mut random = fastrand::Rng::with_seed(seed);
-    WHY.ok("replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
+    WHY.ok("calling replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for _ in 0..20 {
         let mut batch = WriteBatch::new();
         for _ in 0..50 {
@@ -70,7 +70,7 @@ fn fill(store: &dyn KvStore, seed: u64) -> Result<(), Violation> {
 
 /// Writes a store's content as it is at one moment.
 fn write(name: &str, store: &dyn KvStore) -> Result<(File, SnapshotFooter), Violation> {
-    let doing = format!("writing a snapshot of {name}");
+    let doing = format!("writing a snapshot of \"{name}\"");
     let mut written = None;
     let viewed = store.with_view(&mut |view| {
         written = Some(write_view(view)?);
@@ -80,7 +80,12 @@ fn write(name: &str, store: &dyn KvStore) -> Result<(File, SnapshotFooter), Viol
         // No views, and nobody writes meanwhile.
         written = Some(WHY.ok(&doing, write_view(&Now(store)))?);
     }
-    written.ok_or_else(|| WHY.violation("with_view() either invokes its callback or returns false", "neither"))
+    written.ok_or_else(|| {
+        WHY.violation(
+            "with_view() either invokes its callback or returns false",
+            "with_view() returned true without invoking the callback",
+        )
+    })
 }
 
 fn write_view(view: &dyn KvView) -> Result<(File, SnapshotFooter), Error> {
@@ -102,8 +107,8 @@ fn write_view(view: &dyn KvView) -> Result<(File, SnapshotFooter), Error> {
 fn install(what: &str, mut file: &File, store: &dyn KvStore) -> Result<(), Violation> {
     use std::io::Seek;
     WHY.ok("rewinding a file", file.rewind().map_err(Error::from))?;
-    let reader = WHY.ok(&format!("reading {what}"), SnapshotReader::new(file))?;
-    WHY.ok(what, store.replace_all(&mut { reader }))
+    let reader = WHY.ok(&format!("reading the header while installing {what}"), SnapshotReader::new(file))?;
+    WHY.ok(&format!("installing {what}"), store.replace_all(&mut { reader }))
 }
 
 /// A store as it is.
@@ -124,5 +129,5 @@ impl KvView for Now<'_> {
 /// # Errors
 /// Returns the store's error as a violation.
 pub fn content_digest(store: &dyn KvStore) -> Result<SnapshotChecksum, Violation> {
-    write("a store", store).map(|(_, footer)| footer.digest)
+    write("store", store).map(|(_, footer)| footer.digest)
 }

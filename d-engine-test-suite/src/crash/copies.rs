@@ -23,7 +23,7 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
     for process in 0..COPIES / COPIES_PER_PROCESS {
         let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
         let Some(subject) = setup.subject.at(dir.path()) else { return held() };
-        let state = setup.open_and_read(&subject, "when it is new").await?;
+        let state = setup.open_and_read(&subject, "on first use").await?;
         let seed = random.u64(..);
         let mut writer = setup.open_writer(dir.path(), &state, seed, FOR_EVER)?;
         for copy in 0..COPIES_PER_PROCESS {
@@ -36,8 +36,7 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             let possible = writer.possible();
             why.ok("resuming the writer process", writer.process.go_on().map_err(Error::from))?;
             let Some(copy_of) = setup.subject.at(copied.path()) else { return held() };
-            let when =
-                format!("in copy {copy} of the directory of paused process {process} (history with seed {seed})");
+            let when = format!("in copy {copy} of the directory of paused process {process} (workload seed {seed})");
             setup.expect_state(&copy_of, &possible, &when).await?;
         }
         writer.kill()?;

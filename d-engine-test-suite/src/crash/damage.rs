@@ -53,7 +53,7 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
     let Some(subject) = root.at(&good) else { return held() };
     let truth = build(&subject).await?;
     let Some(damaged) = root.at(&trial) else { return held() };
-    let mut damages = WHY.ok("listing the files", damages(&good).map_err(Error::from))?;
+    let mut damages = WHY.ok("listing the store's files", damages(&good).map_err(Error::from))?;
     fastrand::Rng::with_seed(6).shuffle(&mut damages);
     // Few, and each says a lot.
     damages.sort_by_key(|damage| !matches!(damage.kind, Kind::Removed));
@@ -68,11 +68,12 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
         }
         announce(&format!("opening and reading the store with {}", damage.describe(&good)));
         WHY.ok("copying the store", copy_anew(&good, &trial).map_err(Error::from))?;
-        let store = if below { Some(WHY.ok("opening an uncorrupted copy", damaged.open().await)?) } else { None };
+        let store =
+            if below { Some(WHY.ok("opening an intact copy of the store", damaged.open().await)?) } else { None };
         match damage.make(&good, &trial) {
             // The store has removed the file when it opened.
             Err(error) if below && error.kind() == std::io::ErrorKind::NotFound => continue,
-            made => WHY.ok("corrupting a copy", made.map_err(Error::from))?,
+            made => WHY.ok("corrupting a copy of the store", made.map_err(Error::from))?,
         }
         let shown = match store {
             Some(store) => damaged.read(&store).await,
@@ -85,7 +86,7 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
 
 /// Writes a short history, closes the store and checks that it opens with all of it.
 async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
-    let unreadable = |unreadable: Unreadable| WHY.violation("an uncorrupted store is readable", unreadable.describe());
+    let unreadable = |unreadable: Unreadable| WHY.violation("an intact store is readable", unreadable.describe());
     let store = WHY.ok("opening an empty store", subject.open().await)?;
     let state = subject.read(&store).await.map_err(unreadable)?;
     let mut ever = vec![state.clone()];
@@ -104,7 +105,7 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
     drop(store);
     let store = WHY.ok("reopening the store", subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    WHY.equal("the store's contents after reopening", subject.describe(&shown), subject.describe(&history.state))?;
+    WHY.equal("the reopened store's state", subject.describe(&shown), subject.describe(&history.state))?;
     Ok(Truth { exact: history.state, group_earlier, ever })
 }
 

@@ -64,13 +64,13 @@ async fn one_failure<S: Subject>(
     let why = setup.why;
     let Some(prepared) = prepare(setup).await? else { return Ok(false) };
     let (mut writer, trace) = start(setup, &prepared, paths, call, Some(place))?;
-    let what = format!("an EIO injected into a thread's {call} call number {place}");
+    let what = format!("an injected EIO in {call} call #{place} of a thread");
     let ended = hear_out(&mut writer, &what)?;
     let trace = why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     let mut failed = trace.lines().filter(|line| line.ends_with("(INJECTED)"));
     let had_before = |line: &str| prepared.files.iter().any(|file| line.contains(&format!("<{}>", file.display())));
     if ended && let Some(line) = failed.clone().find(|line| had_before(line)) {
-        let expected = format!("{what} is reported as an error by the affected call or a later one");
+        let expected = format!("{what} is reported by the affected call or a later call");
         return Err(why
             .violation(expected, format!("all {CALLS} calls made by the process succeeded; strace recorded: {line}")));
     }
@@ -116,16 +116,16 @@ async fn prepare<S: Subject>(setup: &Setup<'_, S>) -> Result<Option<Prepared<S>>
     why.ok("creating a directory", fs::create_dir_all(&dir).map_err(Error::from))?;
     let dir = why.ok("resolving a directory path", fs::canonicalize(dir).map_err(Error::from))?;
     let Some(subject) = setup.subject.at(&dir) else { return Ok(None) };
-    let state = setup.open_and_read(&subject, "when it is new").await?;
+    let state = setup.open_and_read(&subject, "on first use").await?;
     let mut history = History::new(&subject, state, SEED + 77, setup.durable_writes);
     let store = why.ok("opening the store", open_patiently(|| subject.open()).await)?;
     for style in [Style::Unflushed, Style::Unflushed, Style::Flush] {
         let (call, _) = history.step(style);
-        why.ok("writing", subject.run(&store, call).await)?;
+        why.ok("writing to the store", subject.run(&store, call).await)?;
     }
     drop(store);
     let state = history.state;
-    let files = why.ok("listing the files", files_below(&dir).map_err(Error::from))?;
+    let files = why.ok("listing the store's files", files_below(&dir).map_err(Error::from))?;
     Ok(Some(Prepared { subject, dir, state, files }))
 }
 
@@ -178,7 +178,7 @@ fn hear_out<S: Subject>(writer: &mut Writer<'_, S>, what: &str) -> Result<bool, 
 /// The child's part: writes until a call fails, then tries others, which must fail too.
 pub(super) async fn write_until_failure<S: Subject>(root: &S, dir: &Path, seed: u64) {
     let Some(subject) = root.at(dir) else { return };
-    let failed = |calls: u64, error: &Error| say_to_parent(&["failed", &format!("call {calls}: {error}")]);
+    let failed = |calls: u64, error: &Error| say_to_parent(&["failed", &format!("call {calls} failed: {error}")]);
     let store = match open_patiently(|| subject.open()).await {
         Ok(store) => store,
         Err(error) => return failed(0, &error),

@@ -33,7 +33,7 @@ pub(crate) async fn full_disk<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
 pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     let Some(subject) = root.at(dir) else { return held() };
     let store = WHY.ok("opening an empty store", subject.open().await)?;
-    let mut history = History::new(&subject, read(&subject, &store, "when it is new").await?, 9, false);
+    let mut history = History::new(&subject, read(&subject, &store, "on first use").await?, 9, false);
     for style in [Style::Unflushed, Style::Growing, Style::Flush] {
         let (call, _) = history.step(style);
         WHY.ok("writing to a disk with free space", subject.run(&store, call).await)?;
@@ -50,7 +50,7 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     }
     let before = history.state.clone();
     let shown = read(&subject, &store, "on a full disk").await?;
-    let when = "the store's contents after a call failed because the disk was full";
+    let when = "after a call fails because the disk is full, the store's state";
     WHY.equal(when, subject.describe(&shown), subject.describe(&before))?;
     drop(filler);
     announce("retrying the failed call after freeing disk space");
@@ -64,14 +64,15 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     }
     drop(store);
     let store = WHY.ok("reopening the store", subject.open().await)?;
-    let shown = read(&subject, &store, "after reopening").await?;
-    let when = "the store's contents after filling the disk, writing again and reopening";
+    let shown = read(&subject, &store, "after a restart").await?;
+    let when = "after recovering from a full disk and restarting, the store's state";
     WHY.equal(when, subject.describe(&shown), subject.describe(&history.state))?;
     held()
 }
 
 async fn read<S: Subject>(subject: &S, store: &S::Store, when: &str) -> Result<S::State, Violation> {
-    let unreadable = |unreadable: Unreadable| WHY.violation(format!("reads succeed {when}"), unreadable.describe());
+    let unreadable =
+        |unreadable: Unreadable| WHY.violation(format!("{when}, the store is readable"), unreadable.describe());
     subject.read(store).await.map_err(unreadable)
 }
 
@@ -107,11 +108,11 @@ async fn recovers<S: Subject>(subject: &S, store: S::Store, filler: Filler, poss
     drop(filler);
     announce("reopening the store after freeing disk space");
     let store = WHY.ok("reopening the store after freeing disk space", subject.open().await)?;
-    let shown = read(subject, &store, "after filling the disk and reopening").await?;
-    let expected = "after filling the disk and reopening, the store contains all flushed writes and no partially \
+    let shown = read(subject, &store, "after filling the disk and restarting").await?;
+    let expected = "after filling the disk and restarting, the store contains all flushed writes and no partially \
         applied call";
     WHY.holds(expected, possible.contains(&shown), subject.describe(&shown))?;
-    WHY.ok("flush() after filling the disk and reopening", subject.run(&store, subject.flush()).await)?;
+    WHY.ok("after filling the disk and restarting, flush()", subject.run(&store, subject.flush()).await)?;
     held()
 }
 

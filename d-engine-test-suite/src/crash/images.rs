@@ -101,7 +101,11 @@ async fn one_history<S: Subject>(
             }
         } else {
             let dead = disk.is_dead();
-            why.holds("the store opens on a working disk", dead, format!("an error (seed {seed}, run {life})"))?;
+            why.holds(
+                "the store opens on a working disk",
+                dead,
+                format!("opening the store failed (seed {seed}, run {life})"),
+            )?;
         }
         for _ in 0..IMAGES {
             look_at_image(subject, why, &*disk.after_power_cut(random.u64(..)), &possible, seed).await?;

@@ -16,7 +16,7 @@ pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
     let why = law.why;
     let setup = Setup::new(law).await?;
     let mut random = fastrand::Rng::with_seed(1);
-    let mut state = setup.open_and_read(&setup.subject, "when it is new").await?;
+    let mut state = setup.open_and_read(&setup.subject, "on first use").await?;
     let mut durable = 0;
     for round in 0..ROUNDS {
         let seed = random.u64(..);
@@ -24,17 +24,13 @@ pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
         writer.let_run(random.u32(0..40), Duration::from_millis(300))?;
         std::thread::sleep(Duration::from_micros(random.u64(0..2000)));
         writer.kill()?;
-        let when = format!("after kill -9 in round {round} (history with seed {seed}, {} calls)", writer.durable());
+        let when = format!("after kill -9 in round {round} (workload seed {seed}, {} durable calls)", writer.durable());
         state = setup.expect_state(&setup.subject, &writer.possible(), &when).await?;
         durable += writer.durable();
         if round % 3 == 0 {
-            let again = setup.open_and_read(&setup.subject, "a second time").await?;
+            let again = setup.open_and_read(&setup.subject, "on the second restart after kill -9").await?;
             let shown = setup.subject.describe(&again);
-            why.equal(
-                "the store's contents when it is opened for the second time after kill -9",
-                shown,
-                setup.subject.describe(&state),
-            )?;
+            why.equal("on the second restart after kill -9, the store's state", shown, setup.subject.describe(&state))?;
         }
     }
     why.holds(
@@ -68,6 +64,6 @@ async fn kill_after_flush<S: Subject>(
         writer.history.step(style);
     }
     writer.history.settle();
-    let when = format!("after kill -9 following flush {flushes} (history with seed {seed})");
+    let when = format!("after kill -9 following flush {flushes} (workload seed {seed})");
     setup.expect_state(&setup.subject, &writer.history.possible, &when).await
 }

@@ -92,7 +92,9 @@ impl<'a, S: Subject> Setup<'a, S> {
 
     /// The same kind of store in another directory.
     fn at(&self, dir: &Path) -> Result<S, Violation> {
-        self.subject.at(dir).ok_or_else(|| self.why.violation("at(dir) returns a builder for every directory", "none"))
+        self.subject
+            .at(dir)
+            .ok_or_else(|| self.why.violation("at(dir) returns a builder for every directory", "at(dir) returned None"))
     }
 
     fn dir(&self) -> &Path {
@@ -101,9 +103,9 @@ impl<'a, S: Subject> Setup<'a, S> {
 
     /// Opens a store and reads it.
     async fn open_and_read(&self, subject: &S, when: &str) -> Result<S::State, Violation> {
-        let store = self.why.ok(&format!("opening the store {when}"), open_patiently(|| subject.open()).await)?;
+        let store = self.why.ok(&format!("{when}, opening the store"), open_patiently(|| subject.open()).await)?;
         let unreadable =
-            |error: Unreadable| self.why.violation(format!("the store is readable {when}"), error.describe());
+            |error: Unreadable| self.why.violation(format!("{when}, the store is readable"), error.describe());
         subject.read(&store).await.map_err(unreadable)
     }
 

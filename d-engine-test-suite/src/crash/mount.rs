@@ -66,7 +66,7 @@ impl Ext4 {
     /// Returns `Backend` if mounting fails.
     pub fn remount(&mut self) -> Result<(), Error> {
         self.mounted = None;
-        self.mount().map_err(|what| Error::backend(format!("mounting an image after a power cut: {what}")))
+        self.mount().map_err(|what| Error::backend(format!("failed to mount the disk image after a power cut: {what}")))
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
     let setup = Setup::new(law).await?;
     let (mut disk, subject) = setup.on_a_disk()?;
     let mut random = fastrand::Rng::with_seed(3);
-    let mut state = setup.open_and_read(&subject, "when it is new").await?;
+    let mut state = setup.open_and_read(&subject, "on first use").await?;
     for cut in 0..CUTS {
         let seed = random.u64(..);
         let mut writer = setup.open_writer(disk.dir(), &state, seed, FOR_EVER)?;
@@ -28,7 +28,7 @@ pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
         why.ok("cutting the power", disk.cut())?;
         writer.kill()?;
         why.ok("remounting the file system", disk.remount())?;
-        let when = format!("after power cut {cut} (history with seed {seed}, {} calls)", writer.durable());
+        let when = format!("after power cut {cut} (workload seed {seed}, {} durable calls)", writer.durable());
         state = setup.expect_state(&subject, &writer.possible(), &when).await?;
     }
     held()
@@ -40,7 +40,7 @@ pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<
     let setup = Setup::new(law).await?;
     let (mut disk, subject) = setup.on_a_disk()?;
     let mut random = fastrand::Rng::with_seed(4);
-    let mut state = setup.open_and_read(&subject, "when it is new").await?;
+    let mut state = setup.open_and_read(&subject, "on first use").await?;
     for cut in 0..CUTS {
         let seed = random.u64(..);
         let phases = [(Style::Flush, 1), (Style::Unflushed, random.u64(1..12))];
@@ -60,7 +60,7 @@ pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<
         let when =
             format!("after power cut {cut}, which immediately followed recovery from kill -9 (writer seed {seed})");
         state = setup.expect_state(&subject, &writer.history.possible, &when).await?;
-        why.equal(&format!("the store's contents {when}"), setup.subject.describe(&state), shown)?;
+        why.equal(&format!("{when}, the store's state"), setup.subject.describe(&state), shown)?;
     }
     held()
 }

@@ -10,13 +10,13 @@ use crate::suite::law::{Early, Outcome, held};
 pub(crate) async fn second_process<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let why = law.why;
     let setup = Setup::new(law).await?;
-    let state = setup.open_and_read(&setup.subject, "when it is new").await?;
+    let state = setup.open_and_read(&setup.subject, "on first use").await?;
     let mut other = setup.open_writer(setup.dir(), &state, 41, &[(Style::Mixed, 0)])?;
     other.wait_for("end")?;
     let opened = setup.subject.open().await;
     let is_locked = |error: &Error| matches!(error, Error::Locked { .. });
     why.refused("opening a store that another process has open", opened.map(drop), "Locked", is_locked)?;
     other.kill()?;
-    setup.expect_state(&setup.subject, &[state], "after killing the process that had it open").await?;
+    setup.expect_state(&setup.subject, &[state], "after killing the process that had the store open").await?;
     held()
 }

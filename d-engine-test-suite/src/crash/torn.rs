@@ -35,7 +35,7 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
         let work = why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
         let work = work.path();
         write(&setup, work, seed).await?;
-        let changed = why.ok("comparing two copies", changes(work).map_err(Error::from))?;
+        let changed = why.ok("comparing two copies of the store", changes(work).map_err(Error::from))?;
         if let [_] = &changed[..] {
             let seed = OsString::from(seed.to_string());
             return Ok(judged_elsewhere(child, why, &["torn".as_ref(), S::NAME.as_ref(), work.as_os_str(), &seed])?);
@@ -50,7 +50,7 @@ async fn write<S: Subject>(setup: &Setup<'_, S>, work: &Path, seed: u64) -> Resu
     let place = work.join("place");
     why.ok("creating a directory", fs::create_dir_all(&place).map_err(Error::from))?;
     let Some(subject) = setup.subject.at(&place) else { return Ok(()) };
-    let state = setup.open_and_read(&subject, "when it is new").await?;
+    let state = setup.open_and_read(&subject, "on first use").await?;
     let mut writer = setup.open_writer(&place, &state, seed, &PHASES)?;
     writer.wait_for("end")?;
     writer.next_phase()?;
@@ -85,10 +85,11 @@ fn changes(work: &Path) -> std::io::Result<Vec<Change>> {
 
 /// The child's part: tears the write at every byte of it and judges what the store shows.
 pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawResult {
-    let mut changed = WHY.ok("comparing two copies", changes(work).map_err(Error::from))?;
+    let mut changed = WHY.ok("comparing two copies of the store", changes(work).map_err(Error::from))?;
     let Some(Change { file, bytes }) = changed.pop() else { return held() };
     let read = |dir: &str| fs::read(work.join(dir).join(&file)).map_err(Error::from);
-    let (old, new) = (WHY.ok("reading a copy", read("before"))?, WHY.ok("reading a copy", read("after"))?);
+    let (old, new) =
+        (WHY.ok("reading a copy of the store", read("before"))?, WHY.ok("reading a copy of the store", read("after"))?);
     let trial = work.join("trial");
     let started = Instant::now();
     let step = bytes.len().div_ceil(1500).max(1);
@@ -100,10 +101,10 @@ pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawRe
                 continue;
             }
             let end = if cut { "the file is truncated" } else { "the rest of the file keeps its old contents" };
-            let what = format!("a write to {} torn at byte {at} of {bytes:?}, where {end}", file.display());
+            let what = format!("a write to bytes {bytes:?} of {} is torn at byte {at} ({end})", file.display());
             announce(&format!("opening and reading the store after {what}"));
             let content = tear(&old, &new, at, cut);
-            WHY.ok("creating a copy with a torn write", make(work, &trial, &file, &content).map_err(Error::from))?;
+            WHY.ok("simulating a torn write", make(work, &trial, &file, &content).map_err(Error::from))?;
             judge_one(root, &trial, seed, &what).await?;
         }
     }
@@ -138,10 +139,9 @@ fn make(work: &Path, trial: &Path, file: &Path, content: &[u8]) -> std::io::Resu
 
 async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) -> Result<(), Violation> {
     let Some(subject) = root.at(trial) else { return Ok(()) };
-    let unreadable = |unreadable: Unreadable| {
-        WHY.violation(format!("the store opens and is readable after {what}"), unreadable.describe())
-    };
-    let store = WHY.ok(&format!("opening the store after {what}"), subject.open().await)?;
+    let unreadable =
+        |unreadable: Unreadable| WHY.violation(format!("after {what}, the store is readable"), unreadable.describe());
+    let store = WHY.ok(&format!("after {what}, opening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     let (before, after) = expected(&subject, seed);
     if shown != before && shown != after {
@@ -155,12 +155,13 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
     let mut history = History::new(&subject, shown, seed + 1000, false);
     for style in [Style::Unflushed, Style::Flush] {
         let (call, _) = history.step(style);
-        WHY.ok(&format!("writing after {what}"), subject.run(&store, call).await)?;
+        WHY.ok(&format!("after {what}, the next write"), subject.run(&store, call).await)?;
     }
     drop(store);
-    let store = WHY.ok(&format!("reopening the store after {what} and another write"), subject.open().await)?;
+    let store =
+        WHY.ok(&format!("after {what} and another write is flushed, reopening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    let when = format!("the store's contents after {what}, a flushed write and a reopen");
+    let when = format!("after {what} and another write is flushed, the reopened store's state");
     WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))
 }
 

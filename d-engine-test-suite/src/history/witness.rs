@@ -125,7 +125,9 @@ impl<'a> Witness<'a> {
     fn unacknowledged(&mut self, revision: u64, effects: Effects) {
         let writer = effects.iter().find_map(|(_, value)| *value);
         match writer.map(|value| (value, self.writers.get(&value).copied())) {
-            Some((value, None)) => self.violation(format!("revision {revision} sets {value}, which no client wrote")),
+            Some((value, None)) => {
+                self.violation(format!("revision {revision} sets value {value}, which no client wrote"))
+            }
             Some((value, Some(writer))) => self.place(writer, value, revision),
             // Revisions come here in their order: if any of several lost deletes can have been it, the one asked for first can,
             // and leaves the later ones to later revisions.
@@ -151,14 +153,16 @@ impl<'a> Witness<'a> {
             Some(answer) if answer.succeeded => Some(answer.revision),
             Some(_) => {
                 return self.violation(format!(
-                    "{value} is in the store, but the put that wrote it was rejected: {operation:?}"
+                    "value {value} is in the store, but the put that wrote it was rejected: {operation:?}"
                 ));
             }
             None => self.placed.get(&writer).copied(),
         };
         match known {
             Some(known) if known != revision => {
-                self.violation(format!("the put of {value} took effect at revision {known}, and again at {revision}"));
+                self.violation(format!(
+                    "the put of value {value} took effect at revision {known}, and again at {revision}"
+                ));
             }
             Some(_) => {}
             None => {
@@ -172,7 +176,7 @@ impl<'a> Witness<'a> {
                 effects.sort_unstable();
                 if let Some(others) = self.revisions.get(&revision).filter(|others| **others != effects) {
                     let text =
-                        format!("revision {revision} sets {value}, but that revision was assigned to {others:?}");
+                        format!("revision {revision} sets value {value}, but that revision was assigned to {others:?}");
                     return self.violation(text);
                 }
                 self.revisions.insert(revision, effects);
@@ -192,11 +196,11 @@ impl<'a> Witness<'a> {
             for seen in &answer.seen {
                 let (Seen::Record(Some((value, _))) | Seen::Value(Some(value))) = seen else { continue };
                 let Some(writer) = self.writers.get(value).copied() else {
-                    self.violation(format!("a read returned {value}, which no client wrote: {operation:?}"));
+                    self.violation(format!("a read returned value {value}, which no client wrote: {operation:?}"));
                     continue;
                 };
                 if self.operations[writer].called > answer.answered {
-                    self.violation(format!("{value} was read before it was written: {operation:?}"));
+                    self.violation(format!("value {value} was read before it was written: {operation:?}"));
                 }
                 if let Seen::Record(Some((_, revision))) = seen {
                     self.place(writer, *value, *revision);
@@ -254,9 +258,10 @@ impl<'a> Witness<'a> {
             return;
         }
         let Operation { called, client, .. } = at.operation;
-        let state = value.map_or("does not exist".to_owned(), |value| format!("is {value} from revision {revision}"));
+        let state = value
+            .map_or("does not exist".to_owned(), |value| format!("has value {value} (written at revision {revision})"));
         self.violation(format!(
-            "key {key} {state} at revision {}, but client {client} received {seen:?}; request sent at \
+            "at revision {}, key {key} {state}, but client {client} received {seen:?}; request sent at \
              {called}, response received at {}: {:?}",
             at.until, at.answer.answered, at.operation
         ));
@@ -407,7 +412,7 @@ mod tests {
         let history = [put(0, 7, 1), put(10, 8, 2), read(20, Some((7, 1)), 1)];
         assert_violated(&history, &[], "ordered before them");
         let lies = [put(0, 7, 1), put(10, 8, 2), read(20, Some((7, 1)), 2)];
-        assert_violated(&lies, &[], "is 8 from revision 2 at revision 2");
+        assert_violated(&lies, &[], "at revision 2, key 1 has value 8 (written at revision 2)");
         // While the second write is under way both are right.
         assert_right(&[put(0, 7, 1), put(10, 8, 2), read(12, Some((7, 1)), 1)], &[]);
     }
@@ -429,7 +434,7 @@ mod tests {
         assert_right(&[put(0, 7, 1), lost(), read(10, None, 2)], &[]);
         assert_violated(&[put(0, 7, 1), lost(), read(10, None, 1)], &[], "received Record(None)");
         let again = [put(0, 7, 1), lost(), read(10, None, 2), put(20, 8, 3), read(30, None, 4)];
-        assert_violated(&again, &[], "is 8 from revision 3");
+        assert_violated(&again, &[], "has value 8 (written at revision 3)");
     }
 
     #[test]

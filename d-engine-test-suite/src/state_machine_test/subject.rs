@@ -185,6 +185,6 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
         let Applied { last, len, commands } = state;
         let ends: Vec<u64> = commands.iter().rev().take(8).rev().copied().collect();
         let sum = d_engine_core::checksum(&[&commands.iter().flat_map(|n| n.to_le_bytes()).collect::<Vec<_>>()]);
-        format!("last_applied {last}, {len} items, keys of the commands …{ends:?}, checksum {sum:08x}")
+        format!("last_applied {last}, {len} items, most recent commands {ends:?}, checksum {sum:08x}")
     }
 }

@@ -110,7 +110,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
         if indexes.iter().copied().ne(first..first + indexes.len() as u64) {
             return Err(Unreadable::Inconsistent(format!(
-                "the log purged up to {purged} contains the indexes {indexes:?}"
+                "the log is purged up to {purged} but contains the indexes {indexes:?}"
             )));
         }
         if last + 1 != first + entries.len() as u64 {

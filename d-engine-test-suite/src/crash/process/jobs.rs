@@ -43,7 +43,7 @@ async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
     }
     let store = match open_patiently(|| subject.open()).await {
         Ok(store) => store,
-        Err(error) => return say_to_parent(&["failed", &format!("opening: {error}")]),
+        Err(error) => return say_to_parent(&["failed", &format!("failed to open the store: {error}")]),
     };
     let state = match subject.read(&store).await {
         Ok(state) => state,
@@ -57,7 +57,7 @@ async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
         for _ in 0..number(calls) {
             let (call, durable) = history.step(style);
             if let Err(error) = subject.run(&store, call.clone()).await {
-                return say_to_parent(&["failed", &format!("call {}: {error}", history.calls)]);
+                return say_to_parent(&["failed", &format!("call {} failed: {error}", history.calls)]);
             }
             if durable {
                 history.settle();
@@ -98,12 +98,12 @@ pub(crate) fn judged_elsewhere(child: &Child, why: Why, job: &[&OsStr]) -> LawRe
 /// The same for a process that may say nothing for as long as told.
 pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max: Duration) -> LawResult {
     let mut process = child.start(why, job, &[])?;
-    let mut doing = String::from("starting");
+    let mut doing = String::from("starting the test");
     loop {
         let said = process
             .listen(silence_max)
-            .map_err(|error| d_engine_core::Error::io("reading the output of the checking process", error));
-        match why.ok("reading the output of the checking process", said)? {
+            .map_err(|error| d_engine_core::Error::io("reading the output of the child process", error));
+        match why.ok("reading the output of the child process", said)? {
             Said::Line(line) => {
                 let fields: Vec<&str> = line.split(FIELD).collect();
                 match fields[..] {
@@ -116,7 +116,7 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
             }
             Said::Nothing => {
                 let found = format!("no output for {} s", silence_max.as_secs());
-                return Err(why.violation(format!("the store does not hang: {doing}"), found));
+                return Err(why.violation(format!("the store does not hang while the suite is {doing}"), found));
             }
             Said::End => return Err(unexpected(why, &doing, process.cause_of_death())),
         }
@@ -124,7 +124,7 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
 }
 
 fn unexpected(why: Why, doing: &str, found: String) -> Violation {
-    why.violation(format!("the store returns a result or an error without crashing: {doing}"), found)
+    why.violation(format!("the store does not crash while the suite is {doing}"), found)
 }
 
 /// Says what comes next, so that the parent knows where the process was if it does not come back.

@@ -180,7 +180,7 @@ impl<'a, S: Subject> Writer<'a, S> {
     pub(crate) fn still_alive(&self, what: &str, call: &str) -> Violation {
         let expected = format!("after {what}, every write fails until the store is reopened");
         let failure = self.failure.as_deref().unwrap_or("an error");
-        self.why.violation(expected, format!("a later call succeeded ({call}); the first failure was: {failure}"))
+        self.why.violation(expected, format!("a later call succeeded ({call}); first error: {failure}"))
     }
 
     pub(crate) fn hangs(&self) -> Violation {

@@ -14,8 +14,8 @@ pub async fn a_new_store_is_empty<B: KvStoreBuilder>(builder: &B) -> LawResult {
     let why = Why("leftover data would become part of this replica's state and make it diverge from the other \
         replicas");
     let store = fresh(builder, why).await?;
-    expect_content(&*store, why, "of a new store", &[])?;
-    why.equal("get() on a new store", why.ok("get()", store.get(b"key"))?, None)?;
+    expect_content(&*store, why, "in a new store", &[])?;
+    why.equal("in a new store, get()", why.ok("get()", store.get(b"key"))?, None)?;
     held()
 }
 
@@ -25,16 +25,20 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
     let store = fresh(builder, why).await?;
     let written = of_every_kind();
     why.ok("write()", store.write(puts(&written)))?;
-    expect_content(&*store, why, "after writing the value", &written)?;
-    why.equal("get() with a prefix of a stored key", why.ok("get()", store.get(b"empt"))?, None)?;
-    why.equal("get() with a key that extends a stored key", why.ok("get()", store.get(b"empty\0"))?, None)?;
+    expect_content(&*store, why, "after writing pairs of every kind", &written)?;
+    why.equal("the result of get() for a prefix of a stored key", why.ok("get()", store.get(b"empt"))?, None)?;
+    why.equal(
+        "the result of get() for a stored key with a byte appended",
+        why.ok("get()", store.get(b"empty\0"))?,
+        None,
+    )?;
 
-    why.ok("write() with a new value for the same key", store.write(puts(&[pair("empty", "full")])))?;
-    why.equal("get() after an overwrite", why.ok("get()", store.get(b"empty"))?, Some("full".into()))?;
+    why.ok("overwriting a key", store.write(puts(&[pair("empty", "full")])))?;
+    why.equal("after overwriting a key, get()", why.ok("get()", store.get(b"empty"))?, Some("full".into()))?;
     let mut removal = WriteBatch::new();
     removal.delete("empty");
     removal.delete("was never there");
-    why.ok("write() with deletes, one of them for a missing key,", store.write(removal))?;
+    why.ok("deleting an existing key and a missing key in one batch", store.write(removal))?;
     let left: Vec<Pair> = written.iter().filter(|(key, _)| key != "empty").cloned().collect();
     expect_content(&*store, why, "after a delete", &left)?;
 
@@ -44,7 +48,7 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
                 pair keeps the whole allocation alive");
         let block = Bytes::from(vec![b'b'; SHORT_VALUE_MAX]);
         why.ok("write()", store.write(puts(&[(block.slice(..8), block.clone()), (block.clone(), block.slice(..8))])))?;
-        why.equal("Bytes::is_unique() for the buffer passed to write()", block.is_unique(), true)?;
+        why.equal("after write() returns, Bytes::is_unique() for the caller's buffer", block.is_unique(), true)?;
     }
     held()
 }
@@ -63,11 +67,11 @@ pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResu
     batch.put("c", "new");
     batch.delete("d");
     batch.put("d", "");
-    why.ok("write() with duplicate keys in one batch", store.write(batch))?;
+    why.ok("writing a batch that contains duplicate keys", store.write(batch))?;
     let expected = [pair("a", "2"), pair("c", "new"), pair("d", "")];
-    expect_content(&*store, why, "after the batch", &expected)?;
-    why.ok("write() with an empty batch", store.write(WriteBatch::new()))?;
-    expect_content(&*store, why, "after an empty batch", &expected)?;
+    expect_content(&*store, why, "after writing a batch that contains duplicate keys", &expected)?;
+    why.ok("writing an empty batch", store.write(WriteBatch::new()))?;
+    expect_content(&*store, why, "after writing an empty batch", &expected)?;
     held()
 }
 
@@ -79,7 +83,7 @@ pub async fn scans_follow_byte_order<B: KvStoreBuilder>(builder: &B) -> LawResul
     let why = Why("a range read must return the same result on every replica, regardless of its backend");
     let store = fresh(builder, why).await?;
     let written: Vec<Pair> = KEYS.iter().map(|key| pair(*key, "value")).collect();
-    why.ok("write() with keys in descending order", store.write(puts(written.iter().rev())))?;
+    why.ok("writing keys in descending order", store.write(puts(written.iter().rev())))?;
     let both = |key: &'static [u8]| [Bound::Included(key), Bound::Excluded(key)];
     let ends = || KEYS.into_iter().chain(BETWEEN).flat_map(both).chain([Bound::Unbounded]);
     for start in ends() {
@@ -120,9 +124,9 @@ pub async fn replace_all_replaces_everything<B: KvStoreBuilder>(builder: &B) -> 
     for n in [3000, 0, 1] {
         let new: Vec<Pair> = numbered(n * 2, "new").into_iter().step_by(2).collect();
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
-        expect_content(&*store, why, &format!("after replace_all() with {n} pairs"), &new)?;
+        expect_content(&*store, why, &format!("after calling replace_all() with {n} pairs"), &new)?;
     }
-    why.ok("write() after replace_all()", store.write(puts(&[pair("z", "more")])))?;
+    why.ok("after replace_all(), write()", store.write(puts(&[pair("z", "more")])))?;
     let both = [numbered(1, "new"), vec![pair("z", "more")]].concat();
     expect_content(&*store, why, "after further writes", &both)?;
     held()
@@ -131,18 +135,18 @@ pub async fn replace_all_replaces_everything<B: KvStoreBuilder>(builder: &B) -> 
 /// If the iterator yields an error, `replace_all` returns it and keeps the old contents.
 pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B) -> LawResult {
     const DAMAGE: &str = "error injected by the test suite";
-    let why = Why("a snapshot whose last block turns out to be corrupt must not replace any data");
+    let why = Why("a corrupt snapshot must not replace any data, even if only its last block is corrupt");
     let store = fresh(builder, why).await?;
     let old = numbered(50, "old");
     why.ok("write()", store.write(puts(&old)))?;
     for good in [0, 1, 5000] {
         let mut pairs = numbered(good, "new").into_iter().map(Ok).chain([Err(Error::corrupt(DAMAGE))]);
         let accepted = |error: &Error| matches!(error, Error::Corrupt { place, .. } if place == DAMAGE);
-        let doing = format!("replace_all() with an error after {good} pairs");
+        let doing = format!("calling replace_all() with an iterator that fails after {good} pairs");
         why.refused(&doing, store.replace_all(&mut pairs), "the error returned by the iterator", accepted)?;
         expect_content(&*store, why, &format!("after {doing}"), &old)?;
     }
-    why.ok("write() after a failed replace_all()", store.write(puts(&numbered(51, "old")[50..])))?;
+    why.ok("after a failed replace_all(), write()", store.write(puts(&numbered(51, "old")[50..])))?;
     expect_content(&*store, why, "after further writes", &numbered(51, "old"))?;
     held()
 }
@@ -161,11 +165,11 @@ pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
         batch.delete(old[999].0.clone());
         batch.put("z", "added");
         store.write(batch)?;
-        seen.push(("after writes", content(view)?));
+        seen.push(("after further writes", content(view)?));
         store.replace_all(&mut numbered(10, "replaced").into_iter().map(Ok))?;
         seen.push(("after replace_all()", content(view)?));
         let backward = view.scan(KeyRange::ALL, usize::MAX, Direction::Backward)?;
-        seen.push(("backward", backward.into_iter().rev().collect()));
+        seen.push(("when scanned backward", backward.into_iter().rev().collect()));
         counted = view.count_keys(KeyRange::new(&old[100].0, &old[900].0));
         let mut by_get = Vec::new();
         for (key, _) in &old {
@@ -178,15 +182,15 @@ pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
         return not_checked("the store does not support views");
     }
     why.equal("the number of reads through the view", seen.len(), 5)?;
-    why.equal("count_keys() on the view", counted.unwrap_or(800), 800)?;
+    why.equal("the result of count_keys() on the view", counted.unwrap_or(800), 800)?;
     for (when, found) in &seen {
-        why.equal(&format!("the view's contents {when}"), found, &old)?;
+        why.equal(&format!("{when}, the data in the view"), found, &old)?;
     }
     expect_content(&*store, why, "outside the view", &numbered(10, "replaced"))?;
 
     let failing = store.with_view(&mut |_| Err(Error::invalid("error injected by the test suite")));
     let accepted = |error: &Error| matches!(error, Error::Invalid { .. });
-    why.refused("with_view() with a callback that fails", failing, "the callback's error", accepted)?;
+    why.refused("calling with_view() with a callback that fails", failing, "the callback's error", accepted)?;
     held()
 }
 
@@ -199,7 +203,11 @@ pub async fn get_many_answers_in_order<B: KvStoreBuilder>(builder: &B) -> LawRes
     let value = |n: u64| Some(Bytes::from(format!("value {n}")));
     let found = why.ok("get_many()", store.get_many(&[key(3), "absent".into(), key(0), key(3)]))?;
     why.equal("get_many()", found, vec![value(3), None, value(0), value(3)])?;
-    why.equal("get_many() with no keys", why.ok("get_many()", store.get_many(&[]))?, Vec::new())?;
+    why.equal(
+        "the result of get_many() for an empty list of keys",
+        why.ok("get_many()", store.get_many(&[]))?,
+        Vec::new(),
+    )?;
     held()
 }
 
@@ -220,10 +228,13 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
         let readers = [(); 2].map(|()| scope.spawn(|| read_until(&*store, why, &race)));
         let write = |round: u64| {
             if !round.is_multiple_of(50) {
-                return why.ok("write() during concurrent reads", store.write(puts(&of_round(round))));
+                return why.ok("calling write() during concurrent reads", store.write(puts(&of_round(round))));
             }
-            why.ok("flush() during concurrent reads", store.flush())?;
-            why.ok("replace_all() during concurrent reads", store.replace_all(&mut of_round(round).into_iter().map(Ok)))
+            why.ok("calling flush() during concurrent reads", store.flush())?;
+            why.ok(
+                "calling replace_all() during concurrent reads",
+                store.replace_all(&mut of_round(round).into_iter().map(Ok)),
+            )
         };
         let part = race.join();
         let written = std::iter::from_fn(|| race.next_write()).try_for_each(write);
@@ -240,13 +251,13 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
 fn read_until<S: KvStore>(store: &S, why: Why, race: &Race) -> Result<(), Violation> {
     let _part = race.join();
     while race.next_read() {
-        let found =
-            why.ok("scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
+        let found = why
+            .ok("calling scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
         let all = found.len() as u64 == PAIRS_OF_A_ROUND;
         why.holds(
             "scan() returns every key written by a batch",
             all,
-            format!("{} of {PAIRS_OF_A_ROUND}", found.len()),
+            format!("{} of {PAIRS_OF_A_ROUND} keys", found.len()),
         )?;
         let other = found.iter().find(|(_, value)| *value != found[0].1);
         why.holds(

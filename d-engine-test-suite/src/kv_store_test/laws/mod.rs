@@ -26,7 +26,7 @@ async fn fresh<B: KvStoreBuilder>(builder: &B, why: Why) -> Result<Arc<B::Store>
     let store = why.ok("build()", open_again(|| {}, || builder.build()).await)?;
     if !why.ok("scan()", store.scan(KeyRange::ALL, 1, Direction::Forward))?.is_empty() {
         let emptied = store.replace_all(&mut std::iter::empty());
-        why.ok("replace_all() with no pairs, on a store that cleanup() did not empty,", emptied)?;
+        why.ok("calling replace_all() to clear data left behind by cleanup()", emptied)?;
     }
     Ok(store)
 }
@@ -34,7 +34,7 @@ async fn fresh<B: KvStoreBuilder>(builder: &B, why: Why) -> Result<Arc<B::Store>
 /// The same place again, after the store is gone.
 async fn reopen<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B::Store>) -> Result<Arc<B::Store>, Violation> {
     let reopened = open_again(|| drop(store), || builder.build()).await;
-    why.ok("build() immediately after the last handle was dropped", reopened)
+    why.ok("calling build() immediately after dropping the last handle", reopened)
 }
 
 fn puts<'a>(pairs: impl IntoIterator<Item = &'a Pair>) -> WriteBatch {
@@ -76,13 +76,13 @@ fn of_every_kind() -> Vec<Pair> {
 /// Checks the whole content of a store by scans in both directions and by `get`.
 fn expect_content<S: KvStore>(store: &S, why: Why, when: &str, expected: &[Pair]) -> Result<(), Violation> {
     let found = why.ok("a full scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
-    expect_pairs(why, &format!("a full scan() {when}"), &found, expected)?;
+    expect_pairs(why, &format!("{when}, a full scan()"), &found, expected)?;
     let mut found = why.ok("a backward scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Backward))?;
     found.reverse();
-    expect_pairs(why, &format!("the reversed result of a full backward scan() {when}"), &found, expected)?;
+    expect_pairs(why, &format!("{when}, a full backward scan() (compared in ascending order)"), &found, expected)?;
     for (key, value) in expected {
         let found = why.ok("get()", store.get(key))?;
-        why.equal(&format!("get({key:?}) {when}"), found.as_ref(), Some(value))?;
+        why.equal(&format!("{when}, get({key:?})"), found.as_ref(), Some(value))?;
     }
     Ok(())
 }
@@ -92,11 +92,11 @@ fn expect_pairs(why: Why, doing: &str, found: &[Pair], expected: &[Pair]) -> Res
     let count = found.len().max(expected.len());
     let Some(at) = (0..count).find(|at| found.get(*at) != expected.get(*at)) else { return Ok(()) };
     let tell = |pairs: &[Pair]| match pairs.get(at) {
-        Some((key, value)) => format!("{} with {}", short(key), short(value)),
-        None => "no further items".to_owned(),
+        Some((key, value)) => format!("key {} with value {}", short(key), short(value)),
+        None => "no pair".to_owned(),
     };
     let wanted =
-        format!("{doing} returns {} next (the first {at} of {} pairs matched)", tell(expected), expected.len());
+        format!("{doing} returns {} at position {at} ({at} of {} pairs matched)", tell(expected), expected.len());
     Err(why.violation(wanted, tell(found)))
 }
 

@@ -15,7 +15,7 @@ const STEPS: usize = 80;
 /// Random sequences of calls produce the same contents as a reference model. The sequences include flushes and reopens unless the
 /// store is volatile.
 pub async fn random_histories_match_the_model<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check each call in isolation, but a state machine can make these calls in any order");
+    let why = Why("a state machine can call the store's methods in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = fresh(builder, why).await?;
@@ -39,11 +39,11 @@ pub async fn random_histories_match_the_model<B: KvStoreBuilder>(builder: &B) ->
                     why.ok("write()", store.write(batch))?;
                 }
             }
-            let when = format!("after step {step} of the history with seed {seed}");
+            let when = format!("after step {step} of the workload with seed {seed}");
             expect_scans(&*store, why, &when, &model, &mut random)?;
         }
         let all: Vec<Pair> = model.into_iter().collect();
-        expect_content(&*store, why, &format!("at the end of the history with seed {seed}"), &all)?;
+        expect_content(&*store, why, &format!("at the end of the workload with seed {seed}"), &all)?;
     }
     held()
 }
@@ -91,9 +91,9 @@ fn expect_scans<S: KvStore>(
         } else {
             (Direction::Backward, within.into_iter().rev().take(limit).collect())
         };
-        let doing = format!("scan({range:?}, {limit}, {direction:?}) {when}");
+        let doing = format!("{when}, scan({range:?}, {limit}, {direction:?})");
         why.equal(&doing, why.ok(&doing, store.scan(range, limit, direction))?, expected)?;
-        why.equal(&format!("get({start:?}) {when}"), why.ok("get()", store.get(&start))?, model.get(&start).cloned())?;
+        why.equal(&format!("{when}, get({start:?})"), why.ok("get()", store.get(&start))?, model.get(&start).cloned())?;
     }
     Ok(())
 }

@@ -15,11 +15,11 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
         return not_checked(VOLATILE);
     }
     let content = of_every_kind();
-    why.ok("write() with pairs of every kind", store.write(puts(&content)))?;
+    why.ok("writing pairs of every kind", store.write(puts(&content)))?;
     why.ok("flush()", store.flush())?;
     store = reopen(builder, why, store).await?;
-    expect_content(&*store, why, "after writing pairs of every kind, flushing and reopening", &content)?;
-    why.ok("replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
+    expect_content(&*store, why, "after flushing pairs of every kind and reopening the store", &content)?;
+    why.ok("calling replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for round in 1..=3u64 {
         let mut content = numbered(round * 1000, &format!("round {round}"));
         content.push(pair("zero", ""));
@@ -27,7 +27,7 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
         why.ok("flush()", store.flush())?;
         why.ok("a second flush()", store.flush())?;
         store = reopen(builder, why, store).await?;
-        expect_content(&*store, why, "after flushing and reopening", &content)?;
+        expect_content(&*store, why, "after flushing and reopening the store", &content)?;
     }
     held()
 }
@@ -56,11 +56,15 @@ pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &
         store = reopen(builder, why, store).await?;
         let content = why.ok("scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
         shown = content.len().saturating_sub(1) as u64;
-        let expected = format!(
-            "after reopening, the store contains at least the {last_flushed} writes made before the last flush"
-        );
+        let expected =
+            format!("the reopened store contains at least the {last_flushed} writes made before the last flush");
         why.holds(&expected, shown >= last_flushed, format!("{shown} writes"))?;
-        expect_content(&*store, why, &format!("after reopening with {shown} writes recovered"), &after(shown))?;
+        expect_content(
+            &*store,
+            why,
+            &format!("after reopening the store and recovering {shown} writes"),
+            &after(shown),
+        )?;
     }
     held()
 }
@@ -76,7 +80,12 @@ pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) ->
     for new in [numbered(2000, "new"), Vec::new(), of_every_kind(), numbered(30, "newer")] {
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
         store = reopen(builder, why, store).await?;
-        expect_content(&*store, why, &format!("after replace_all() with {} pairs and reopening", new.len()), &new)?;
+        expect_content(
+            &*store,
+            why,
+            &format!("after calling replace_all() with {} pairs and reopening the store", new.len()),
+            &new,
+        )?;
     }
     held()
 }
@@ -89,7 +98,7 @@ pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResul
         return not_checked(VOLATILE);
     }
     let accepted = |error: &Error| matches!(error, Error::Locked { .. });
-    why.refused("build() while the store is open", builder.build().await, "Locked", accepted)?;
+    why.refused("calling build() while the store is open", builder.build().await, "Locked", accepted)?;
     reopen(builder, why, store).await?;
     held()
 }

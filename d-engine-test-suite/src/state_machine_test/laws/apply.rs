@@ -10,7 +10,7 @@ pub async fn a_new_machine_is_empty<B: StateMachineBuilder>(builder: &B) -> LawR
     let why = Why("leftover data would become part of this replica's state and make it diverge from the other \
         replicas");
     let machine = fresh(builder, why).await?;
-    expect_state(builder, why, &*machine, "of a new state machine", &[], 3)?;
+    expect_state(builder, why, &*machine, "in a new state machine", &[], 3)?;
     held()
 }
 
@@ -19,10 +19,10 @@ pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B)
     let why = Why("the node starts the state machine before applying the first entry and stops it after applying \
         the last");
     let machine = fresh(builder, why).await?;
-    why.equal("is_running() after start()", machine.is_running(), true)?;
+    why.equal("after start(), is_running()", machine.is_running(), true)?;
     apply(builder, why, &*machine, 1..=1).await?;
     why.ok("stop()", machine.stop())?;
-    why.equal("is_running() after stop()", machine.is_running(), false)?;
+    why.equal("after stop(), is_running()", machine.is_running(), false)?;
     held()
 }
 
@@ -32,13 +32,13 @@ pub async fn effects_and_marker_become_visible_together<B: StateMachineBuilder>(
         that entry after a restart");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=1).await?;
-    expect_state(builder, why, &*machine, "after one command", &up_to(1), 5)?;
+    expect_state(builder, why, &*machine, "after applying one command", &up_to(1), 5)?;
     apply(builder, why, &*machine, 2..=4).await?;
-    expect_state(builder, why, &*machine, "after four commands", &up_to(4), 5)?;
-    why.ok("another apply()", machine.apply(commands(builder, 5..=7)).await)?;
-    expect_state(builder, why, &*machine, "after another apply()", &up_to(7), 9)?;
-    why.ok("apply() with an empty chunk", machine.apply(Vec::new()).await)?;
-    expect_state(builder, why, &*machine, "after an empty chunk", &up_to(7), 9)?;
+    expect_state(builder, why, &*machine, "after applying four commands", &up_to(4), 5)?;
+    why.ok("applying entries 5..=7", machine.apply(commands(builder, 5..=7)).await)?;
+    expect_state(builder, why, &*machine, "after applying entries 5..=7", &up_to(7), 9)?;
+    why.ok("applying an empty chunk", machine.apply(Vec::new()).await)?;
+    expect_state(builder, why, &*machine, "after applying an empty chunk", &up_to(7), 9)?;
     held()
 }
 
@@ -63,11 +63,11 @@ pub async fn applied_entries_are_skipped<B: StateMachineBuilder>(builder: &B) ->
     let other = |range: std::ops::RangeInclusive<u64>| -> Vec<Entry> {
         range.map(|n| Entry::new(n, TERM, EntryKind::Command, builder.command(n + 100))).collect()
     };
-    why.ok("applying 1..=5 again", machine.apply(other(1..=5)).await)?;
-    expect_state(builder, why, &*machine, "after applying 1..=5 again", &up_to(5), 110)?;
+    why.ok("applying entries 1..=5 again", machine.apply(other(1..=5)).await)?;
+    expect_state(builder, why, &*machine, "after applying entries 1..=5 again", &up_to(5), 110)?;
     let overlapping = [other(3..=5), commands(builder, 6..=7)].concat();
-    why.ok("applying 3..=7", machine.apply(overlapping).await)?;
-    expect_state(builder, why, &*machine, "after applying 3..=7 on top of 1..=5", &up_to(7), 110)?;
+    why.ok("applying entries 3..=7", machine.apply(overlapping).await)?;
+    expect_state(builder, why, &*machine, "after applying entries 3..=7 on top of 1..=5", &up_to(7), 110)?;
     held()
 }
 
@@ -80,7 +80,7 @@ pub async fn indexes_that_do_not_increase_are_refused<B: StateMachineBuilder>(bu
     for (what, indexes) in [("a duplicate index", [3, 3, 4]), ("a decreasing index", [3, 5, 4])] {
         let chunk = indexes.map(|n| commands(builder, n..=n)).concat();
         why.refused(&format!("a chunk with {what}"), machine.apply(chunk).await, "an error", |_| true)?;
-        expect_state(builder, why, &*machine, &format!("after a chunk with {what}"), &up_to(2), 6)?;
+        expect_state(builder, why, &*machine, &format!("after rejecting a chunk with {what}"), &up_to(2), 6)?;
     }
     apply(builder, why, &*machine, 3..=4).await?;
     expect_state(builder, why, &*machine, "after further writes", &up_to(4), 6)?;
@@ -92,10 +92,10 @@ pub async fn indexes_may_skip<B: StateMachineBuilder>(builder: &B) -> LawResult 
     let why = Why("no-op and membership entries are not passed to the state machine, so indexes can have gaps");
     let machine = fresh(builder, why).await?;
     let chunk = [commands(builder, 2..=3), commands(builder, 7..=7)].concat();
-    why.ok("applying 2, 3, 7", machine.apply(chunk).await)?;
-    expect_state(builder, why, &*machine, "after applying 2, 3, 7", &[2, 3, 7], 9)?;
-    why.ok("applying 9", machine.apply(commands(builder, 9..=9)).await)?;
-    expect_state(builder, why, &*machine, "after applying 9", &[2, 3, 7, 9], 9)?;
+    why.ok("applying entries 2, 3 and 7", machine.apply(chunk).await)?;
+    expect_state(builder, why, &*machine, "after applying entries 2, 3 and 7", &[2, 3, 7], 9)?;
+    why.ok("applying entry 9", machine.apply(commands(builder, 9..=9)).await)?;
+    expect_state(builder, why, &*machine, "after applying entry 9", &[2, 3, 7, 9], 9)?;
     held()
 }
 
@@ -121,14 +121,19 @@ pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawRes
         let answer = machine.read_at(builder.question()).ok();
         let outcome = (answers, values, machine.len(), machine.last_applied(), answer);
         let expected = first.get_or_insert_with(|| outcome.clone());
-        why.equal(&format!("the results and state with a chunk size of {size} instead of 40"), &outcome, expected)?;
+        why.equal(
+            &format!("with a chunk size of {size} instead of 40, the outcome (results and state)"),
+            &outcome,
+            expected,
+        )?;
     }
     held()
 }
 
 /// A failing command produces a result and counts as applied. The entries around it take effect.
 pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("an error from apply() stops the replica, so a command that caused one would stop every replica");
+    let why = Why("an error from apply() stops the replica, so a failed command must be reported in its result \
+        instead");
     let Some(failing) = builder.failing_command() else {
         return not_checked("the builder provides no failing command");
     };
@@ -137,11 +142,18 @@ pub async fn a_failing_command_costs_nothing_else<B: StateMachineBuilder>(builde
     chunk[1] = Entry::new(2, TERM, EntryKind::Command, failing.clone());
     let answers = why.ok("applying a chunk with a failing command", machine.apply(chunk).await)?;
     why.equal("the number of results", answers.len(), 3)?;
-    expect_state(builder, why, &*machine, "after a failing command between two successful commands", &[1, 3], 4)?;
+    expect_state(
+        builder,
+        why,
+        &*machine,
+        "after applying a failing command between two successful commands",
+        &[1, 3],
+        4,
+    )?;
     let alone = vec![Entry::new(4, TERM, EntryKind::Command, failing)];
     why.ok("applying a chunk that contains only a failing command", machine.apply(alone).await)?;
-    why.equal("last_applied() after a failing command", machine.last_applied(), LogId::new(TERM, 4))?;
-    why.equal("len() after a failing command", machine.len(), 2)?;
+    why.equal("after a failing command, last_applied()", machine.last_applied(), LogId::new(TERM, 4))?;
+    why.equal("after a failing command, len()", machine.len(), 2)?;
     held()
 }
 
@@ -153,6 +165,6 @@ pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> 
     why.ok("reset()", machine.reset().await)?;
     expect_state(builder, why, &*machine, "after reset()", &[], 21)?;
     apply(builder, why, &*machine, 1..=2).await?;
-    expect_state(builder, why, &*machine, "after resetting and applying new commands", &up_to(2), 21)?;
+    expect_state(builder, why, &*machine, "after calling reset() and applying new commands", &up_to(2), 21)?;
     held()
 }

@@ -45,17 +45,17 @@ impl Contents {
         when: &str,
     ) -> Result<(), Violation> {
         let now = Self::of(builder, why, machine, self.values.len() as u64)?;
-        why.equal(&format!("last_applied() {when}"), now.last_applied, self.last_applied)?;
-        why.equal(&format!("len() {when}"), now.len, self.len)?;
+        why.equal(&format!("{when}, last_applied()"), now.last_applied, self.last_applied)?;
+        why.equal(&format!("{when}, len()"), now.len, self.len)?;
         for (n, (now, then)) in (1..).zip(now.values.iter().zip(&self.values)) {
             let tell = |value: &Option<Vec<u8>>| match value {
                 Some(value) => format!("\"{}\"", value.escape_ascii()),
                 None => "no value".to_owned(),
             };
-            let expected = format!("get() for the key of command {n} {when} returns {}", tell(then));
+            let expected = format!("{when}, get() returns {} for the key of command {n}", tell(then));
             why.holds(&expected, now == then, tell(now))?;
         }
-        why.equal(&format!("the response to question() {when}"), &now.digest, &self.digest)
+        why.equal(&format!("{when}, the result of the query returned by question()"), &now.digest, &self.digest)
     }
 }
 

@@ -16,7 +16,7 @@ const COMPACTED: u64 = 15;
 /// Every revision since the last compaction can be read unchanged, including after a reopen or a snapshot install. This law
 /// applies only to the built-in state machine.
 pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a client reads every page of a list at the same revision, and any node may serve each page");
+    let why = Why("all pages of a range read use the same revision, and each page may be served by a different node");
     let mut machine = fresh(builder, why).await?;
     if !machine.is_key_value() {
         return held();
@@ -32,7 +32,7 @@ pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder
     if !builder.is_volatile() {
         why.ok("flush()", machine.flush())?;
         machine = reopen(builder, why, machine).await?;
-        expect_history(why, &*machine, "after flushing and reopening")?;
+        expect_history(why, &*machine, "after flushing and reopening the state machine")?;
     }
     if let Some(snapshot) = take(why, &*machine).await? {
         why.ok("reset()", machine.reset().await)?;
@@ -65,16 +65,16 @@ fn expect_history(why: Why, machine: &dyn StateMachine, when: &str) -> Result<()
         if range.reverse {
             expected.reverse();
         }
-        let doing = format!("reading revision {revision} {when}");
+        let doing = format!("{when}, a read at revision {revision}");
         let answer = machine.read_at(KvQuery::Range(range).encode()).and_then(|(answer, _)| KvAnswer::decode(&answer));
         match why.ok(&doing, answer)? {
             KvAnswer::Rejected(KvReject::Compacted { .. }) if revision < COMPACTED => {}
             KvAnswer::Range { records, .. } if revision >= COMPACTED => {
                 let found: Vec<_> = records.into_iter().map(|record| (record.key, record.value)).collect();
-                why.equal(&doing, found, expected)?;
+                why.equal(&format!("{when}, the data at revision {revision}"), found, expected)?;
             }
             other => {
-                let expected = format!("{doing} is rejected only if the revision is below {COMPACTED}");
+                let expected = format!("{doing} is rejected if and only if the revision is below {COMPACTED}");
                 return Err(why.violation(&expected, format!("{other:?}")));
             }
         }

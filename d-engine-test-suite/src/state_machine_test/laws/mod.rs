@@ -39,7 +39,7 @@ async fn fresh<B: StateMachineBuilder>(builder: &B, why: Why) -> Result<Arc<dyn 
     why.ok("cleanup()", builder.cleanup().await)?;
     let machine = open(builder, why).await?;
     if machine.last_applied() != LogId::default() || !machine.is_empty() {
-        why.ok("reset() on a state machine that cleanup() did not empty", machine.reset().await)?;
+        why.ok("calling reset() on a state machine that cleanup() did not empty", machine.reset().await)?;
     }
     Ok(machine)
 }
@@ -74,10 +74,10 @@ async fn apply<B: StateMachineBuilder>(
     machine: &dyn StateMachine,
     range: RangeInclusive<u64>,
 ) -> Result<(), Violation> {
-    let doing = format!("applying {range:?}");
+    let doing = format!("applying entries {range:?}");
     let results = why.ok(&doing, machine.apply(commands(builder, range.clone())).await)?;
     let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
-    why.equal(&format!("the indexes of the results for {range:?}"), indexes, range.collect())
+    why.equal(&format!("after applying entries {range:?}, the list of result indexes"), indexes, range.collect())
 }
 
 /// Checks that the machine is in the state after exactly the commands `applied`, of which none is above `most`.
@@ -90,20 +90,20 @@ fn expect_state<B: StateMachineBuilder>(
     most: u64,
 ) -> Result<(), Violation> {
     let last = applied.last().map_or(LogId::default(), |index| LogId::new(TERM, *index));
-    why.equal(&format!("last_applied() {when}"), machine.last_applied(), last)?;
-    why.equal(&format!("len() {when}"), machine.len(), applied.len())?;
-    why.equal(&format!("is_empty() {when}"), machine.is_empty(), applied.is_empty())?;
+    why.equal(&format!("{when}, last_applied()"), machine.last_applied(), last)?;
+    why.equal(&format!("{when}, len()"), machine.len(), applied.len())?;
+    why.equal(&format!("{when}, is_empty()"), machine.is_empty(), applied.is_empty())?;
     for n in 1..=most {
         let Some(key) = builder.key(n) else { break };
         let found = why.ok("get()", machine.get(&key))?;
         let expected = applied.contains(&n);
-        why.equal(&format!("get(key of command {n}).is_some() {when}"), found.is_some(), expected)?;
+        why.equal(&format!("{when}, get(key of command {n}).is_some()"), found.is_some(), expected)?;
         if expected && builder.command(n) == entries::put(n) {
-            let doing = format!("the value of command {n} {when}");
+            let doing = format!("{when}, the value written by command {n}");
             why.equal(&doing, found.clone().map(Bytes::from), Some(entries::value(n)))?;
         }
         let bytes = why.ok("get_bytes()", machine.get_bytes(&key))?;
-        why.equal(&format!("get_bytes() of command {n} {when}"), bytes, found.map(Bytes::from))?;
+        why.equal(&format!("{when}, get_bytes(key of command {n})"), bytes, found.map(Bytes::from))?;
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ fn read_until(machine: &dyn StateMachine, why: Why, keys: &[Bytes], race: &Race)
         let seen = machine.last_applied().index as usize;
         why.holds("last_applied() advances by whole chunks", seen.is_multiple_of(CHUNK as usize), seen.to_string())?;
         if seen > 0 {
-            let there = why.ok("get() during apply()", has(seen - 1))?;
+            let there = why.ok("calling get() during apply()", has(seen - 1))?;
             why.holds(
                 "the effects of all entries up to last_applied() are visible",
                 there,
@@ -61,7 +61,8 @@ fn read_until(machine: &dyn StateMachine, why: Why, keys: &[Bytes], race: &Race)
         }
         let next = [seen, seen + CHUNK as usize - 1];
         for [one, other] in [next, [next[1], next[0]]] {
-            let whole = !why.ok("get() during apply()", has(one))? || why.ok("get() during apply()", has(other))?;
+            let whole = !why.ok("calling get() during apply()", has(one))?
+                || why.ok("calling get() during apply()", has(other))?;
             let found = format!("entry {} is visible, but entry {} is not", one + 1, other + 1);
             why.holds("a chunk becomes visible atomically", whole, found)?;
         }

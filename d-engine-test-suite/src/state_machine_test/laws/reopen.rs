@@ -18,7 +18,7 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
         why.ok("flush()", machine.flush())?;
         why.ok("stop()", machine.stop())?;
         machine = reopen(builder, why, machine).await?;
-        let when = "after flush(), stop() and reopening";
+        let when = "after flushing, stopping and reopening the state machine";
         expect_state(builder, why, &*machine, when, &up_to(round * 10), 40)?;
     }
     // A chunk of hundreds, and other values for what is there.
@@ -27,7 +27,7 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
     let then = Contents::of(builder, why, &*machine, 720)?;
     why.ok("flush_async()", machine.flush_async().await)?;
     machine = reopen(builder, why, machine).await?;
-    then.expect(builder, why, &*machine, "after flush_async() and reopening")?;
+    then.expect(builder, why, &*machine, "after calling flush_async() and reopening the state machine")?;
     held()
 }
 
@@ -52,9 +52,9 @@ pub async fn a_reopen_shows_the_state_after_some_entry<B: StateMachineBuilder>(b
         within,
         shown.to_string(),
     )?;
-    expect_state(builder, why, &*machine, "after reopening without a flush", &up_to(shown), 21)?;
-    why.ok("applying 11..=20 again", machine.apply(super::commands(builder, 11..=20)).await)?;
-    expect_state(builder, why, &*machine, "after applying 11..=20 again", &up_to(20), 21)?;
+    expect_state(builder, why, &*machine, "after reopening the state machine without a flush", &up_to(shown), 21)?;
+    why.ok("applying entries 11..=20 again", machine.apply(super::commands(builder, 11..=20)).await)?;
+    expect_state(builder, why, &*machine, "after applying entries 11..=20 again", &up_to(20), 21)?;
     held()
 }
 
@@ -75,7 +75,7 @@ pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(
     apply(builder, why, &*machine, 1..=2).await?;
     install(why, &*machine, &snapshot).await?;
     machine = reopen(builder, why, machine).await?;
-    then.expect(builder, why, &*machine, "after installing a snapshot and reopening")?;
+    then.expect(builder, why, &*machine, "after installing a snapshot and reopening the state machine")?;
     held()
 }
 
@@ -90,6 +90,6 @@ pub async fn reset_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> 
     why.ok("flush()", machine.flush())?;
     why.ok("reset()", machine.reset().await)?;
     machine = reopen(builder, why, machine).await?;
-    expect_state(builder, why, &*machine, "after reset() and reopening", &[], 10)?;
+    expect_state(builder, why, &*machine, "after calling reset() and reopening the state machine", &[], 10)?;
     held()
 }

@@ -24,14 +24,14 @@ pub(super) async fn take(why: Why, machine: &dyn StateMachine) -> Result<Option<
     match machine.generate_snapshot_data(dir.path().to_path_buf(), label).await {
         Err(Error::Unsupported { .. }) => Ok(None),
         result => {
-            let checksum = why.ok("generate_snapshot_data() at last_applied()", result)?;
+            let checksum = why.ok("calling generate_snapshot_data() with the last applied id", result)?;
             collect(why, dir, label, checksum).map(Some)
         }
     }
 }
 
 fn collect(why: Why, dir: TempDir, label: LogId, checksum: SnapshotChecksum) -> Result<Snapshot, Violation> {
-    why.holds("the checksum of a snapshot is not zero", !checksum.is_zero(), "zero")?;
+    why.holds("the checksum of a snapshot is not zero", !checksum.is_zero(), "the checksum is zero")?;
     let files = why.ok("listing the snapshot's directory", files(dir.path()))?;
     let [path] = &files[..] else {
         return Err(why.violation("a snapshot directory contains exactly one file", format!("{files:?}")));
@@ -74,9 +74,18 @@ pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) 
 
         why.ok("reset()", machine.reset().await)?;
         install(why, &*machine, &snapshot).await?;
-        then.expect(builder, why, &*machine, &format!("after reset() and installing a snapshot of {count} items"))?;
+        then.expect(
+            builder,
+            why,
+            &*machine,
+            &format!("after calling reset() and installing a snapshot of {count} items"),
+        )?;
         apply(builder, why, &*machine, next..=next + 2).await?;
-        why.equal("len() after installing a snapshot and applying three more commands", machine.len(), then.len() + 3)?;
+        why.equal(
+            "after installing a snapshot and applying three more commands, len()",
+            machine.len(),
+            then.len() + 3,
+        )?;
     }
     held()
 }
@@ -93,7 +102,7 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     for label in [LogId::new(TERM, 4), LogId::new(TERM, 6), LogId::new(TERM + 1, 5), LogId::default()] {
         let result = machine.generate_snapshot_data(dir.path().to_path_buf(), label).await;
         why.refused(
-            &format!("a snapshot requested at entry {label} while the last applied entry is {TERM}.5"),
+            &format!("when the last applied entry is {TERM}.5, a request for a snapshot at entry {label}"),
             result,
             "an error",
             |_| true,
@@ -121,7 +130,7 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
         let mut bad = good.clone();
         bad[at] ^= 0x10;
         damaged.push((format!("byte {at} changed"), bad));
-        damaged.push((format!("only its first {at} bytes"), good[..at].to_vec()));
+        damaged.push((format!("its file truncated to {at} bytes"), good[..at].to_vec()));
     }
     damaged.push(("an extra byte".to_owned(), [&good[..], b"x"].concat()));
     for (what, bytes) in damaged {
@@ -172,7 +181,7 @@ pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> Law
     let label = view.last_applied();
     why.equal("the log id of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
     let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
-    let checksum = why.ok("writing the view", view.write(dir.path()))?;
+    let checksum = why.ok("writing a snapshot from the view", view.write(dir.path()))?;
     let snapshot = collect(why, dir, label, checksum)?;
     now.expect(builder, why, &*machine, "outside the view")?;
 

@@ -12,15 +12,15 @@ pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(
         acknowledged writes");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
+    why.ok("persisting entries 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
     why.ok("purge(2.4)", log.purge(LogId::new(2, 4)).await)?;
     expect_log(&*log, why, "after purge(2.4)", LogId::new(2, 4), &entries(5, 10, 2)).await?;
     expect_compacted(&*log, why, 1..=10, 5).await?;
     expect_compacted(&*log, why, 4..=4, 5).await?;
 
-    why.ok("purging up to the last entry (2.10)", log.purge(LogId::new(2, 10)).await)?;
-    expect_log(&*log, why, "after purging everything", LogId::new(2, 10), &[]).await?;
-    why.ok("persisting 11..=12", log.persist_entries(entries(11, 12, 3)).await)?;
+    why.ok("purging the entire log with purge(2.10)", log.purge(LogId::new(2, 10)).await)?;
+    expect_log(&*log, why, "after purging the entire log", LogId::new(2, 10), &[]).await?;
+    why.ok("persisting entries 11..=12", log.persist_entries(entries(11, 12, 3)).await)?;
     expect_log(&*log, why, "after further writes", LogId::new(2, 10), &entries(11, 12, 3)).await?;
     expect_compacted(&*log, why, 10..=12, 11).await?;
     held()
@@ -31,15 +31,15 @@ pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(
     let why = Why("a log that conflicts with an installed snapshot has diverged from the committed history and must \
         be discarded");
     for (what, up_to) in [
-        ("with a higher term than the stored entry", LogId::new(5, 4)),
-        ("with a lower term than the stored entry", LogId::new(1, 4)),
-        ("with an index past the end of the log", LogId::new(2, 30)),
+        ("whose term is higher than the stored entry's", LogId::new(5, 4)),
+        ("whose term is lower than the stored entry's", LogId::new(1, 4)),
+        ("whose index is past the end of the log", LogId::new(2, 30)),
     ] {
         let engine = fresh(builder, why).await?;
         let log = engine.log_store();
-        why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
-        why.ok(&format!("purge({up_to}) {what}"), log.purge(up_to).await)?;
-        expect_log(&*log, why, &format!("after purge({up_to}) {what}"), up_to, &[]).await?;
+        why.ok("persisting entries 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
+        why.ok(&format!("purging up to a log id {what} ({up_to})"), log.purge(up_to).await)?;
+        expect_log(&*log, why, &format!("after purging up to a log id {what} ({up_to})"), up_to, &[]).await?;
         expect_compacted(&*log, why, 1..=10, up_to.index + 1).await?;
         let next = entries(up_to.index + 1, up_to.index + 2, 6);
         why.ok("persisting entries after the purge boundary", log.persist_entries(next.clone()).await)?;
@@ -48,7 +48,7 @@ pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(
 
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("purge(3.7) on an empty log", log.purge(LogId::new(3, 7)).await)?;
+    why.ok("calling purge(3.7) on an empty log", log.purge(LogId::new(3, 7)).await)?;
     expect_log(&*log, why, "after purging an empty log", LogId::new(3, 7), &[]).await?;
     held()
 }
@@ -58,11 +58,11 @@ pub async fn purge_below_the_boundary_does_nothing<B: StorageEngineBuilder>(buil
     let why = Why("a delayed or duplicate purge must not move the purge boundary backward or discard the log");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
+    why.ok("persisting entries 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
     why.ok("purge(2.4)", log.purge(LogId::new(2, 4)).await)?;
     for late in [LogId::new(2, 4), LogId::new(2, 3), LogId::new(1, 1), LogId::new(9, 2), LogId::default()] {
-        why.ok(&format!("purge({late}) below the purge boundary"), log.purge(late).await)?;
-        let when = format!("after purge({late}) below the purge boundary");
+        why.ok(&format!("calling purge({late}) after purge(2.4)"), log.purge(late).await)?;
+        let when = format!("after purge(2.4) followed by purge({late})");
         expect_log(&*log, why, &when, LogId::new(2, 4), &entries(5, 6, 2)).await?;
     }
     held()
@@ -74,14 +74,14 @@ pub async fn truncate_at_the_boundary_is_refused<B: StorageEngineBuilder>(builde
         caller");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
+    why.ok("persisting entries 1..=6", log.persist_entries(entries(1, 6, 2)).await)?;
     why.ok("purge(2.3)", log.purge(LogId::new(2, 3)).await)?;
     for from in [1, 3] {
         let accepted = |error: &Error| matches!(error, Error::Compacted { .. });
-        why.refused(&format!("truncate({from})"), log.truncate(from).await, "Compacted", accepted)?;
+        why.refused(&format!("after purge(2.3), truncate({from})"), log.truncate(from).await, "Compacted", accepted)?;
         expect_log(&*log, why, "after a rejected truncate()", LogId::new(2, 3), &entries(4, 6, 2)).await?;
     }
-    why.ok("truncate(4), just above the purge boundary,", log.truncate(4).await)?;
+    why.ok("after purge(2.3), truncate(4)", log.truncate(4).await)?;
     expect_log(&*log, why, "after truncate(4)", LogId::new(2, 3), &[]).await?;
     held()
 }
@@ -94,12 +94,12 @@ pub async fn reset_empties_the_log_and_keeps_the_vote<B: StorageEngineBuilder>(b
     let (log, meta) = (engine.log_store(), engine.meta_store());
     let state = HardState::new(7, Some(3), None);
     why.ok("save_hard_state()", meta.save_hard_state(&state))?;
-    why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
+    why.ok("persisting entries 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
     why.ok("purge(2.4)", log.purge(LogId::new(2, 4)).await)?;
     why.ok("reset()", log.reset().await)?;
     expect_log(&*log, why, "after reset()", LogId::default(), &[]).await?;
-    why.equal("the hard state after reset()", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
-    why.ok("persisting 1..=2", log.persist_entries(entries(1, 2, 9)).await)?;
-    expect_log(&*log, why, "after resetting and writing new entries", LogId::default(), &entries(1, 2, 9)).await?;
+    why.equal("after reset(), the hard state", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
+    why.ok("persisting entries 1..=2", log.persist_entries(entries(1, 2, 9)).await)?;
+    expect_log(&*log, why, "after reset() and further writes", LogId::default(), &entries(1, 2, 9)).await?;
     held()
 }

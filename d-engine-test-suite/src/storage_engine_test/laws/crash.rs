@@ -39,7 +39,7 @@ crash_laws! { StorageEngineBuilder:
          committed write";
     /// Killing the process loses no saved vote.
     kill_nine_keeps_the_vote = kill of Vote,
-        "a node that loses its saved vote can vote twice, which can elect two leaders in one term";
+        "a node that loses its saved vote can vote twice, so two leaders could be elected in the same term";
     /// A copy of a paused process's directory, equivalent to a kill at that moment, contains the state as of some entry.
     copies_of_a_stopped_process_hold_a_prefix = copies of Log,
         "a crash can occur between any two system calls, and flushed entries must survive because they \
@@ -64,8 +64,7 @@ crash_laws! { StorageEngineBuilder:
         "a crash can leave an unflushed write partially on disk, and the node must still be able to start";
     /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_a_hole = damage of Log,
-        "a node whose log was silently truncated or altered is missing acknowledged entries, but still \
-         votes as if the log were intact";
+        "a node that does not detect corruption in its log votes as if it still had every acknowledged entry";
     /// If a file is corrupted while the store is open, a read of the affected data returns an error.
     damage_below_an_open_store_is_noticed = damage_below of Log,
         "data can become corrupt while a node is running, and a leader that does not detect the \
@@ -109,7 +108,7 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
     for index in 1..=ENTRIES {
         random.fill(&mut data);
         last = vec![Entry::new(index, 1, EntryKind::Command, &data)];
-        why.ok("persisting 256 KiB", log.persist_entries(last.clone()).await)?;
+        why.ok("persisting 256 KiB of entries", log.persist_entries(last.clone()).await)?;
         if index.is_multiple_of(8) {
             why.ok("flush()", log.flush().await)?;
         }
@@ -130,9 +129,9 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
         "a purge reduces disk usage from {before} bytes (including {written} bytes of entries) to at most \
          {limit} bytes"
     );
-    why.holds(&expected, after <= limit, format!("{after} bytes after several seconds"))?;
+    why.holds(&expected, after <= limit, format!("{after} bytes are still in use after several seconds"))?;
     let boundary = LogId::new(1, ENTRIES - 1);
-    expect_log(&*engine.log_store(), why, "after purging and reopening", boundary, &last).await?;
+    expect_log(&*engine.log_store(), why, "after purging the log and reopening the store", boundary, &last).await?;
     held()
 }
 

@@ -18,17 +18,17 @@ fn states() -> [HardState; 5] {
 
 /// Every handle loads the most recently saved state.
 pub async fn hard_state_comes_back_as_it_was<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a node that loses its saved vote can vote twice, which can elect two leaders in one term");
+    let why = Why("a node that loses its saved vote can vote twice, so two leaders could be elected in the same term");
     let engine = fresh(builder, why).await?;
     let meta = engine.meta_store();
-    why.ok("load_hard_state() before any hard state was saved", meta.load_hard_state())?;
+    why.ok("in a new store, load_hard_state()", meta.load_hard_state())?;
     for state in states() {
         why.ok(&format!("saving {state:?}"), meta.save_hard_state(&state))?;
-        why.equal("the loaded state", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
+        why.equal("the loaded hard state", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
         let other = engine.meta_store().load_hard_state();
-        why.equal("the state loaded through another handle", why.ok("load_hard_state()", other)?, Some(state))?;
+        why.equal("the hard state loaded through another handle", why.ok("load_hard_state()", other)?, Some(state))?;
     }
-    why.ok("flush() of the hard state", meta.flush())?;
+    why.ok("MetaStore::flush()", meta.flush())?;
     held()
 }
 
@@ -42,8 +42,8 @@ pub async fn hard_state_is_durable_on_return<B: StorageEngineBuilder>(builder: &
     for state in states() {
         why.ok(&format!("saving {state:?}"), engine.meta_store().save_hard_state(&state))?;
         engine = reopen(builder, why, engine).await?;
-        let found = why.ok("load_hard_state() after reopening", engine.meta_store().load_hard_state())?;
-        why.equal("the state after reopening", found, Some(state))?;
+        let found = why.ok("after reopening the store, load_hard_state()", engine.meta_store().load_hard_state())?;
+        why.equal("after reopening the store, the hard state", found, Some(state))?;
     }
     held()
 }

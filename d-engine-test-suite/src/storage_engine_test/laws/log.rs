@@ -15,7 +15,7 @@ pub async fn a_new_store_is_empty<B: StorageEngineBuilder>(builder: &B) -> LawRe
     let why = Why("a node with a non-empty log is not treated as new, so leftover entries would give it an \
         unrelated history");
     let engine = fresh(builder, why).await?;
-    expect_log(&*engine.log_store(), why, "of a new store", LogId::default(), &[]).await?;
+    expect_log(&*engine.log_store(), why, "in a new store", LogId::default(), &[]).await?;
     let both = engine.is_volatile() && engine.survives_power_loss();
     why.holds(
         "a volatile engine does not claim to survive power loss",
@@ -34,12 +34,12 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     let none = LogId::default();
 
     let early = log.persist_entries(entries(2, 3, 1)).await;
-    why.refused("a first batch that starts at index 2", early, "NotContiguous", refused)?;
+    why.refused("a batch that starts at index 2 in an empty log", early, "NotContiguous", refused)?;
     expect_log(&*log, why, "after a rejected batch", none, &[]).await?;
 
     let good = entries(1, 3, 1);
-    why.ok("persisting 1..=3", log.persist_entries(good.clone()).await)?;
-    expect_log(&*log, why, "after persisting 1..=3", none, &good).await?;
+    why.ok("persisting entries 1..=3", log.persist_entries(good.clone()).await)?;
+    expect_log(&*log, why, "after persisting entries 1..=3", none, &good).await?;
     for (what, batch) in [
         ("a batch that leaves a gap (5..=6)", entries(5, 6, 1)),
         ("an overlapping batch (3..=5)", entries(3, 5, 1)),
@@ -57,8 +57,8 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     let boundary = LogId::new(2, 4);
     why.ok("purge(2.4)", log.purge(boundary).await)?;
     let restart = log.persist_entries(entries(1, 1, 3)).await;
-    why.refused("persisting entry 1 after purging up to index 4", restart, "NotContiguous", refused)?;
-    why.ok("persisting entry 5 after purging up to index 4", log.persist_entries(entries(5, 5, 3)).await)?;
+    why.refused("after a purge up to index 4, persisting entry 1", restart, "NotContiguous", refused)?;
+    why.ok("after a purge up to index 4, persisting entry 5", log.persist_entries(entries(5, 5, 3)).await)?;
     expect_log(&*log, why, "after the purge", boundary, &entries(5, 5, 3)).await?;
     held()
 }
@@ -83,14 +83,14 @@ pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B)
         ones");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("persisting 1..=5", log.persist_entries(entries(1, 5, 1)).await)?;
+    why.ok("persisting entries 1..=5", log.persist_entries(entries(1, 5, 1)).await)?;
     why.ok("purge(1.2)", log.purge(LogId::new(1, 2)).await)?;
     for index in 1..=2 {
         expect_compacted(&*log, why, index..=5, 3).await?;
     }
     expect_log(&*log, why, "after the purge", LogId::new(1, 2), &entries(3, 5, 1)).await?;
     for index in [6, 7, 1000, u64::MAX] {
-        let doing = format!("entry({index}) past the end of the log");
+        let doing = format!("in a log that ends at index 5, entry({index})");
         why.equal(&doing, why.ok(&doing, log.entry(index).await)?, None)?;
     }
     held()
@@ -108,7 +108,7 @@ pub async fn get_entries_is_a_slice<B: StorageEngineBuilder>(builder: &B) -> Law
     }
     for from in 1..=22u64 {
         for to in [from, from + 1, from + 6, 21.max(from), u64::MAX] {
-            let doing = format!("get_entries({from}..={to}) on a log with entries 1..=20");
+            let doing = format!("in a log with entries 1..=20, get_entries({from}..={to})");
             let expected: Vec<_> = written.iter().filter(|e| (from..=to).contains(&e.index)).cloned().collect();
             why.equal(&doing, why.ok(&doing, log.get_entries(from..=to).await)?, expected)?;
         }
@@ -123,7 +123,7 @@ pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builde
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let written = entries(1, 30, 1);
-    why.ok("persisting 1..=30", log.persist_entries(written.clone()).await)?;
+    why.ok("persisting entries 1..=30", log.persist_entries(written.clone()).await)?;
     let range = &written[4..25];
     let one = range[0].encoded_len();
     for limit in [0, 1, one, one * 2, one * 10 + 3, usize::MAX] {
@@ -138,30 +138,30 @@ pub async fn read_limited_ends_at_the_byte_limit<B: StorageEngineBuilder>(builde
         why.equal(&doing, &found[..], &range[..count])?;
     }
     let beyond = why.ok("read_limited(31..=40, 100)", log.read_limited(31..=40, 100).await)?;
-    why.equal("read_limited(31..=40, 100) on a log with entries 1..=30", beyond, Vec::new())?;
+    why.equal("in a log with entries 1..=30, read_limited(31..=40, 100)", beyond, Vec::new())?;
     held()
 }
 
 /// `summary` matches the result of reading the whole log.
 pub async fn summary_describes_the_log<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("at startup, the engine reads terms and membership only from the log summary");
+    let why = Why("at startup, a node relies on the log summary to recover terms and membership");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    let empty = why.ok("summary() of an empty log", log.summary().await)?;
-    why.equal("summary() of an empty log", empty, LogSummary::new(LogId::default()))?;
+    let empty = why.ok("in an empty log, summary()", log.summary().await)?;
+    why.equal("in an empty log, summary()", empty, LogSummary::new(LogId::default()))?;
 
     let mut written = entries(1, 4, 1);
     written.push(Entry::new(5, 3, EntryKind::Membership, membership(7).encode()));
     written.extend(entries(6, 8, 3));
     written.push(Entry::new(9, 4, EntryKind::Membership, membership(8).encode()));
-    why.ok("persisting 1..=9", log.persist_entries(written.clone()).await)?;
+    why.ok("persisting entries 1..=9", log.persist_entries(written.clone()).await)?;
     expect_summary(&*log, why, LogId::default(), &written).await?;
     for purged in [LogId::new(1, 2), LogId::new(3, 6), LogId::new(4, 9)] {
         why.ok(&format!("purge({purged})"), log.purge(purged).await)?;
         expect_summary(&*log, why, purged, &written[purged.index as usize..]).await?;
     }
     let more = entries(10, 11, 4);
-    why.ok("persisting 10..=11", log.persist_entries(more.clone()).await)?;
+    why.ok("persisting entries 10..=11", log.persist_entries(more.clone()).await)?;
     why.ok("truncate(11)", log.truncate(11).await)?;
     expect_summary(&*log, why, LogId::new(4, 9), &more[..1]).await?;
     held()
@@ -172,7 +172,7 @@ async fn expect_summary<L: LogStore>(log: &L, why: Why, purged: LogId, entries: 
     for entry in entries {
         why.ok("building the expected summary", expected.push(entry))?;
     }
-    let doing = format!("summary() of a log purged up to {purged}");
+    let doing = format!("after purge({purged}), summary()");
     why.equal(&doing, why.ok(&doing, log.summary().await)?, expected)
 }
 
@@ -182,14 +182,14 @@ pub async fn truncate_removes_the_suffix<B: StorageEngineBuilder>(builder: &B) -
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
-    why.ok("persisting 1..=10", log.persist_entries(entries(1, 10, 1)).await)?;
+    why.ok("persisting entries 1..=10", log.persist_entries(entries(1, 10, 1)).await)?;
     for from in [11, 12, u64::MAX] {
-        why.ok(&format!("truncate({from}) past the end of the log"), log.truncate(from).await)?;
+        why.ok(&format!("truncating past the end of the log with truncate({from})"), log.truncate(from).await)?;
     }
     expect_log(&*log, why, "after truncating past the end of the log", none, &entries(1, 10, 1)).await?;
     why.ok("truncate(7)", log.truncate(7).await)?;
     expect_log(&*log, why, "after truncate(7)", none, &entries(1, 6, 1)).await?;
-    why.ok("persisting 7..=8 in term 2", log.persist_entries(entries(7, 8, 2)).await)?;
+    why.ok("persisting entries 7..=8 in term 2", log.persist_entries(entries(7, 8, 2)).await)?;
     let joined = [entries(1, 6, 1), entries(7, 8, 2)].concat();
     expect_log(&*log, why, "after overwriting the truncated entries", none, &joined).await?;
     why.ok("truncate(1)", log.truncate(1).await)?;
@@ -206,25 +206,25 @@ pub async fn replace_from_replaces_the_suffix<B: StorageEngineBuilder>(builder: 
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let none = LogId::default();
-    why.ok("persisting 1..=6", log.persist_entries(entries(1, 6, 1)).await)?;
+    why.ok("persisting entries 1..=6", log.persist_entries(entries(1, 6, 1)).await)?;
     why.ok("replace_from(4, 4..=8)", log.replace_from(4, entries(4, 8, 2)).await)?;
     let joined = [entries(1, 3, 1), entries(4, 8, 2)].concat();
-    expect_log(&*log, why, "after replacing with more entries", none, &joined).await?;
+    expect_log(&*log, why, "after replace_from() lengthens the log", none, &joined).await?;
     why.ok("replace_from(2, 2..=2)", log.replace_from(2, entries(2, 2, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 2, 3)].concat();
-    expect_log(&*log, why, "after replacing with fewer entries", none, &joined).await?;
-    why.ok("replace_from(3, 3..=4) at the end of the log", log.replace_from(3, entries(3, 4, 3)).await)?;
+    expect_log(&*log, why, "after replace_from() shortens the log", none, &joined).await?;
+    why.ok("appending entries with replace_from(3, 3..=4)", log.replace_from(3, entries(3, 4, 3)).await)?;
     let joined = [entries(1, 1, 1), entries(2, 4, 3)].concat();
-    expect_log(&*log, why, "after replacing at the end of the log", none, &joined).await?;
+    expect_log(&*log, why, "after appending entries with replace_from()", none, &joined).await?;
 
     let beyond = log.replace_from(6, entries(6, 7, 4)).await;
     let hole = |error: &Error| matches!(error, Error::NotContiguous { .. });
-    why.refused("replace_from(6, …) on a log with entries 1..=4", beyond, "NotContiguous", hole)?;
+    why.refused("in a log with entries 1..=4, replace_from(6, …)", beyond, "NotContiguous", hole)?;
     expect_log(&*log, why, "after a rejected replace_from()", none, &joined).await?;
     why.ok("purge(3.2)", log.purge(LogId::new(3, 2)).await)?;
     let purged = log.replace_from(2, entries(2, 3, 5)).await;
     let compacted = |error: &Error| matches!(error, Error::Compacted { .. });
-    why.refused("replace_from(2, …) after purging up to index 2", purged, "Compacted", compacted)?;
+    why.refused("after a purge up to index 2, replace_from(2, …)", purged, "Compacted", compacted)?;
     expect_log(&*log, why, "after a rejected replace_from()", LogId::new(3, 2), &entries(3, 4, 3)).await?;
     held()
 }
@@ -237,30 +237,33 @@ pub async fn replaced_entries_leave_every_cache<B: StorageEngineBuilder>(builder
     let log = engine.log_store();
     let none = LogId::default();
     let old = entries(1, 60, 1);
-    why.ok("persisting 1..=60", log.persist_entries(old.clone()).await)?;
+    why.ok("persisting entries 1..=60", log.persist_entries(old.clone()).await)?;
     expect_log(&*log, why, "before any entry is replaced", none, &old).await?;
 
     // More bytes than caches have room for, and more entries.
     let mut new: Vec<Entry> =
         (0..MEBIBYTES).map(|n| Entry::new(31 + n, 2, EntryKind::Command, vec![n as u8; 1 << 20])).collect();
     new.extend(entries(31 + MEBIBYTES, 2100, 2));
-    why.ok("replace_from(31) with 20 MiB and 2,000 more entries", log.replace_from(31, new.clone()).await)?;
+    why.ok(
+        "calling replace_from(31, …) with over 2,000 entries and 20 MiB of data",
+        log.replace_from(31, new.clone()).await,
+    )?;
     for from in [25, 45, 58] {
-        let doing = format!("get_entries({from}..={}), which includes replaced entries,", from + 10);
+        let doing = format!("after replace_from(31, …), get_entries({from}..={})", from + 10);
         let found = why.ok(&doing, log.get_entries(from..=from + 10).await)?;
         let expected: Vec<Entry> = old[..30].iter().chain(&new).skip(from as usize - 1).take(11).cloned().collect();
         expect_entries(why, &doing, &found, &expected)?;
     }
     for index in [31, 60, 2100] {
-        let doing = format!("entry({index}), which was replaced,");
+        let doing = format!("after replace_from(31, …), entry({index})");
         let found = why.ok(&doing, log.entry(index).await)?;
         expect_entries(why, &doing, found.as_slice(), &new[index as usize - 31..][..1])?;
     }
     // The same by the two calls that are one here, and with what is shorter than before.
     why.ok("truncate(20)", log.truncate(20).await)?;
-    why.ok("persisting 20..=25 in term 3", log.persist_entries(entries(20, 25, 3)).await)?;
+    why.ok("persisting entries 20..=25 in term 3", log.persist_entries(entries(20, 25, 3)).await)?;
     let left = [&old[..19], &entries(20, 25, 3)].concat();
-    expect_log(&*log, why, "after replacing with fewer entries", none, &left).await?;
+    expect_log(&*log, why, "after truncate(20) and further writes", none, &left).await?;
     held()
 }
 
@@ -273,9 +276,9 @@ pub async fn who_never_waits_is_ready_at_once<B: StorageEngineBuilder>(builder: 
         return held();
     }
     let log = engine.log_store();
-    at_once(why, "persisting 1..=4", log.persist_entries(entries(1, 4, 1)))?;
+    at_once(why, "persisting entries 1..=4", log.persist_entries(entries(1, 4, 1)))?;
     at_once(why, "truncate(4)", log.truncate(4))?;
-    at_once(why, "replace_from(3)", log.replace_from(3, entries(3, 5, 2)))?;
+    at_once(why, "replace_from(3, 3..=5)", log.replace_from(3, entries(3, 5, 2)))?;
     at_once(why, "flush()", log.flush())?;
     let written = [entries(1, 2, 1), entries(3, 5, 2)].concat();
     expect_log(&*log, why, "after non-blocking writes", LogId::default(), &written).await?;

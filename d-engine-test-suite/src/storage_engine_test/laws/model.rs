@@ -15,7 +15,7 @@ const STEPS: usize = 60;
 /// Random sequences of calls produce the same log as a reference model. The sequences include reopens unless the engine is
 /// volatile.
 pub async fn random_histories_match_the_model<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the other laws check each call in isolation, but a running node can make these calls in any order");
+    let why = Why("a running node can call the log store's methods in any order");
     for seed in 0..HISTORIES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut engine = fresh(builder, why).await?;
@@ -23,7 +23,7 @@ pub async fn random_histories_match_the_model<B: StorageEngineBuilder>(builder: 
         for step in 0..STEPS {
             let what;
             (engine, what) = one_step(builder, why, engine, &mut model, &mut random).await?;
-            let when = format!("after step {step}, {what}, of the history with seed {seed}");
+            let when = format!("after step {step} ({what}) of the workload with seed {seed}");
             expect_log(&*engine.log_store(), why, &when, model.purged, &model.entries).await?;
         }
     }
@@ -44,7 +44,7 @@ async fn one_step<B: StorageEngineBuilder>(
         0..45 => {
             let count = random.u64(1..=12);
             let batch = batch(random, last.index + 1, count, last.term.max(1), 300);
-            let what = format!("persisting {} entries", batch.len());
+            let what = format!("persisting a batch of size {}", batch.len());
             why.ok(&what, log.persist_entries(batch.clone()).await)?;
             *model = std::mem::take(model).with(&batch);
             what
@@ -60,7 +60,7 @@ async fn one_step<B: StorageEngineBuilder>(
             let from = random.u64(first..=last.index + 1);
             let count = random.u64(1..=8);
             let batch = batch(random, from, count, last.term + 1, 300);
-            let what = format!("replace_from({from}) with {} entries", batch.len());
+            let what = format!("calling replace_from({from}, …) with a batch of size {}", batch.len());
             why.ok(&what, log.replace_from(from, batch.clone()).await)?;
             *model = model.without(from).with(&batch);
             what
@@ -82,13 +82,13 @@ async fn one_step<B: StorageEngineBuilder>(
             why.ok("flush()", log.flush().await)?;
             "flush()".to_owned()
         }
-        _ if engine.is_volatile() => "nothing".to_owned(),
+        _ if engine.is_volatile() => "no operation".to_owned(),
         _ => {
             if random.bool() {
                 why.ok("flush()", log.flush().await)?;
             }
             drop(log);
-            return Ok((reopen(builder, why, engine).await?, "reopen".to_owned()));
+            return Ok((reopen(builder, why, engine).await?, "reopening the store".to_owned()));
         }
     };
     Ok((engine, what))

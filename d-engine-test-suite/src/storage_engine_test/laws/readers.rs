@@ -42,9 +42,9 @@ async fn write_batches<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<()
     let _part = race.join();
     while let Some(batch) = race.next_write() {
         let entries = entries(batch * BATCH + 1, (batch + 1) * BATCH, 1);
-        why.ok("persisting during concurrent reads", log.persist_entries(entries).await)?;
+        why.ok("calling persist_entries() during concurrent reads", log.persist_entries(entries).await)?;
         if batch % 16 == 0 {
-            why.ok("flush() during concurrent reads", log.flush().await)?;
+            why.ok("calling flush() during concurrent reads", log.flush().await)?;
         }
         tokio::task::yield_now().await;
     }
@@ -58,14 +58,16 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
         // Many quick looks at the end, where a batch shows that appears in parts, and one at what is there.
         for _ in 0..LOOKS {
             last = expect_whole("last_index()", log.last_index(), last, why)?;
-            let next = why.ok("get_entries() during concurrent writes", log.get_entries(last + 1..=u64::MAX).await)?;
+            let next =
+                why.ok("calling get_entries() during concurrent writes", log.get_entries(last + 1..=u64::MAX).await)?;
             last = expect_whole("the last index returned by get_entries()", last + next.len() as u64, last, why)?;
         }
         let from = last.saturating_sub(BATCH) + 1;
-        let found = why.ok("get_entries() during concurrent writes", log.get_entries(from..=u64::MAX).await)?;
+        let found = why.ok("calling get_entries() during concurrent writes", log.get_entries(from..=u64::MAX).await)?;
         let wrong = found.iter().zip(from..).find(|(entry, index)| **entry != create_test_entry(*index, 1));
         let expected = "get_entries() returns the entries as they were written";
-        why.holds(expected, wrong.is_none(), format!("{wrong:?}"))?;
+        let shown = wrong.map_or_else(String::new, |(entry, index)| format!("{entry:?} at index {index}"));
+        why.holds(expected, wrong.is_none(), shown)?;
     }
     Ok(())
 }
@@ -73,6 +75,10 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
 /// The end of the log is behind a whole batch, and not before where it was.
 fn expect_whole(what: &str, last: u64, before: u64, why: Why) -> Result<u64, Violation> {
     let whole = last.is_multiple_of(BATCH) && last >= before;
-    why.holds(&format!("{what} grows by whole batches of {BATCH}"), whole, format!("{last}, previously {before}"))?;
+    why.holds(
+        &format!("{what} advances only by whole batches of {BATCH} entries"),
+        whole,
+        format!("the index changed from {before} to {last}"),
+    )?;
     Ok(last)
 }

@@ -15,15 +15,16 @@ pub async fn handles_outlive_the_engine<B: StorageEngineBuilder>(builder: &B) ->
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     drop(engine);
-    why.ok("persisting after the engine was dropped", log.persist_entries(entries(1, 3, 1)).await)?;
-    why.ok("flush() after the engine was dropped", log.flush().await)?;
-    expect_log(&*log, why, "through the log store handle", LogId::default(), &entries(1, 3, 1)).await?;
+    why.ok("calling persist_entries() after dropping the engine", log.persist_entries(entries(1, 3, 1)).await)?;
+    why.ok("calling flush() after dropping the engine", log.flush().await)?;
+    expect_log(&*log, why, "after dropping the engine", LogId::default(), &entries(1, 3, 1)).await?;
     held()
 }
 
 /// Flushed entries survive a reopen, including entries appended after an earlier reopen.
 pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("flushed entries are acknowledged, so they must survive a restart or committed writes can be lost");
+    let why = Why("flushed entries are acknowledged, so they must survive a restart; otherwise, committed writes can \
+        be lost");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
@@ -35,13 +36,13 @@ pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: 
         for count in [5, 1, 300] {
             let last = all.last().map_or(LogId::new(1, 0), Entry::id);
             let written = batch(&mut random, last.index + 1, count, last.term, 600);
-            why.ok(&format!("persisting {count} entries"), log.persist_entries(written.clone()).await)?;
+            why.ok(&format!("persisting a batch of size {count}"), log.persist_entries(written.clone()).await)?;
             all.extend(written);
         }
         why.ok("flush()", log.flush().await)?;
         drop(log);
         engine = reopen(builder, why, engine).await?;
-        expect_log(&*engine.log_store(), why, "after reopening", LogId::default(), &all).await?;
+        expect_log(&*engine.log_store(), why, "after reopening the store", LogId::default(), &all).await?;
     }
     held()
 }
@@ -66,12 +67,12 @@ pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(bui
     why.ok("flush()", engine.log_store().flush().await)?;
     let engine = reopen(builder, why, engine).await?;
     let log = engine.log_store();
-    expect_log(&*log, why, "after reopening", LogId::default(), &all).await?;
+    expect_log(&*log, why, "after reopening the store", LogId::default(), &all).await?;
     let mut expected = LogSummary::new(LogId::default());
     for entry in &all {
         why.ok("building the expected summary", expected.push(entry))?;
     }
-    why.equal("summary() after reopening", why.ok("summary()", log.summary().await)?, expected)?;
+    why.equal("after reopening the store, summary()", why.ok("summary()", log.summary().await)?, expected)?;
     held()
 }
 
@@ -82,11 +83,18 @@ pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(bui
     if engine.is_volatile() {
         return not_checked(VOLATILE);
     }
-    why.ok("persisting 1..=9", engine.log_store().persist_entries(entries(1, 9, 1)).await)?;
+    why.ok("persisting entries 1..=9", engine.log_store().persist_entries(entries(1, 9, 1)).await)?;
     why.ok("truncate(8)", engine.log_store().truncate(8).await)?;
     let engine = reopen(builder, why, engine).await?;
     let all = entries(1, 7, 1);
-    expect_log(&*engine.log_store(), why, "after closing without a flush", LogId::default(), &all).await?;
+    expect_log(
+        &*engine.log_store(),
+        why,
+        "after closing the store without a flush and reopening it",
+        LogId::default(),
+        &all,
+    )
+    .await?;
     held()
 }
 
@@ -98,48 +106,63 @@ pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     if engine.is_volatile() {
         return not_checked(VOLATILE);
     }
-    why.ok("persisting 1..=10", engine.log_store().persist_entries(entries(1, 10, 2)).await)?;
+    why.ok("persisting entries 1..=10", engine.log_store().persist_entries(entries(1, 10, 2)).await)?;
     for (up_to, left) in
         [(LogId::new(2, 4), entries(5, 10, 2)), (LogId::new(2, 10), Vec::new()), (LogId::new(5, 90), Vec::new())]
     {
         why.ok(&format!("purge({up_to})"), engine.log_store().purge(up_to).await)?;
         engine = reopen(builder, why, engine).await?;
-        expect_log(&*engine.log_store(), why, &format!("after purge({up_to}) and reopening"), up_to, &left).await?;
+        expect_log(
+            &*engine.log_store(),
+            why,
+            &format!("after calling purge({up_to}) and reopening the store"),
+            up_to,
+            &left,
+        )
+        .await?;
     }
-    why.ok("persisting 91..=92", engine.log_store().persist_entries(entries(91, 92, 6)).await)?;
+    why.ok("persisting entries 91..=92", engine.log_store().persist_entries(entries(91, 92, 6)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
-    let when = "after further writes and reopening";
+    let when = "after writing more entries and reopening the store";
     expect_log(&*engine.log_store(), why, when, LogId::new(5, 90), &entries(91, 92, 6)).await?;
     held()
 }
 
 /// Entries removed by a flushed truncate or replace never reappear.
 pub async fn truncated_entries_stay_away<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a truncated entry was never committed, but could be applied if it reappeared after a restart");
+    let why = Why("truncated entries were never committed, so they must not reappear after a restart and be applied");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);
     }
     let none = LogId::default();
-    why.ok("persisting 1..=10", engine.log_store().persist_entries(entries(1, 10, 1)).await)?;
+    why.ok("persisting entries 1..=10", engine.log_store().persist_entries(entries(1, 10, 1)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     why.ok("truncate(6)", engine.log_store().truncate(6).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
-    expect_log(&*engine.log_store(), why, "after truncate(6) and reopening", none, &entries(1, 5, 1)).await?;
+    expect_log(&*engine.log_store(), why, "after calling truncate(6) and reopening the store", none, &entries(1, 5, 1))
+        .await?;
 
     why.ok("replace_from(4, 4..=4)", engine.log_store().replace_from(4, entries(4, 4, 2)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
     let joined = [entries(1, 3, 1), entries(4, 4, 2)].concat();
-    expect_log(&*engine.log_store(), why, "after replace_from(4) and reopening", none, &joined).await?;
+    expect_log(
+        &*engine.log_store(),
+        why,
+        "after calling replace_from(4, 4..=4) and reopening the store",
+        none,
+        &joined,
+    )
+    .await?;
 
-    why.ok("persisting 5..=12 in term 3", engine.log_store().persist_entries(entries(5, 12, 3)).await)?;
+    why.ok("persisting entries 5..=12 in term 3", engine.log_store().persist_entries(entries(5, 12, 3)).await)?;
     why.ok("flush()", engine.log_store().flush().await)?;
     engine = reopen(builder, why, engine).await?;
     let joined = [joined, entries(5, 12, 3)].concat();
-    expect_log(&*engine.log_store(), why, "after overwriting the replaced entries and reopening", none, &joined)
+    expect_log(&*engine.log_store(), why, "after writing entries 5..=12 and reopening the store", none, &joined)
         .await?;
     held()
 }
@@ -151,14 +174,15 @@ pub async fn reset_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) ->
     if engine.is_volatile() {
         return not_checked(VOLATILE);
     }
-    why.ok("persisting 1..=10", engine.log_store().persist_entries(entries(1, 10, 1)).await)?;
+    why.ok("persisting entries 1..=10", engine.log_store().persist_entries(entries(1, 10, 1)).await)?;
     why.ok("purge(1.3)", engine.log_store().purge(LogId::new(1, 3)).await)?;
     why.ok("reset()", engine.log_store().reset().await)?;
     engine = reopen(builder, why, engine).await?;
-    expect_log(&*engine.log_store(), why, "after reset() and reopening", LogId::default(), &[]).await?;
-    why.ok("persisting 1..=2", engine.log_store().persist_entries(entries(1, 2, 2)).await)?;
+    expect_log(&*engine.log_store(), why, "after calling reset() and reopening the store", LogId::default(), &[])
+        .await?;
+    why.ok("persisting entries 1..=2", engine.log_store().persist_entries(entries(1, 2, 2)).await)?;
     engine = reopen(builder, why, engine).await?;
-    let when = "after resetting, writing new entries and reopening";
+    let when = "after resetting the log, writing new entries and reopening the store";
     expect_log(&*engine.log_store(), why, when, LogId::default(), &entries(1, 2, 2)).await?;
     held()
 }
@@ -171,11 +195,11 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
         return not_checked(VOLATILE);
     }
     let accepted = |error: &Error| matches!(error, Error::Locked { .. });
-    why.refused("build() while the engine is open", builder.build().await, "Locked", accepted)?;
+    why.refused("calling build() while the engine is open", builder.build().await, "Locked", accepted)?;
     let log = engine.log_store();
     drop(engine);
-    why.refused("build() while a log store handle is still alive", builder.build().await, "Locked", accepted)?;
+    why.refused("calling build() while a log store handle exists", builder.build().await, "Locked", accepted)?;
     let reopened = open_again(|| drop(log), || builder.build()).await;
-    why.ok("build() after the last handle was dropped", reopened)?;
+    why.ok("calling build() after dropping the last handle", reopened)?;
     held()
 }
