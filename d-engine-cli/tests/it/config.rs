@@ -100,7 +100,8 @@ fn a_start_is_checked_without_starting_or_making_anything() {
     assert_eq!(server.terminate(), 0);
 
     check(&data, &free_address(), &["--id", "2"]).failed(1, "belongs to node 1");
-    check(&data, &free_address(), &["--engine", "mem"]).failed(2, "was created with the storage engine file, not mem");
+    check(&data, &free_address(), &["--engine", "mem"])
+        .failed(2, "uses the \"file\" storage engine, but \"mem\" is configured");
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     check(&data, &held.local_addr().unwrap().to_string(), &[]).failed(1, "cannot listen on");
     assert!(check(&data, &free_address(), &[]).ok().contains("(file)"));

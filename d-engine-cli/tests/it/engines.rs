@@ -31,7 +31,7 @@ fn serves(engine: &str) {
     assert_eq!(server.run(&["get", "k"]).ok(), "v");
     assert_eq!(server.terminate(), 0);
     let refused = run(&["serve", "--engine", "file", "--data", &text(&data), "--listen", &address]);
-    refused.failed(2, &format!("was created with the storage engine {engine}, not file"));
+    refused.failed(2, &format!("uses the \"{engine}\" storage engine, but \"file\" is configured"));
     assert!(run(&["log", "check", &text(&data)]).ok().contains("no corruption found"));
 
     let (archive, moved) = (text(&path("archive")), path("moved"));

@@ -62,7 +62,7 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     run(&["get", "k", "--endpoints", &address]).failed(1, "requires TLS");
     let ca = set.join("nodes-ca.pem").display().to_string();
     run(&["get", "k", "--endpoints", &address, "--tls-ca", &ca]).failed(1, "requires a client certificate");
-    run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "uses TLS, which requires the CA");
+    run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "uses TLS; specify the CA");
     let again = run(&["certs", "dev", set.to_str().unwrap()]).ok();
     assert!(again.contains("nothing was changed"), "{again}");
     let more = run(&["certs", "dev", set.to_str().unwrap(), "node2"]).ok();

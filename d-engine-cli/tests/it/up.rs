@@ -56,8 +56,8 @@ fn a_cluster_comes_up_ends_cleanly_and_comes_up_again_with_its_data() {
     assert!(pids.iter().all(|pid| !is_alive(*pid)), "no node is left");
 
     let data = data.to_str().unwrap();
-    run(&["up", "--data", data, "--nodes", "5"]).failed(2, "has 3 nodes");
-    run(&["up", "--data", data, "--engine", "mem"]).failed(2, "has the file engine");
+    run(&["up", "--data", data, "--nodes", "5"]).failed(2, "was created with 3 nodes");
+    run(&["up", "--data", data, "--engine", "mem"]).failed(2, "was created with the \"file\" storage engine");
 
     let up = Up::start(Path::new(data), &[]);
     assert_eq!(up.run(&["get", "k"]).ok(), "v");

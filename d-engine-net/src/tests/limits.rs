@@ -24,7 +24,7 @@ async fn start(limits: ServerLimits) -> FakeServer {
 #[tokio::test]
 async fn connections_beyond_the_limit_are_refused_by_its_name_and_those_before_go_on() {
     for (limits, key) in [
-        (ServerLimits { connections: 2, ..ServerLimits::default() }, "limits.max_connections;"),
+        (ServerLimits { connections: 2, ..ServerLimits::default() }, "(limits.max_connections)"),
         (ServerLimits { connections_per_address: 2, ..ServerLimits::default() }, "limits.max_connections_per_address"),
     ] {
         let server = start(limits).await;
@@ -59,7 +59,7 @@ async fn a_request_that_is_too_long_is_refused_before_it_arrives() {
     kv.put(put(900)).await.unwrap();
     let refused = kv.put(put(1000)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(refused.message().contains("limits.max_request_bytes is 1000"), "{refused}");
+    assert!(refused.message().contains("1000 bytes (limits.max_request_bytes)"), "{refused}");
     server.stop().await;
 }
 

@@ -180,7 +180,7 @@ async fn refusal(remote: Hello) -> String {
 async fn incompatible_peers_are_refused_by_name() {
     let cases = [
         (Hello { cluster: 0xbad, ..facts(2) }, "belongs to cluster"),
-        (facts(3), "dialled node 2 but reached node 3"),
+        (facts(3), "tried to connect to node 2 but reached node 3"),
         (Hello { protocol_min: 7, protocol_max: 8, ..facts(2) }, "supports protocol versions"),
         (Hello { incarnation: 5, ..facts(1) }, "two nodes claim the id 1"),
         (facts(1), "connected to itself"),

@@ -58,7 +58,7 @@ async fn a_refused_snapshot_names_the_cause() {
     *lock(&server.node.snapshot) = Some(Vec::new());
     let foreign = Hello { cluster: 8, ..facts(2) };
     assert!(refusal(&server, foreign, 1).await.contains("belongs to cluster"));
-    assert!(refusal(&server, facts(2), 7).await.contains("dialled node 7 but reached node 1"));
+    assert!(refusal(&server, facts(2), 7).await.contains("tried to connect to node 7 but reached node 1"));
 
     let mut sink = accepted(&server).await;
     sink.write(2, Bytes::from_static(b"hole")).await.unwrap();

@@ -47,7 +47,7 @@ pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result
 fn growth(small: &Size, large: &Size) -> Value {
     let added = (large.cpu_us_per_write / small.cpu_us_per_write - 1.0) / (large.nodes - small.nodes) as f64;
     at_most(
-        &format!("processor time of the leader per write, {} → {} nodes: each peer adds", small.nodes, large.nodes),
+        &format!("CPU time of the leader per write, {} → {} nodes: each peer adds", small.nodes, large.nodes),
         added,
         0.25,
         json!({

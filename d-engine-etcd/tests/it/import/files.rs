@@ -98,7 +98,7 @@ fn damage_is_named() {
         (first_child, &[4], "out of order"),
         (first_child, &[200], "refers to page 200"),
         (branch + 10, &[0], "a branch page with no children"),
-        (leaf, &[9], "has the id 9 instead of 2"),
+        (leaf, &[9], "has page id 9, expected 2"),
         (leaf + 8, &[0x10], "neither a branch page nor a leaf page"),
         (leaf + 10, &[0xff; 2], "too small for the number of elements"),
         (leaf + 12, &[0xff; 4], "has an invalid length of 4294967296 pages"),
