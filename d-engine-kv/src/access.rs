@@ -235,7 +235,7 @@ fn decode(bytes: &[u8]) -> Result<bool> {
     let version = reader.u8()?;
     if version != VERSION {
         return Err(Error::unsupported(format!(
-            "{SUBJECT}, version {version}; this build supports only version {VERSION}"
+            "format version {version} of the stored {SUBJECT}; this build supports only version {VERSION}"
         )));
     }
     let is_on = reader.u8()?;

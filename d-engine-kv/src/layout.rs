@@ -115,7 +115,7 @@ impl Bookkeeping {
         let version = reader.u8()?;
         if version != VERSION {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build supports only version {VERSION}"
+                "format version {version} of the stored {SUBJECT}; this build supports only version {VERSION}"
             )));
         }
         let last_applied = LogId::new(reader.u64()?, reader.u64()?);

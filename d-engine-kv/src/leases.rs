@@ -55,7 +55,7 @@ impl Lease {
         let version = reader.u8()?;
         if !(1..=VERSION).contains(&version) {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build supports versions 1 to {VERSION}"
+                "format version {version} of the stored {SUBJECT}; this build supports versions 1 to {VERSION}"
             )));
         }
         let (ttl_ms, remaining_ms, renewals) = (reader.u64()?, reader.u64()?, reader.u64()?);

@@ -244,7 +244,7 @@ fn decode(bytes: &[u8]) -> Result<Stored<'_>> {
     let version = reader.u8()?;
     if !(1..=VERSION).contains(&version) {
         return Err(Error::unsupported(format!(
-            "{SUBJECT}, version {version}; this build supports versions 1 to {VERSION}"
+            "format version {version} of the stored {SUBJECT}; this build supports versions 1 to {VERSION}"
         )));
     }
     let (lowest, used) = (reader.u64()?, reader.u64()?);

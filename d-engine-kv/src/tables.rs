@@ -77,7 +77,7 @@ impl Settings {
         let version = reader.u8()?;
         if ![VERSION, WITH_HISTORY].contains(&version) {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build supports versions {VERSION} and {WITH_HISTORY}"
+                "format version {version} of the stored {SUBJECT}; this build supports versions {VERSION} and {WITH_HISTORY}"
             )));
         }
         let mut settings = Self { session_limit: reader.u32()?, next_lease: reader.u64()?, history: None };

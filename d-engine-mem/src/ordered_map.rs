@@ -69,7 +69,9 @@ impl OrderedMap {
         for pair in sorted {
             let (key, value) = pair?;
             if filling.last().is_some_and(|(before, _)| *before >= key) {
-                return Err(Error::invalid(format!("bulk load record {len} is not in ascending key order")));
+                return Err(Error::invalid(format!(
+                    "bulk load keys must be strictly ascending, but record {len} is out of order"
+                )));
             }
             if filling.len() == CHUNK_FILL {
                 chunks.push(chunk_of(&filling, &hashing));

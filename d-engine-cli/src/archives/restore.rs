@@ -97,7 +97,7 @@ fn refusal(error: &RebuildError) -> Failure {
         }
         RebuildError::Startup(StartupError::Storage { source: source @ Error::Corrupt { .. }, .. }) => unusable(source),
         RebuildError::TooNew { .. } => Failure::new(error).next("d-engine --version"),
-        _ => Failure::new(error).next("d-engine snapshot restore, after resolving the error above"),
+        _ => Failure::new(error).next("d-engine snapshot restore again after you have fixed the error above"),
     }
 }
 

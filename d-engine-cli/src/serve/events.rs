@@ -92,7 +92,7 @@ impl Logged {
                 let waiting: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
                 let waiting = waiting.join(", ");
                 events.push(Event::Warning(format!(
-                    "node {node} is waiting for these nodes to bootstrap the cluster: {waiting}"
+                    "node {node} cannot bootstrap the cluster until these nodes respond: {waiting}"
                 )));
             }
         }
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(logged.check(&status(), &warnings), [Event::Info("node 1 has recovered".into())]);
         let waits = NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() };
         assert!(
-            matches!(&logged.check(&waits, &warnings)[..], [Event::Warning(why)] if why.ends_with("cluster: 2, 3"))
+            matches!(&logged.check(&waits, &warnings)[..], [Event::Warning(why)] if why.ends_with("respond: 2, 3"))
         );
         assert_eq!(logged.check(&waits, &warnings), []);
     }

@@ -35,7 +35,7 @@ pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 /// How long a node may take to end after its parent process has; everything that it has acknowledged is on disk already.
 const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(400);
 /// What to try when the cause of a failure is outside of this program.
-const RETRY: &str = "d-engine serve, after resolving the error above";
+const RETRY: &str = "d-engine serve again after you have fixed the error above";
 const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST, to generate a matching set of certificates";
 
 /// Flags that set a key of the configuration, which also says what they mean.

@@ -104,7 +104,7 @@ fn in_words(status: &NodeStatus) -> String {
         Some(leader) => format!("following node {leader} in term {term}"),
         None if !status.waiting_for.is_empty() => {
             let others: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
-            format!("waiting for these nodes to bootstrap the cluster: {}", others.join(", "))
+            format!("cannot bootstrap the cluster until these nodes respond: {}", others.join(", "))
         }
         None if status.cluster == 0 => "not part of a cluster yet".to_owned(),
         None => "no leader; a majority of the voters must be running and able to reach each other".to_owned(),

@@ -73,7 +73,7 @@ fn a_founder_is_ready_before_the_others_are_started() {
     let peers = members(&[own.clone(), others[0].clone(), others[1].clone()]);
     let _node = manager.start(&["--peers", &peers, "--advertise", &own]);
     manager.wait_for("READY=1");
-    manager.wait_for("STATUS=waiting for these nodes to bootstrap the cluster: 2, 3");
+    manager.wait_for("STATUS=cannot bootstrap the cluster until these nodes respond: 2, 3");
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl<R: Read> SnapshotReader<R> {
         }
         let record = self.take_record()?;
         if self.seen.records > 0 && record.0 <= self.last_key {
-            return Err(self.corrupt(format!("record {} is not in ascending key order", self.seen.records)));
+            return Err(self.corrupt(format!("record {} is out of order", self.seen.records)));
         }
         self.last_key = record.0.clone();
         self.body_records -= 1;

@@ -222,7 +222,7 @@ fn keys_out_of_order_are_refused_in_both_directions() {
     bytes[second_key] = b'a';
     reseal(&mut bytes, block.offset as usize, block.len as usize);
     let found = SnapshotReader::new(&bytes[..]).unwrap().find_map(Result::err);
-    assert!(matches!(found, Some(Error::Corrupt { place, .. }) if place.contains("not in ascending key order")));
+    assert!(matches!(found, Some(Error::Corrupt { place, .. }) if place.contains("is out of order")));
 }
 
 #[test]

@@ -62,7 +62,9 @@ impl<W: Write> SnapshotWriter<W> {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.footer.records > 0 && key.cmp(&self.last_key) != Ordering::Greater {
             let number = self.footer.records;
-            return Err(Error::invalid(format!("snapshot record {number} is not in ascending key order")));
+            return Err(Error::invalid(format!(
+                "snapshot keys must be strictly ascending, but record {number} is out of order"
+            )));
         }
         let record_len = RECORD_HEADER_LEN as u64 + key.len() as u64 + value.len() as u64;
         if record_len + SECTION_HEADER_LEN as u64 > u64::from(u32::MAX) {

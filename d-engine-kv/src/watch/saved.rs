@@ -60,7 +60,7 @@ impl History {
         let version = reader.u8()?;
         if version != VERSION {
             return Err(Error::unsupported(format!(
-                "{SUBJECT}, version {version}; this build supports only version {VERSION}"
+                "format version {version} of the stored {SUBJECT}; this build supports only version {VERSION}"
             )));
         }
         let (last_applied, before) = (LogId::new(reader.u64()?, reader.u64()?), reader.u64()?);

@@ -395,7 +395,7 @@ pub(crate) fn another_outcome() -> ClientError {
 
 /// The error of a query with an answer of an unexpected kind.
 pub(crate) fn another_answer() -> ClientError {
-    let why = "the state machine returned an unexpected response type; it may be from a newer version".to_owned();
+    let why = "unexpected response type from the state machine; the node may be running a newer version".to_owned();
     Reason::Unsupported { why }.into()
 }
 

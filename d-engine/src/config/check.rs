@@ -114,7 +114,7 @@ impl NodeConfig {
         let message = self.raft.max_message_bytes;
         if message > ENTRIES_LEN_MAX {
             let why =
-                format!("is too large for the network protocol: the maximum is {ENTRIES_LEN_MAX}, found {message}");
+                format!("is {message} bytes, which exceeds the network protocol's limit of {ENTRIES_LEN_MAX} bytes");
             problems.push(("raft.max_message_bytes".into(), why));
         }
     }
@@ -257,7 +257,7 @@ mod tests {
         for part in [
             "limits.max_value_bytes is too large for the network",
             "with values of 8388608 bytes, a command can reach 16842816 bytes, but the maximum is 16777216",
-            "raft.max_message_bytes is too large for the network protocol: the maximum is 33554432, found 33554433",
+            "raft.max_message_bytes is 33554433 bytes, which exceeds the network protocol's limit of 33554432 bytes",
         ] {
             assert!(text.contains(part), "missing: {part}\n{text}");
         }

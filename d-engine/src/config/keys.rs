@@ -229,11 +229,11 @@ sections! {
         ///
         /// Defaults to the listen address. If the listen address is 0.0.0.0, the host of `node.advertise` is used with the etcd port.
         advertise: Option<String> = None, PLAIN.like("https://node1.example:2379").with(&["etcd.listen"]);
-        /// The certificate of the etcd port; if set, the port accepts only TLS.
+        /// Path to the TLS certificate for the etcd port; if set, the port accepts only TLS connections.
         ///
         /// The `tls` section does not apply to this port.
         cert_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem").with(&["etcd.key_file"]);
-        /// The private key of the etcd port's certificate.
+        /// Path to the private key for `etcd.cert_file`.
         key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["etcd.cert_file"]);
         /// The CAs that sign etcd client certificates; if set, every client must present a certificate.
         trusted_ca_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["etcd.cert_file"]);

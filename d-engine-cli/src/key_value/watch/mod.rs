@@ -81,7 +81,7 @@ fn timed_out(timeout: Duration, limit: Option<u64>) -> Result<(), Failure> {
     let Some(limit) = limit else { return Ok(()) };
     let received = if limit == 1 { "no changes".to_owned() } else { format!("fewer than {limit} changes") };
     let why = format!("received {received} within {} s", timeout.as_secs_f64());
-    Err(Failure::new(why).next("d-engine watch, with a longer --timeout or without one"))
+    Err(Failure::new(why).next("d-engine watch with a longer --timeout or without one"))
 }
 
 /// Begins the watch; also gives the command that begins it again.

@@ -8,8 +8,10 @@ use crate::suite::law::{LawResult, Why, held};
 
 /// Purging up to an entry in the log keeps all later entries.
 pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot does not include the entries after it, so a purge that removes them discards \
-        acknowledged writes");
+    let why = Why(
+        "a purge must keep the entries after the snapshot index; they are not in the snapshot, so removing them loses \
+        acknowledged writes",
+    );
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting entries 1..=10", log.persist_entries(entries(1, 10, 2)).await)?;
