@@ -88,3 +88,11 @@ pub(crate) fn is(fault: Fault) -> bool {
         LazyLock::new(|| std::env::var(VARIABLE).map_or(Fault::None, |name| Fault::named(&name)));
     [FAULT.get(), *OF_PROCESS].contains(&fault)
 }
+
+/// Applies a batch in two steps. The pause between them lets a reader run even when no CPU is free.
+pub(crate) fn in_halves<T>(mut batch: Vec<T>, mut apply: impl FnMut(Vec<T>)) {
+    let second = batch.split_off(batch.len() / 2);
+    apply(batch);
+    std::thread::sleep(std::time::Duration::from_millis(1));
+    apply(second);
+}

@@ -119,7 +119,7 @@ impl KvStore for ToyKv {
         }
         if is(Fault::ReadersSeeHalfABatch) {
             drop(state);
-            batch.ops.into_iter().for_each(|op| apply(&mut self.state().map, vec![op]));
+            crate::fault::in_halves(batch.ops, |ops| apply(&mut self.state().map, ops));
             return Ok(());
         }
         apply(&mut state.map, batch.ops);

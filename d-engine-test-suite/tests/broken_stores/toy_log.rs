@@ -196,7 +196,7 @@ impl LogStore for ToyLog {
         }
         if is(Fault::ReadersSeeHalfABatch) {
             drop(log);
-            entries.into_iter().for_each(|entry| self.log().content.entries.push(entry));
+            crate::fault::in_halves(entries, |entries| self.log().content.entries.extend(entries));
             return Ok(());
         }
         log.content.entries.extend(entries);
