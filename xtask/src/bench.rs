@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::{Failed, cargo_path, libclang, process, root, target};
+use crate::{Failed, cargo_command, libclang, process, root, target};
 use machine::Machine;
 use report::Report;
 pub(crate) use storage::storage;
@@ -175,7 +175,7 @@ impl Drop for Places {
 }
 
 fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(cargo_path());
+    let mut command = cargo_command();
     command.args(arguments).stdin(Stdio::null());
     command
 }

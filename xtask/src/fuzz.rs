@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::process;
-use crate::{Failed, cargo_path, root, target};
+use crate::{Failed, cargo_command, root, target};
 
 /// What makes the compiler count branches and comparisons for libFuzzer.
 const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -78,7 +78,7 @@ fn place() -> Result<PathBuf, Failed> {
 /// Builds the programs; the directory they are in.
 fn build(place: &Path) -> Result<PathBuf, Failed> {
     let host = host()?;
-    let mut command = Command::new(cargo_path());
+    let mut command = cargo_command();
     // `--target` keeps the flags away from build scripts, which do not link with them.
     command
         .args(["build", "--release", "--locked", "--manifest-path", "fuzz/Cargo.toml", "--target", &host])

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::{Failed, WITHOUT_ROCKSDB, cargo_path, root, run, target};
+use crate::{Failed, WITHOUT_ROCKSDB, cargo_command, root, run, target};
 
 const TRIPLE: &str = "aarch64-apple-darwin";
 
 /// Checks every target of every member that builds without RocksDB, and fails on a warning.
 pub(crate) fn check() -> Result<(), Failed> {
     let rustc = rustc().ok_or_else(|| format!("no Rust compiler supports {TRIPLE}; run .ci/install macos"))?;
-    let mut cargo = Command::new(cargo_path());
+    let mut cargo = cargo_command();
     // The compiler from conda-forge may be one release older than the workspace requires.
     cargo.args(["check", "--locked", "--all-targets", "--keep-going", "--ignore-rust-version", "--target", TRIPLE]);
     cargo.args(WITHOUT_ROCKSDB).env("RUSTC", rustc).env("RUSTFLAGS", "-Dwarnings");

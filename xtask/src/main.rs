@@ -259,7 +259,7 @@ fn chaos(program: &str, arguments: &[String]) -> Result<(), Failed> {
 
 /// Runs cargo at the workspace's root; its output goes to this process's streams.
 fn cargo(arguments: &[&str]) -> Result<(), Failed> {
-    let mut command = Command::new(cargo_path());
+    let mut command = cargo_command();
     run(&format!("cargo {}", arguments.join(" ")), command.args(arguments).current_dir(root()).stdin(Stdio::null()))
 }
 
@@ -277,6 +277,19 @@ fn target() -> Result<PathBuf, String> {
     let program = std::env::current_exe().map_err(|error| format!("could not find this program: {error}"))?;
     // This program is TARGET/PROFILE/xtask.
     Ok(program.ancestors().nth(2).unwrap_or(root()).to_path_buf())
+}
+
+/// A cargo command without the variables that `cargo run` has set for this program.
+///
+/// The build script of ring depends on them. With them, ring and every crate above it would be compiled again after `cargo test`.
+fn cargo_command() -> Command {
+    let mut command = Command::new(cargo_path());
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
 }
 
 /// The cargo that runs this process, or the one in PATH.

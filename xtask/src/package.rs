@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use clap::Args;
 use toml::{Table, Value};
 
-use crate::{Failed, cargo_path, libclang, root, run, target};
+use crate::{Failed, cargo_command, libclang, root, run, target};
 use staging::Package;
 
 mod outside;
@@ -63,7 +63,7 @@ impl Packages {
             empty(dir)?;
         }
         let all = staging::stage(root(), &staged, prefix)?;
-        let mut cargo = Command::new(cargo_path());
+        let mut cargo = cargo_command();
         // Where the project is found is not public yet, which `--no-metadata` forgives.
         cargo.args(["package", "--workspace", "--no-verify", "--no-metadata", "--allow-dirty", "--manifest-path"]);
         cargo.arg(staged.join("Cargo.toml")).env("CARGO_TARGET_DIR", place);
@@ -115,7 +115,7 @@ impl Packages {
     }
 
     fn cargo(&self) -> Command {
-        let mut cargo = Command::new(cargo_path());
+        let mut cargo = cargo_command();
         cargo.args(["build", "--manifest-path"]).arg(self.unpacked.join("Cargo.toml"));
         cargo.env("CARGO_TARGET_DIR", &self.target).envs(QUICKLY).current_dir(root()).stdin(Stdio::null());
         cargo

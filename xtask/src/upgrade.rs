@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::process::succeeds;
-use crate::{Failed, cargo_path, root, run, target};
+use crate::{Failed, cargo_command, root, run, target};
 
 /// The commit and the feature level of each released version.
 const RELEASED: [(&str, u32); 2] =
@@ -62,7 +62,7 @@ fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
     run("git archive", export.args(["archive", commit, "--output"]).arg(&archive).current_dir(root()))?;
     // With fresh modification times (-m): both releases have the same version, and cargo would take one for the other.
     run("tar", Command::new("tar").arg("-xmf").arg(&archive).arg("-C").arg(&sources))?;
-    let mut cargo = Command::new(cargo_path());
+    let mut cargo = cargo_command();
     let profile = ["debug=false", "incremental=false", "opt-level=0", "package.\"*\".opt-level=0"];
     cargo.args(["build", "--quiet", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"]);
     cargo.args(profile.map(|setting| format!("--config=profile.dev.{setting}")));

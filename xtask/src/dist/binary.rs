@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::Arguments;
-use crate::{Failed, cargo_path, libclang, root, run, target};
+use crate::{Failed, cargo_command, libclang, root, run, target};
 
 /// Cargo's arguments. Only the program itself is compiled for a static binary: its dependencies need nothing special.
 pub(super) fn arguments() -> Vec<String> {
@@ -23,7 +23,7 @@ pub(super) fn build(arguments: &Arguments) -> Result<PathBuf, Failed> {
     }
     // Beside the builds of other commands, whose binary has the same name.
     let mut place = built.join("dist");
-    let mut cargo = Command::new(cargo_path());
+    let mut cargo = cargo_command();
     cargo
         .current_dir(root())
         .stdin(Stdio::null())

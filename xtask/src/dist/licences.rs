@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
 use super::Arguments;
-use crate::{cargo_path, root};
+use crate::{cargo_command, root};
 
 /// With what the names of files with licences and notices begin, in capitals.
 const FILES: [&str; 6] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
@@ -53,7 +52,7 @@ pub(super) fn of_dependencies(arguments: &Arguments) -> Result<String, String> {
 }
 
 fn cargo(arguments: &[&str]) -> Result<String, String> {
-    let done = Command::new(cargo_path()).args(arguments).current_dir(root()).output();
+    let done = cargo_command().args(arguments).current_dir(root()).output();
     let done = done.map_err(|error| format!("could not start cargo: {error}"))?;
     if done.status.success() {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());

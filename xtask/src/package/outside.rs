@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::{Packages, QUICKLY, copy, empty, staging, write};
-use crate::{Failed, cargo_path, root, run};
+use crate::{Failed, cargo_command, root, run};
 
 /// The heading in README.md.
 const SECTION: &str = "## Embed it";
@@ -142,7 +142,7 @@ fn add(place: &Path, packages: &Packages, arguments: &[String]) -> Result<(), Fa
 }
 
 fn cargo(place: &Path, packages: &Packages, arguments: &[&str]) -> Result<(), Failed> {
-    let mut cargo = Command::new(cargo_path());
+    let mut cargo = cargo_command();
     cargo
         .args(arguments)
         .current_dir(place)

@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use clap::ValueEnum as _;
 use serde_json::Value;
 
 use super::step::{Lane, Work};
 use super::steps::STEPS;
-use crate::{cargo_path, root};
+use crate::{cargo_command, root};
 
 /// Directories whose tests a step runs although they are not in the workspace, and that step.
 const OUTSIDE: [(&str, &str); 2] = [("templates/adaptor", "standalone"), ("benches/peers", "peers")];
@@ -59,7 +58,7 @@ impl Invocation {
 
 fn packages() -> Vec<Package> {
     let arguments = ["metadata", "--no-deps", "--format-version=1"];
-    let output = Command::new(cargo_path()).args(arguments).current_dir(root()).output().unwrap();
+    let output = cargo_command().args(arguments).current_dir(root()).output().unwrap();
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
     let package = |package: &Value| {
         let mut programs = Vec::new();

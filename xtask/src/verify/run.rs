@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::step::{HANG_GUARD, Step, Work};
 use crate::process::{self, duration};
 use crate::tests_log::TestsLog;
-use crate::{Failed, cargo_path, libclang, root, target};
+use crate::{Failed, cargo_command, libclang, root, target};
 
 /// Lines of a log that are printed when its step fails.
 const TAIL: usize = 30;
@@ -89,7 +89,7 @@ impl Run {
     }
 
     fn cargo(&self, line: &str) -> Command {
-        let mut command = Command::new(cargo_path());
+        let mut command = cargo_command();
         command
             .args(line.split_whitespace())
             .current_dir(root())

@@ -8,7 +8,7 @@ use super::step::Lane::{Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soa
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
-use crate::{book, cargo_path, clients, dist, etcd, libclang, macos, upgrade};
+use crate::{book, cargo_command, clients, dist, etcd, libclang, macos, upgrade};
 
 /// Arguments of cargo that select the members outside the product, apart from those with a step of their own.
 macro_rules! tools {
@@ -282,10 +282,8 @@ pub(super) const STEPS: &[Step] = &[
     ),
 ];
 
-const RUSTFMT: Tool =
-    Tool { name: "rustfmt", is_present: || succeeds(Command::new(cargo_path()).args(["fmt", "--version"])) };
-const CLIPPY: Tool =
-    Tool { name: "clippy", is_present: || succeeds(Command::new(cargo_path()).args(["clippy", "--version"])) };
+const RUSTFMT: Tool = Tool { name: "rustfmt", is_present: || succeeds(cargo_command().args(["fmt", "--version"])) };
+const CLIPPY: Tool = Tool { name: "clippy", is_present: || succeeds(cargo_command().args(["clippy", "--version"])) };
 const CXX: Tool = Tool { name: "a C++ compiler", is_present: libclang::has_cxx };
 const LIBCLANG: Tool = Tool { name: "a C++ compiler and libclang", is_present: libclang::is_ready };
 const PYTHON: Tool = Tool { name: "Python and the client's packages", is_present: || clients::PYTHON.is_installed() };
