@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Vfs, VfsDir, VfsFile, VfsLock, fill_with_zeros};
+use super::{Vfs, VfsDir, VfsFile, VfsLock};
 
 /// Permissions of new files and directories: their owner's alone.
 const PRIVATE_FILE: u32 = 0o600;
@@ -127,7 +127,9 @@ impl VfsFile for OsFile {
         use rustix::io::Errno;
         match rustix::io::retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), from, len - from)) {
             // Not every file system can, or may.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => fill_with_zeros(self, from, len),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
+                super::fill_with_zeros(self, from, len)
+            }
             done => Ok(done?),
         }
     }

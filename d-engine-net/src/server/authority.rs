@@ -74,6 +74,7 @@ impl ClientStream {
         is_framed(&self.begun)
     }
 
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has TCP_USER_TIMEOUT"))]
     pub(super) fn socket(&self) -> &TcpStream {
         self.socket.socket()
     }

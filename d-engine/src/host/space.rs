@@ -15,6 +15,7 @@ const PARTS: [&str; 3] = ["log", "kv", "snapshots"];
 const LOG: &str = "log";
 /// File systems on which files are lost at the end of a machine or a container, or whose syncs depend on others: the numbers of
 /// statfs(2).
+#[cfg(target_os = "linux")]
 const RISKY_KINDS: &[(u32, &str)] = &[
     (0x0102_1994, "tmpfs"),
     (0x8584_58f6, "ramfs"),

@@ -22,7 +22,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use socket2::SockRef;
 use tonic::{Code, Status};
 
 use super::access::Gate;
@@ -107,10 +106,11 @@ impl Http {
     }
 
     /// A server of HTTP/1.1 for this connection, within the limits.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has TCP_USER_TIMEOUT"))]
     pub(super) fn http1(&self, stream: &ClientStream) -> http1::Builder {
-        // Answers fit the socket's buffers; those of a client that does not read them must not stay for ever.
+        // Responses fit in the socket's buffers, and must not stay there forever if the client does not read them.
         #[cfg(target_os = "linux")]
-        let _ = SockRef::from(stream.socket()).set_tcp_user_timeout(Some(self.receive_timeout));
+        let _ = socket2::SockRef::from(stream.socket()).set_tcp_user_timeout(Some(self.receive_timeout));
         let mut server = http1::Builder::new();
         server
             .timer(TokioTimer::new())
