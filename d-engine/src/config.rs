@@ -57,7 +57,7 @@ use keys::CLOCK_DRIFT_PPM;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// The node's id, data directory and addresses.
+    /// The node's ID, data directory and addresses.
     pub node: NodeSection,
     /// The cluster to bootstrap or join.
     pub cluster: ClusterSection,

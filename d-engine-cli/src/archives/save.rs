@@ -145,7 +145,7 @@ fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, form
     let bytes = thousands(size);
     format.print(
         format_args!(
-            "saved the state of node {node} up to entry {index} to {path}: {bytes} bytes, {verified}SHA-256 {checksum}"
+            "saved the state of node {node} to {path} (entry {index}, {bytes} bytes, {verified}SHA-256 {checksum})"
         ),
         format_args!("{path}\t{checksum}\t{index}\t{size}"),
         json!({

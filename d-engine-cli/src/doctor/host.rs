@@ -161,7 +161,7 @@ fn enough_memory(subjects: &[Subject<'_>]) -> Option<Finding> {
             [Subject { node: None, .. }] => {
                 format!("the data requires {} of the {} available", bytes(used), bytes(max))
             }
-            _ => format!("at most {} of {} is in use", bytes(used), bytes(max)),
+            _ => format!("highest usage on any node: {} of {}", bytes(used), bytes(max)),
         },
     ))
 }
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_machine_with_room_has_no_findings_but_good_ones() {
         let found: Vec<_> = judged(&host(|_| {})).into_iter().map(|finding| finding.found).collect();
-        assert_eq!(found, ["at most 40 open, 20000 allowed", "at most 1.00 GiB of 8.00 GiB is in use"]);
+        assert_eq!(found, ["at most 40 open, 20000 allowed", "highest usage on any node: 1.00 GiB of 8.00 GiB"]);
         assert_eq!(judged(&Host::default()), [], "what is not told is not judged");
     }
 

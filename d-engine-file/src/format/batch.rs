@@ -240,7 +240,7 @@ pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, F
     let header = header_at(segment, offset, seed).ok_or_else(|| bad("invalid or missing batch header"))?;
     if header.flags & !FLAG_LZ4 != 0 {
         return Err(Flaw::Unsupported(Error::unsupported(format!(
-            "a batch with flags {:04x}; it was written by a newer version",
+            "batch flags {:04x} (written by a newer version of d-engine)",
             header.flags
         ))));
     }

@@ -149,7 +149,7 @@ impl SegmentHeader {
         if !(1..=WAL_VERSION).contains(&version) || flags != 0 {
             return Err(Error::unsupported(format!(
                 "segment format version {version} with flags {flags:04x}; this build supports versions 1 to \
-                 {WAL_VERSION}, so use the build that wrote the segment, or a newer one"
+                 {WAL_VERSION}. Upgrade d-engine to read this segment"
             )));
         }
         let uuid = reader.u128()?;

@@ -64,7 +64,7 @@ impl Hello {
         }
         if remote.node == local.node {
             return Some(format!(
-                "two nodes claim the id {here} (data directories {:032x} and {:032x}); assign a unique id to each node",
+                "two nodes claim the id {here} (data directory IDs {:032x} and {:032x}); assign a unique id to each node",
                 local.incarnation, remote.incarnation
             ));
         }

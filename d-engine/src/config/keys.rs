@@ -23,7 +23,7 @@ use super::{Compression, Engine, TlsMode};
 pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
 
 sections! {
-    /// The node's id, data directory and addresses.
+    /// The node's ID, data directory and addresses.
     node: NodeSection {
         /// Id of this node, which must be unique within the cluster.
         id: NodeId = 1, PLAIN.from(1);

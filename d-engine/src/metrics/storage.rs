@@ -8,9 +8,9 @@ use crate::util::fs::size_on_disk;
 
 static BYTES: Metric = Metric::bytes("d_engine_storage_bytes", "disk space used by the data directory, by kind");
 static FREE: Metric =
-    Metric::bytes("d_engine_storage_free_bytes", "free space on the file system of the data directory");
+    Metric::bytes("d_engine_storage_free_bytes", "free space on the file system that contains the data directory");
 static CAPACITY: Metric =
-    Metric::bytes("d_engine_storage_capacity_bytes", "total size of the file system of the data directory");
+    Metric::bytes("d_engine_storage_capacity_bytes", "total size of the file system that contains the data directory");
 
 /// Sizes in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

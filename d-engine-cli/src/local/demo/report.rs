@@ -140,7 +140,7 @@ impl Report {
                 "failover: kill -9 of the leader to next write",
                 format!("{} (election timeout up to {} ms)", millis(self.failover_ms), election_timeout_max_ms()),
             ),
-            ("catch-up: restart of the killed node", millis(self.caught_up_ms)),
+            ("time for the restarted node to catch up", millis(self.caught_up_ms)),
             ("watches during the failover", self.watches()),
             ("concurrent clients on the same keys", self.linearizability()),
             (

@@ -51,7 +51,7 @@ impl Claims {
             Entry::Occupied(held) => {
                 let (node, there, here) = (hello.node, held.get().0, hello.incarnation);
                 return Err(Refused::because(format!(
-                    "two nodes claim the id {node} (data directories {there:032x} and {here:032x}); assign a unique \
+                    "two nodes claim the id {node} (data directory IDs {there:032x} and {here:032x}); assign a unique \
                      id to each node"
                 )));
             }
