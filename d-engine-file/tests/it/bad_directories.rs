@@ -63,7 +63,9 @@ fn refused_as_newer(dir: &Path, file: &str) {
         Error::Unsupported { what } => {
             assert!(what.contains(file), "{file} is not in {what}");
             assert!(
-                what.contains("use the build that wrote the") || what.contains("written by a newer version"),
+                what.contains("use the build that wrote the")
+                    || what.contains("Upgrade d-engine")
+                    || what.contains("written by a newer version"),
                 "{what}"
             );
         }
