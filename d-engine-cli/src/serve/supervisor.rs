@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(said(NodeStatus { leader: Some(2), ..status.clone() }), "following node 2 in term 3");
         assert!(said(status.clone()).starts_with("no leader"));
         assert!(
-            said(NodeStatus { waiting_for: vec![2, 3], ..status.clone() }).ends_with("bootstrap the cluster: 2, 3")
+            said(NodeStatus { waiting_for: vec![2, 3], ..status.clone() }).ends_with("until these nodes respond: 2, 3")
         );
         assert_eq!(said(NodeStatus { failure: Some("x".into()), ..status }), "unhealthy: x");
     }
