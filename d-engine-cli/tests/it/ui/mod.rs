@@ -77,7 +77,7 @@ fn the_page_asks_for_a_token_where_access_control_is_on() {
     give(&mut page, "admin.wrong");
     eventually("it refuses a wrong one", || page.text("#login-why").contains("does not accept"));
     give(&mut page, &token);
-    eventually("it shows the cluster", || page.text("#headline") == "Cannot tolerate a node failure");
+    eventually("it shows the cluster", || page.text("#headline") == "Cannot tolerate any node failure");
     assert_eq!(page.value("localStorage.length"), 0, "the token stays in the tab's session");
 }
 
