@@ -72,7 +72,8 @@ mod tests {
         while begun.elapsed() < Duration::from_millis(200) {
             std::hint::black_box(0);
         }
-        (0..20).for_each(|_| wait());
+        // When the thread of another test exits, its switches leave the count. A thousand outweigh those.
+        (0..1000).for_each(|_| wait());
         let (within, without) = (Cost::of_this_process().since(before.0), Cost::of(std::process::id()).since(before.1));
         assert!(within.switches >= 20 && without.switches >= 20, "{within:?} {without:?}");
         assert!(within.processor.abs_diff(without.processor) < Duration::from_millis(500), "{within:?} {without:?}");
