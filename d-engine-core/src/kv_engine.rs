@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_types::{seal, unseal};
 
-use crate::codec::{seal, unseal};
 use crate::{
     Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, MetaStore, Result, Severity, StorageEngine,
     WriteBatch,

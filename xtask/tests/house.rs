@@ -20,7 +20,8 @@ const STANDS_ALONE: &[&str] = &["examples/custom-storage-engine"];
 
 /// Who may depend on whom.
 const NORMAL: &[(&str, &[&str])] = &[
-    ("d-engine-core", &[]),
+    ("d-engine-types", &[]),
+    ("d-engine-core", &["d-engine-types"]),
     ("d-engine-raft", &["d-engine-core"]),
     ("d-engine-kv", &["d-engine-core"]),
     ("d-engine-test-suite", &["d-engine-core"]),

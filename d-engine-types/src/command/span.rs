@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::codec::codec;
 use super::{KvReject, MAX_KEY_LEN};
 use crate::KeyRange;
-use crate::kv_store::prefix_end;
 
 /// The keys with `start` ≤ key < `end`, in byte order. A single key is the range from `key` to `key` + `0x00`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -37,7 +36,7 @@ impl KeySpan {
     /// Creates the span of all keys that start with `prefix`. An empty prefix matches every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
-        let end = prefix_end(&start).map(Bytes::from);
+        let end = KeyRange::prefix_end(&start).map(Bytes::from);
         Self { start, end }
     }
 
@@ -50,7 +49,7 @@ impl KeySpan {
 
     /// Returns the prefix if the span consists of exactly the keys with that prefix.
     pub fn as_prefix(&self) -> Option<&Bytes> {
-        (prefix_end(&self.start).as_deref() == self.end.as_deref()).then_some(&self.start)
+        (KeyRange::prefix_end(&self.start).as_deref() == self.end.as_deref()).then_some(&self.start)
     }
 
     /// Returns whether the span contains `key`.

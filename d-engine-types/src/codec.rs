@@ -93,14 +93,14 @@ impl<'a> Reader<'a> {
 }
 
 /// Fills in the checksum at the front of `out`.
-pub(crate) fn seal(mut out: Vec<u8>) -> Bytes {
+pub fn seal(mut out: Vec<u8>) -> Bytes {
     let sum = checksum(&[&out[4..]]);
     out[..4].copy_from_slice(&sum.to_le_bytes());
     out.into()
 }
 
-/// Checks what [`seal`] made, and its version; the reader stands behind the version.
-pub(crate) fn unseal<'a>(bytes: &'a [u8], subject: &'static str, known: u8) -> Result<Reader<'a>> {
+/// Verifies the checksum and version of what [`seal`] returned. The reader starts after the version.
+pub fn unseal<'a>(bytes: &'a [u8], subject: &'static str, known: u8) -> Result<Reader<'a>> {
     let mut reader = Reader::new(bytes, subject);
     let sum = reader.u32()?;
     let found = checksum(&[reader.rest()]);

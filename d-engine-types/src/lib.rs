@@ -1,0 +1,36 @@
+//! The data that d-engine stores and replicates: log entries, hard state, membership, key-value commands, errors and their encodings.
+//!
+//! `d-engine-core` re-exports the types that appear in its traits, so a storage adaptor rarely needs this crate. It is useful for
+//! tools that read the [`snapshot`] format or decode a [`command`], and for backends that store their hard state in a [`slot`].
+
+mod codec;
+pub mod command;
+mod compact;
+mod entry;
+mod entry_maker;
+mod error;
+mod hard_state;
+mod key_range;
+mod membership;
+pub mod slot;
+pub mod snapshot;
+mod snapshot_metadata;
+
+pub use codec::{Reader, checksum};
+#[doc(hidden)]
+pub use codec::{seal, unseal};
+pub use command::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord, KvReject, KvRequest};
+pub use compact::{compact_bytes, compact_pair};
+pub use entry::{ENTRY_HEADER_LEN, Entry, EntryKind, LogId};
+pub use entry_maker::EntryMaker;
+pub use error::{Error, Result, Severity};
+pub use hard_state::{HardState, Identity};
+pub use key_range::KeyRange;
+pub use membership::{ClusterSettings, Member, MemberKind, Membership};
+pub use snapshot::ChecksumWriter;
+pub use snapshot_metadata::{SnapshotChecksum, SnapshotMetadata};
+
+/// Compiles the example in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
