@@ -15,6 +15,8 @@ mod membership;
 pub mod slot;
 pub mod snapshot;
 mod snapshot_metadata;
+#[doc(hidden)]
+pub mod sync;
 
 pub use codec::{Reader, checksum};
 #[doc(hidden)]

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use d_engine_api::ServerLimits;
 use d_engine_core::command::MAX_KEY_LEN;
-use d_engine_net::ServerLimits;
 use d_engine_raft::NodeId;
 
 pub use compression::Compression;

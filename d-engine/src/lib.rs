@@ -168,11 +168,11 @@ mod view;
 
 pub use builder::{Assembled, NodeBuilder, SharedStateMachine};
 pub use config::{ConfigErrors, NodeConfig};
+pub use d_engine_api::{ClientError, KeyValue, ReadMode, Reply};
 pub use d_engine_core::{Error, Result, StateMachine, StorageEngine};
 pub use d_engine_kv::KvStateMachine;
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
-pub use d_engine_net::{ClientError, KeyValue, ReadMode, Reply};
 pub use d_engine_raft::NodeId;
 pub use error::StartupError;
 pub use node::Node;
@@ -184,11 +184,11 @@ pub use util::clock::{BootClock, Clock};
 pub use view::Leadership;
 
 /// Commands, outcomes, queries and watches of the built-in key-value store, and their encoding.
-pub use d_engine_core::command;
+pub use d_engine_types::command;
 
 /// Requests and responses of [`KeyValue`].
 pub mod key_value {
-    pub use d_engine_net::{
+    pub use d_engine_api::{
         CompareAndSwapResponse, CountResponse, Delete, DeleteRangeResponse, DeleteResponse, Digest, GetResponse,
         History, KeyValue, KvChange, KvLease, KvOp, KvOpResult, LeaseGrantResponse, LeaseKeepAliveResponse,
         LeaseListResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Put, PutResponse, PutWithResponse, Range,
@@ -198,12 +198,12 @@ pub mod key_value {
 
 /// Distributed locks, leader election and a service registry, built on the [`KeyValue`] of a [`Node`] or a client.
 #[doc(inline)]
-pub use d_engine_net::coordination;
+pub use d_engine_api::coordination;
 
 /// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`].
 pub mod access {
-    pub use d_engine_core::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
-    pub use d_engine_net::{AccessList, AccessToken};
+    pub use d_engine_api::{AccessList, AccessToken};
+    pub use d_engine_types::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 }
 
 /// Cluster membership changes and status reports.
@@ -211,11 +211,11 @@ pub mod cluster {
     pub use crate::Leadership;
     #[cfg(feature = "server")]
     pub use crate::host::inspect_host;
-    pub use d_engine_core::Membership;
-    pub use d_engine_net::{
+    pub use d_engine_api::{
         ClusterView, Directory, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError,
         NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Reach, TransferProgress,
     };
+    pub use d_engine_core::Membership;
 }
 
 /// Distributed tracing of requests, as `tracing` spans with the target [`REQUESTS`](trace::REQUESTS).
@@ -223,16 +223,17 @@ pub mod cluster {
 /// Nodes and clients propagate trace ids to the nodes that they call. If your program already has trace ids, for example from
 /// OpenTelemetry, supply them with [`set_trace_ids`](trace::set_trace_ids).
 pub mod trace {
-    pub use d_engine_net::{REQUESTS, TraceContext, TraceIds, set_trace_ids};
+    pub use d_engine_api::{REQUESTS, TraceContext, TraceIds, set_trace_ids};
 }
 
 /// Traits and types for implementing a state machine, and the built-in key-value state machine.
 pub mod state_machine {
     pub use d_engine_core::{
-        ApplyResult, Bytes, ChecksumWriter, Entry, EntryKind, Error, InMemory, InMemoryState, LogId, Reader, Result,
-        SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
+        ApplyResult, Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, LogId, Result, SnapshotChecksum,
+        SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
     };
     pub use d_engine_kv::{KvStateMachine, SnapshotContent};
+    pub use d_engine_types::{ChecksumWriter, Reader};
 }
 
 /// Traits and types for implementing a storage adaptor.
@@ -247,13 +248,13 @@ pub mod storage {
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
     pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore};
-    pub use d_engine_net::{SnapshotHead, SnapshotSource};
+    pub use d_engine_api::{SnapshotHead, SnapshotSource};
 }
 
 // The same items under the paths that they have had before the modules.
 #[doc(hidden)]
 #[allow(deprecated, reason = "programs use the former names")]
-pub use d_engine_net::{
+pub use d_engine_api::{
     Counted, Decided, Deleted, Got, Granted, KeptAlive, Leased, LeasesListed, Listed, Removed, Replaced, Revoked,
     Swapped, Written,
 };
@@ -263,16 +264,16 @@ pub use {
         ClusterSection, Compression, ConfigProblem, Explained, LimitsSection, NodeSection, Origin, Place, RaftSection,
         SnapshotSection, StorageSection,
     },
+    d_engine_api::{
+        Delete, Digest, KvChange, KvLease, KvOp, KvOpResult, LeaderHint, MemberStatus, MembershipError, NodeStatus,
+        Operated, Operation, Put, Range, Reason, Relation, Session, SnapshotHead, SnapshotSource, TransferProgress,
+        Txn, Watch, Watched, Watcher,
+    },
     d_engine_core::{
         ApplyResult, Entry, EntryKind, HardState, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord, KvStore, LogId,
         Membership, SnapshotChecksum, SnapshotMetadata, SnapshotView, WatchSink,
     },
     d_engine_kv::SnapshotContent,
-    d_engine_net::{
-        Delete, Digest, KvChange, KvLease, KvOp, KvOpResult, LeaderHint, MemberStatus, MembershipError, NodeStatus,
-        Operated, Operation, Put, Range, Reason, Relation, Session, SnapshotHead, SnapshotSource, TransferProgress,
-        Txn, Watch, Watched, Watcher,
-    },
     d_engine_raft::StartError,
     rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore},
 };

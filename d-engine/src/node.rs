@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_core::{KvAnswer, KvQuery, LogId};
-use d_engine_net::{
+use d_engine_api::{
     ClientError, ClusterView, KeyValue, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     SnapshotSource,
 };
+use d_engine_core::{KvAnswer, KvQuery, LogId};
 use d_engine_raft::NodeId;
 use tokio::sync::watch;
 

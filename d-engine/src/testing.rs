@@ -34,8 +34,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_api::{ClientError, Digest, NodeStatus, Operation, Reply};
 use d_engine_core::LogId;
-use d_engine_net::{ClientError, Digest, NodeStatus, Operation, Reply};
 use d_engine_raft::NodeId;
 use tokio::time::{Instant, sleep};
 

@@ -29,9 +29,10 @@ const NORMAL: &[(&str, &[&str])] = &[
     ("d-engine-rocksdb", &["d-engine-core"]),
     ("d-engine-sled", &["d-engine-core"]),
     ("d-engine-file", &["d-engine-core", "d-engine-mem"]),
-    ("d-engine-net", &["d-engine-core", "d-engine-raft"]),
-    ("d-engine", &["d-engine-core", "d-engine-raft", "d-engine-kv", "d-engine-net"]),
-    ("d-engine-etcd", &["d-engine", "d-engine-net"]),
+    ("d-engine-api", &["d-engine-core", "d-engine-raft"]),
+    ("d-engine-net", &["d-engine-core", "d-engine-raft", "d-engine-api"]),
+    ("d-engine", &["d-engine-types", "d-engine-core", "d-engine-raft", "d-engine-kv", "d-engine-api"]),
+    ("d-engine-etcd", &["d-engine", "d-engine-core", "d-engine-api", "d-engine-net"]),
     ("d-engine-harness", &[]),
     ("d-engine-cli", &["d-engine", "d-engine-net", "d-engine-raft", "d-engine-test-suite", "d-engine-harness"]),
 ];
@@ -40,7 +41,10 @@ const NORMAL: &[(&str, &[&str])] = &[
 const OPTIONAL: &[(&str, &[&str])] = &[
     ("d-engine-raft", &["d-engine-test-suite"]),
     ("d-engine-cli", &["d-engine-etcd"]),
-    ("d-engine", &["d-engine-mem", "d-engine-file", "d-engine-rocksdb", "d-engine-sled", "d-engine-test-suite"]),
+    (
+        "d-engine",
+        &["d-engine-net", "d-engine-mem", "d-engine-file", "d-engine-rocksdb", "d-engine-sled", "d-engine-test-suite"],
+    ),
 ];
 
 /// Who may depend on whom in tests, beside the edges above.
@@ -284,7 +288,7 @@ fn the_documents_name_files_that_exist() {
         let text = read(document);
         let here = root().join(document).parent().unwrap().to_path_buf();
         // From the document, the root, or the sources of a crate that it describes.
-        let crates = ["d-engine/src", "d-engine-net/src", "d-engine-raft/src", "d-engine-raft"];
+        let crates = ["d-engine/src", "d-engine-api/src", "d-engine-net/src", "d-engine-raft/src", "d-engine-raft"];
         let places: Vec<_> = [here, root()].into_iter().chain(crates.map(|path| root().join(path))).collect();
         for path in named_paths(&text) {
             if !places.iter().any(|place| place.join(path).exists()) {
@@ -393,7 +397,7 @@ fn a_node_inside_of_a_program_takes_few_crates_and_none_twice() {
     assert!(names.contains("d-engine-file") && names.contains("tokio"), "{tree}");
     assert_eq!(names.len(), crates.len(), "a crate in two versions:\n{crates:?}");
     assert!(crates.len() < EMBEDDED_MAX, "{} crates:\n{crates:?}", crates.len());
-    assert!(!names.contains("tonic") && !names.contains("prost"), "{tree}");
+    assert!(["d-engine-net", "tonic", "prost"].iter().all(|name| !names.contains(name)), "{tree}");
 }
 
 /// A member with the given dependency tables.

@@ -32,7 +32,7 @@ pub(super) async fn status(service: &dyn NodeService, request: v1::StatusRequest
 /// Carries out an operator's request.
 pub(super) async fn operate(service: &dyn NodeService, request: v1::Operation) -> Result<v1::Operated> {
     let (operation, forwarded) = operation_from_wire(request)?;
-    let Operated { index } = service.operate(operation, forwarded).await?;
+    let Operated { index, .. } = service.operate(operation, forwarded).await?;
     Ok(v1::Operated { index })
 }
 

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn partials(partial_bytes: usize) -> Partials {
-        Partials::new(&ServerLimits { partial_bytes, ..ServerLimits::default() })
+        Partials::new(&crate::wire::filled!(ServerLimits { partial_bytes }))
     }
 
     fn refused(partials: &Partials, number: u64) -> Option<Refused> {

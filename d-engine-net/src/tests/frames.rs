@@ -21,6 +21,7 @@ use crate::client::{Client, ClientOptions, Connection};
 use crate::sync::lock;
 use crate::tls::{ClientTls, Security};
 use crate::traffic::Method;
+use crate::wire::filled;
 use crate::wire::pipeline_frame::{
     BATCH, CREDENTIALS, EMPTY_BATCH, END, PREAMBLE, has_preamble, put_frame, put_header, read_frame,
 };
@@ -219,11 +220,10 @@ async fn frames_travel_by_tls_but_not_without_it_or_without_the_certificate_that
 
 #[tokio::test]
 async fn a_batch_that_is_too_long_too_slow_or_without_room_is_refused_by_the_name_of_its_limit() {
-    let default = ServerLimits::default;
     for (limits, key) in [
-        (ServerLimits { request_bytes: 1000, ..default() }, "limits.max_request_bytes"),
-        (ServerLimits { receive_timeout: Duration::from_millis(1), ..default() }, "limits.receive_timeout_ms"),
-        (ServerLimits { partial_bytes: 10_000, ..default() }, "limits.max_partial_bytes"),
+        (filled!(ServerLimits { request_bytes: 1000 }), "limits.max_request_bytes"),
+        (filled!(ServerLimits { receive_timeout: Duration::from_millis(1) }), "limits.receive_timeout_ms"),
+        (filled!(ServerLimits { partial_bytes: 10_000 }), "limits.max_partial_bytes"),
     ] {
         let server = FakeServer::start_limited(limits).await;
         let mut socket = open(&server).await;
@@ -239,8 +239,7 @@ async fn a_batch_that_is_too_long_too_slow_or_without_room_is_refused_by_the_nam
 
 #[tokio::test]
 async fn pipelines_connections_and_credentials_beyond_their_limits_are_not_accepted() {
-    let default = ServerLimits::default;
-    let server = FakeServer::start_limited(ServerLimits { watches: 1, header_bytes: 1000, ..default() }).await;
+    let server = FakeServer::start_limited(filled!(ServerLimits { watches: 1, header_bytes: 1000 })).await;
     let connect = async |server: &FakeServer| TcpStream::connect(&server.address).await.unwrap();
     assert_eq!(greet(&mut connect(&server).await, "a: b\n".repeat(201).as_bytes()).await, None);
     let _first = open(&server).await;
@@ -248,7 +247,7 @@ async fn pipelines_connections_and_credentials_beyond_their_limits_are_not_accep
     assert!(refused.contains("limits.max_watches"), "{refused}");
     server.stop().await;
 
-    let server = FakeServer::start_limited(ServerLimits { connections: 1, ..default() }).await;
+    let server = FakeServer::start_limited(filled!(ServerLimits { connections: 1 })).await;
     let _first = open(&server).await;
     assert_eq!(greet(&mut connect(&server).await, b"").await, None);
     server.stop().await;
@@ -257,7 +256,7 @@ async fn pipelines_connections_and_credentials_beyond_their_limits_are_not_accep
 #[tokio::test]
 async fn each_request_of_a_batch_counts_for_the_rate() {
     steadily(async {
-        let server = FakeServer::start_limited(ServerLimits { requests_per_s: 3, ..ServerLimits::default() }).await;
+        let server = FakeServer::start_limited(filled!(ServerLimits { requests_per_s: 3 })).await;
         let mut socket = open(&server).await;
         let command = KvCommand::Put { key: "k".into(), value: "v".into() }.encode();
         let put = Op::Propose(v1::Propose { command, forwarded: true, key_value: true });
@@ -272,7 +271,7 @@ async fn each_request_of_a_batch_counts_for_the_rate() {
 
 #[tokio::test]
 async fn a_client_that_leaves_too_much_unread_is_closed_and_others_go_on() {
-    let server = FakeServer::start_limited(ServerLimits { unread_bytes: 1000, ..ServerLimits::default() }).await;
+    let server = FakeServer::start_limited(filled!(ServerLimits { unread_bytes: 1000 })).await;
     let other = client(&server.address);
     other.put("large", vec![7; VALUE_LEN_MAX]).await.unwrap();
     let mut socket = open(&server).await;

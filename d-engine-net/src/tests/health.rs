@@ -18,6 +18,7 @@ use crate::api::ServerLimits;
 use crate::sync::lock;
 use crate::tls::Security;
 use crate::wire::channel::dial;
+use crate::wire::filled;
 use crate::wire::health::health_check_response::ServingStatus::{NotServing, ServiceUnknown, Serving};
 use crate::wire::health::health_client::HealthClient;
 use crate::wire::health::{HealthCheckRequest, HealthListRequest};
@@ -50,7 +51,7 @@ async fn the_process_always_serves_and_its_services_while_the_node_is_ready() {
 
 #[tokio::test]
 async fn a_refused_connection_answers_health_checks_and_nothing_else() {
-    let server = FakeServer::start_limited(ServerLimits { connections: 1, ..ServerLimits::default() }).await;
+    let server = FakeServer::start_limited(filled!(ServerLimits { connections: 1 })).await;
     let _held = TcpStream::connect(&server.address).await.unwrap();
     let dial = async || dial(&server.address, &Security::Plain).await.unwrap();
     assert_eq!(HealthClient::new(dial().await).check(of("")).await.unwrap().into_inner().status(), Serving);

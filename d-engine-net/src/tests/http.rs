@@ -16,6 +16,7 @@ use crate::api::{AccessToken, ServerLimits};
 use crate::sync::lock;
 use crate::tls::{ClientTls, Purpose, Security};
 use crate::wire::channel::dial;
+use crate::wire::filled;
 
 /// Sends bytes, and gives everything that comes until the server ends the connection.
 async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
@@ -106,8 +107,7 @@ async fn a_connection_serves_several_requests_and_ends_with_the_server() {
 #[tokio::test]
 async fn slow_long_and_malformed_requests_are_cut_off() {
     within(Duration::from_secs(10), async {
-        let limits =
-            ServerLimits { receive_timeout: Duration::from_millis(50), header_bytes: 2000, ..Default::default() };
+        let limits = filled!(ServerLimits { receive_timeout: Duration::from_millis(50), header_bytes: 2000 });
         let server = FakeServer::start_limited(limits).await;
         let open = async || TcpStream::connect(&server.address).await.unwrap();
         assert_eq!(talk(open().await, "GET /healthz HTTP/1.1\r\nHost: n\r\n").await, "", "the rest never comes");
@@ -144,7 +144,7 @@ async fn with_access_control_all_but_health_takes_a_token() {
 
 #[tokio::test]
 async fn a_node_full_of_clients_still_says_that_it_is_well() {
-    let server = FakeServer::start_limited(ServerLimits { connections: 1, ..ServerLimits::default() }).await;
+    let server = FakeServer::start_limited(filled!(ServerLimits { connections: 1 })).await;
     let _held = TcpStream::connect(&server.address).await.unwrap();
     assert_eq!(code(&ask(&server.address, "GET /healthz", "").await), 200);
     let refused = ask(&server.address, "GET /status.json", "").await;

@@ -13,6 +13,7 @@ use crate::api::ServerLimits;
 use crate::client::{Client, Connection};
 use crate::tls::Security;
 use crate::wire::channel::dial;
+use crate::wire::filled;
 use crate::wire::v1;
 use crate::wire::v1::kv_client::KvClient;
 use crate::wire::v1::watch_client::WatchClient;
@@ -24,8 +25,8 @@ async fn start(limits: ServerLimits) -> FakeServer {
 #[tokio::test]
 async fn connections_beyond_the_limit_are_refused_by_its_name_and_those_before_go_on() {
     for (limits, key) in [
-        (ServerLimits { connections: 2, ..ServerLimits::default() }, "(limits.max_connections)"),
-        (ServerLimits { connections_per_address: 2, ..ServerLimits::default() }, "limits.max_connections_per_address"),
+        (filled!(ServerLimits { connections: 2 }), "(limits.max_connections)"),
+        (filled!(ServerLimits { connections_per_address: 2 }), "limits.max_connections_per_address"),
     ] {
         let server = start(limits).await;
         let first = dial(&server.address, &Security::Plain).await.unwrap();
@@ -42,7 +43,7 @@ async fn connections_beyond_the_limit_are_refused_by_its_name_and_those_before_g
 
 #[tokio::test]
 async fn watches_beyond_the_limit_are_refused_by_its_name() {
-    let server = start(ServerLimits { watches: 1, ..ServerLimits::default() }).await;
+    let server = start(filled!(ServerLimits { watches: 1 })).await;
     let mut watches = WatchClient::new(dial(&server.address, &Security::Plain).await.unwrap());
     let open = watches.open(v1::WatchRequest::default()).await.unwrap();
     let refused = watches.open(v1::WatchRequest::default()).await.unwrap_err();
@@ -53,7 +54,7 @@ async fn watches_beyond_the_limit_are_refused_by_its_name() {
 
 #[tokio::test]
 async fn a_request_that_is_too_long_is_refused_before_it_arrives() {
-    let server = start(ServerLimits { request_bytes: 1000, ..ServerLimits::default() }).await;
+    let server = start(filled!(ServerLimits { request_bytes: 1000 })).await;
     let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
     let put = |len| v1::PutRequest { key: "k".into(), value: Bytes::from(vec![0; len]), ..Default::default() };
     kv.put(put(900)).await.unwrap();
@@ -65,7 +66,7 @@ async fn a_request_that_is_too_long_is_refused_before_it_arrives() {
 
 #[tokio::test]
 async fn a_request_that_does_not_arrive_in_time_is_refused_and_its_connection_goes_on() {
-    let server = start(ServerLimits { receive_timeout: Duration::from_millis(1), ..ServerLimits::default() }).await;
+    let server = start(filled!(ServerLimits { receive_timeout: Duration::from_millis(1) })).await;
     let channel = dial(&server.address, &Security::Plain).await.unwrap();
     let (requests, waiting) = tokio::sync::mpsc::channel::<v1::RequestBatch>(1);
     let pipeline = tokio_stream::wrappers::ReceiverStream::new(waiting);
@@ -91,7 +92,7 @@ async fn a_request_that_does_not_arrive_in_time_is_refused_and_its_connection_go
 #[tokio::test]
 async fn requests_above_the_rate_are_refused_by_its_name_on_every_service() {
     steadily(async {
-        let server = start(ServerLimits { requests_per_s: 1, ..ServerLimits::default() }).await;
+        let server = start(filled!(ServerLimits { requests_per_s: 1 })).await;
         let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
         kv.get(v1::GetRequest::default()).await.unwrap();
         let refused = kv.get(v1::GetRequest::default()).await.unwrap_err();

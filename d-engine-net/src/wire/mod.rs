@@ -14,6 +14,18 @@ pub(crate) mod pipeline_frame;
 pub(crate) use crate::api::{COMMAND_LEN_MAX, FRAME_LEN_MAX, Hello, SNAPSHOT_CHUNK_LEN_MAX};
 pub(crate) use generated::{DESCRIPTORS, health, v1};
 
+/// Builds a non-exhaustive struct of d-engine-api, for which Rust allows no struct expression here. Other fields keep their defaults.
+macro_rules! filled {
+    ($type:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {{
+        let mut filled = $type::default();
+        $(filled.$field = $crate::wire::filled!(@value $field $($value)?);)*
+        filled
+    }};
+    (@value $field:ident) => { $field };
+    (@value $field:ident $value:expr) => { $value };
+}
+pub(crate) use filled;
+
 /// Bytes after which a sender closes a frame; a single larger item is still sent.
 pub(crate) const FRAME_LEN_TARGET: usize = 1 << 20;
 /// HTTP/2 flow control: bytes in flight that the receiver has not read, on a stream and on a connection. Windows cost

@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use d_engine_api::ReadMode;
 use d_engine_core::StateMachine;
-use d_engine_net::ReadMode;
 
 /// A thread more than locks shares one.
 const LOCKS: usize = 16;

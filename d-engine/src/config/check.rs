@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use d_engine_net::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX};
+use d_engine_api::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX};
 
 use super::key::{key, keys};
 use super::{ConfigErrors, ConfigProblem, NodeConfig};

@@ -10,7 +10,7 @@
 
 use std::path::PathBuf;
 
-use d_engine_net::ServerLimits;
+use d_engine_api::ServerLimits;
 use d_engine_raft::NodeId;
 use serde::{Deserialize, Serialize};
 

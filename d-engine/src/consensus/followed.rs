@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use d_engine_api::REQUESTS;
 use d_engine_core::LogId;
-use d_engine_net::REQUESTS;
 use d_engine_raft::{AppendOutcome, AppendReply, Body, Command, Event as CoreEvent, Input, NodeId};
 use tracing::Span;
 

@@ -4,10 +4,10 @@ use super::*;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Wake, Waker};
 
+use d_engine_api::Hello;
 use d_engine_core::{MetaStore, StorageEngine as _};
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::{MemKvStore, MemStorageEngine};
-use d_engine_net::Hello;
 
 use crate::NodeConfig;
 use crate::apply::ApplyQueue;

@@ -4,7 +4,7 @@ pub(crate) mod space;
 
 use std::path::Path;
 
-use d_engine_net::{Host, InspectedSettings};
+use d_engine_api::{Host, InspectedSettings};
 
 use crate::NodeConfig;
 use crate::config::TlsMode;
@@ -49,7 +49,7 @@ mod linux {
     use std::fs;
     use std::path::Path;
 
-    use d_engine_net::Host;
+    use d_engine_api::Host;
     use procfs::process::Process;
     use procfs::{Current as _, Meminfo};
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use d_engine_net::Directory;
+use d_engine_api::Directory;
 
 use crate::util::fs::size_on_disk;
 

@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
+use d_engine_api::Hello;
 use d_engine_core::{LogStore, MetaStore, StateMachine};
-use d_engine_net::Hello;
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, NodeTls};
 use d_engine_raft::Input;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use d_engine_net::metrics::{Metric, Reporter};
+use d_engine_api::metrics::{Metric, Reporter};
 
 use crate::util::clock::{BootClock, Clock as _};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_net::metrics::{Metric, Reporter};
+use d_engine_api::metrics::{Metric, Reporter};
 
 use crate::util::fs::size_on_disk;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use d_engine_net::metrics::{Metric, Reporter, Total};
+use d_engine_api::metrics::{Metric, Reporter, Total};
 use d_engine_raft::NodeId;
 
 use super::histogram::Histogram;

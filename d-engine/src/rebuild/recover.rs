@@ -8,11 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use d_engine_api::SnapshotSource;
 use d_engine_core::{
     Entry, EntryKind, Error, HardState, Identity, LogId, Member, MemberKind, Membership, SnapshotChecksum,
     SnapshotMetadata, StateMachine,
 };
-use d_engine_net::SnapshotSource;
 use tokio::runtime::Handle;
 
 use super::{Making, NodeStores, OpenStores, RebuildError, abandon, blocking, claim};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use d_engine_api::Operation;
 use d_engine_core::Member;
-use d_engine_net::Operation;
 use d_engine_raft::{NodeId, Status};
 
 use super::NodeCore;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_net::{ClientError, MembershipError, Operated, Operation, Reason, Result};
+use d_engine_api::{ClientError, MembershipError, Operated, Operation, Reason, Result};
 use d_engine_raft::{Change, ChangeError, NodeId, Rejection, Status};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_net::NodeStatus;
+use d_engine_api::NodeStatus;
 use d_engine_raft::{NodeId, Status};
 
 use super::NodeCore;
@@ -101,7 +101,7 @@ impl NodeCore {
 /// Whether `theirs`, the status of a leader of this node's cluster, no longer has this node as a member.
 fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     let is_member =
-        |member: &d_engine_net::MemberStatus| member.node == own.node && member.incarnation == own.identity.incarnation;
+        |member: &d_engine_api::MemberStatus| member.node == own.node && member.incarnation == own.identity.incarnation;
     let leads = theirs.role == "leader" && theirs.cluster == own.identity.cluster;
     (leads && !theirs.members.iter().any(is_member)).then(|| {
         format!(
@@ -144,7 +144,7 @@ async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
             return node.in_cluster(|cluster| cluster.not_added = None);
         }
         let operation =
-            d_engine_net::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote: true };
+            d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote: true };
         let deadline = tokio::time::Instant::now() + node.config.request_timeout();
         // Asked for again until the leader's welcome has arrived.
         let why = node.transport.operate_at(&address, operation, deadline).await.err();

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
 use d_engine_core::Member;
-use d_engine_net::{ClientError, Inspection, NodeStatus, Reach, Result};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::command::{AccessControl, KvWatch};
-use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
-use d_engine_net::{
+use d_engine_api::{
     ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, check_has_users,
     check_is_for_callers, outcome_of, watch_begun, watch_queue, watch_within,
 };
+use d_engine_core::command::{AccessControl, KvWatch};
+use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
 use d_engine_raft::NodeId;
 use tokio::time::Instant;
 

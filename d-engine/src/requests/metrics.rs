@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use d_engine_api::metrics::{Metric, Reporter, Total};
 use d_engine_core::MemberKind;
-use d_engine_net::metrics::{Metric, Reporter, Total};
 use d_engine_raft::{BadMessages, Role, Status};
 
 use super::NodeCore;

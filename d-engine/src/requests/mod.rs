@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_api::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
 use d_engine_core::{Error, StateMachine};
-use d_engine_net::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
 use d_engine_raft::{NodeId, Rejection};
 use futures_util::TryFutureExt as _;
 use tokio::task::JoinSet;

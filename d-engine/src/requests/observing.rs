@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_net::{ClusterObserver, ClusterView, NodeReport, NodeStatus};
+use d_engine_api::{ClusterObserver, ClusterView, NodeReport, NodeStatus};
 use tokio::time::Instant;
 
 use super::NodeCore;
@@ -122,7 +122,7 @@ impl Problems {
 
 #[cfg(test)]
 mod tests {
-    use d_engine_net::MemberStatus;
+    use d_engine_api::MemberStatus;
 
     use super::*;
 

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::command::AccessControl;
-use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
-use d_engine_net::{
+use d_engine_api::{
     ClientError, ClusterView, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     ServerLimits, SnapshotAnswer, SnapshotOffer, SnapshotSource,
 };
+use d_engine_core::command::AccessControl;
+use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
 #[cfg(feature = "server")]
 use {crate::event_loop::EventLoop, d_engine_net::PeerEvent, d_engine_raft::Input};
 
@@ -111,7 +111,7 @@ impl NodeService for Service {
     }
 
     #[cfg(feature = "server")]
-    async fn inspect(&self, only_clocks: bool) -> Result<d_engine_net::Inspection> {
+    async fn inspect(&self, only_clocks: bool) -> Result<d_engine_api::Inspection> {
         self.node()?.inspect(only_clocks).await
     }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use d_engine_core::LogId;
-use d_engine_net::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use d_engine_raft::{Input, NodeId};
 use tokio::time::Instant;
 

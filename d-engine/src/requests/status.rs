@@ -1,7 +1,7 @@
 //! What a node says about itself.
 
+use d_engine_api::{MemberStatus, NodeStatus, TransferProgress};
 use d_engine_core::{Member, MemberKind};
-use d_engine_net::{MemberStatus, NodeStatus, TransferProgress};
 use d_engine_raft::{NodeId, Role, Status};
 
 use super::{NodeCore, RETRY_INTERVAL};
@@ -13,7 +13,7 @@ const LOOK: std::time::Duration = std::time::Duration::from_millis(5);
 impl NodeCore {
     /// The status of this node as the leader, once a quorum has confirmed that it leads: its members include every change
     /// that was answered before the call.
-    pub(super) async fn confirmed_status(&self) -> d_engine_net::Result<NodeStatus> {
+    pub(super) async fn confirmed_status(&self) -> d_engine_api::Result<NodeStatus> {
         if self.view.leader().is_some_and(|leader| leader != self.id()) {
             return Err(self.not_leader());
         }

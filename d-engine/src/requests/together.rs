@@ -1,7 +1,7 @@
 //! Several writes or reads of one caller, admitted and queued at once.
 
 use bytes::Bytes;
-use d_engine_net::{ReadMode, Reply, Result};
+use d_engine_api::{ReadMode, Reply, Result};
 use futures_util::future::join_all;
 use tokio::task::coop::consume_budget;
 
@@ -32,7 +32,7 @@ impl NodeCore {
         results
     }
 
-    /// [`NodeService::read_together`](d_engine_net::NodeService::read_together). All queries have come before the read index is
+    /// [`NodeService::read_together`](d_engine_api::NodeService::read_together). All queries have come before the read index is
     /// asked for, so one is enough.
     pub(super) async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
         let Some(_permit) = self.admit_together(Kind::Other, queries) else { return Vec::new() };

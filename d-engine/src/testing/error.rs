@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use d_engine_net::ClientError;
+use d_engine_api::ClientError;
 use d_engine_raft::NodeId;
 
 use crate::StartupError;

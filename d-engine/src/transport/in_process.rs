@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::command::KvWatch;
-use d_engine_core::{LogId, Member};
-use d_engine_net::{
+use d_engine_api::{
     NodeReport, NodeService, Operated, Operation, ReadMode, Reply, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink,
     WatchStream, watch_begun, watch_queue,
 };
+use d_engine_core::command::KvWatch;
+use d_engine_core::{LogId, Member};
 use d_engine_raft::{Input, Message, NodeId};
 use tokio::time::Instant;
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::Member;
-use d_engine_core::command::KvWatch;
-use d_engine_net::metrics::Reporter;
-use d_engine_net::{
+use d_engine_api::metrics::Reporter;
+use d_engine_api::{
     ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, Reply, Result, SnapshotAnswer,
     SnapshotOffer, WatchStream,
 };
+use d_engine_core::Member;
+use d_engine_core::command::KvWatch;
 use d_engine_raft::{Message, NodeId};
 use tokio::time::Instant;
 

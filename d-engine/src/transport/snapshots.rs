@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::LogId;
-use d_engine_net::{
+use d_engine_api::{
     SNAPSHOT_CHUNK_LEN_MAX, SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSource, TransferProgress,
 };
+use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 use tokio::time::Instant;
 

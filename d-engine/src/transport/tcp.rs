@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::metrics::Reporter;
+use d_engine_api::{
+    ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result, SnapshotAnswer,
+    SnapshotOffer, WatchStream,
+};
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
-use d_engine_net::metrics::Reporter;
 use d_engine_net::{
-    Client, ClientError, ClientOptions, Connection, Listeners, NodeReport, NodeService, NodeStatus, NodeTls, Operated,
-    Operation, PeerAddress, PeerSink, Peers, ReadMode, Reply, Result, SnapshotAnswer, SnapshotOffer, TlsFiles,
-    WatchStream, serve,
+    Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, TlsFiles, serve,
 };
 use d_engine_raft::{Message, NodeId};
 use tokio::sync::watch;

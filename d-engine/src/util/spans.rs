@@ -3,8 +3,8 @@
 //! They exist while somebody listens to the target [`REQUESTS`]. A replica that no caller waits at reports groups of entries
 //! instead, as events.
 
+use d_engine_api::{REQUESTS, Reply, Trace};
 use d_engine_core::LogId;
-use d_engine_net::{REQUESTS, Reply, Trace};
 use d_engine_raft::NodeId;
 use tracing::field::Empty;
 use tracing::{Level, Span};

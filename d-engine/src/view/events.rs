@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
+use d_engine_api::NodeEvent;
 use d_engine_core::{MemberKind, Membership};
-use d_engine_net::NodeEvent;
 use d_engine_raft::{NodeId, Status};
 
 use crate::util::clock::milliseconds;

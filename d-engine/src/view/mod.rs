@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use d_engine_net::metrics::Total;
-use d_engine_net::{Hello, TransferProgress};
+use d_engine_api::metrics::Total;
+use d_engine_api::{Hello, TransferProgress};
 use d_engine_raft::{NodeId, Role, Status};
 use tokio::sync::watch;
 

@@ -36,16 +36,18 @@ struct RpcAny {
     value: Bytes,
 }
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
 pub(crate) fn error_to_detail(error: ClientError) -> v1::ErrorDetail {
     let error = match error {
         ClientError::NotLeader { leader } => wire::Error::NotLeader(wire::NotLeader {
             leader: leader.map(|LeaderHint { node, address }| v1::LeaderHint { node, address }),
         }),
         ClientError::Busy => wire::Error::Busy(wire::Busy {}),
-        ClientError::Unknown => wire::Error::Unknown(wire::Unknown {}),
         ClientError::Rejected { why } => wire::Error::Rejected(reason_to_wire(why)),
         ClientError::Unavailable { why } => wire::Error::Unavailable(wire::Unavailable { why }),
         ClientError::ShuttingDown => wire::Error::ShuttingDown(wire::ShuttingDown {}),
+        ClientError::Unknown => wire::Error::Unknown(wire::Unknown {}),
+        _ => wire::Error::Unknown(wire::Unknown {}),
     };
     v1::ErrorDetail { error: Some(error) }
 }
@@ -69,11 +71,12 @@ pub(crate) fn code_of(error: &ClientError) -> Code {
     match error {
         ClientError::NotLeader { .. } => Code::FailedPrecondition,
         ClientError::Busy => Code::ResourceExhausted,
-        ClientError::Unknown => Code::DeadlineExceeded,
         ClientError::Rejected { why: Reason::Access(why) } if why.is_about_token() => Code::Unauthenticated,
         ClientError::Rejected { why: Reason::Access(why) } if why.is_about_rights() => Code::PermissionDenied,
         ClientError::Rejected { .. } => Code::InvalidArgument,
         ClientError::Unavailable { .. } | ClientError::ShuttingDown => Code::Unavailable,
+        ClientError::Unknown => Code::DeadlineExceeded,
+        _ => Code::Unknown,
     }
 }
 

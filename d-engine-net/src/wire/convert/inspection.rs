@@ -1,7 +1,7 @@
 //! What a node finds out about its machine, and about its way to the other members.
 
 use crate::api::{Directory, Host, InspectedSettings, Inspection, Reach};
-use crate::wire::v1;
+use crate::wire::{filled, v1};
 
 pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
     let host = inspection.host;
@@ -29,10 +29,10 @@ pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
 
 pub(crate) fn inspection_from_wire(inspection: v1::Inspection) -> Inspection {
     let host = inspection.host.unwrap_or_default();
-    Inspection {
+    filled!(Inspection {
         time_micros: inspection.time_micros,
         ticks_micros: inspection.ticks_micros,
-        host: Host {
+        host: filled!(Host {
             boot: host.boot,
             clock_source: host.clock_source,
             other_clock_sources: host.other_clock_sources,
@@ -42,33 +42,33 @@ pub(crate) fn inspection_from_wire(inspection: v1::Inspection) -> Inspection {
             memory_used: host.memory_used,
             memory_swapped: host.memory_swapped,
             directories: host.directories.into_iter().map(directory_from_wire).collect(),
-        },
+        }),
         peers: inspection.peers.into_iter().map(reach_from_wire).collect(),
         settings: settings_from_wire(inspection.settings.unwrap_or_default()),
         access_control: inspection.access_control,
         certificate_notices: inspection.certificate_notices,
         snapshot_failure: inspection.snapshot_failure,
-    }
+    })
 }
 
 fn directory_to_wire(directory: Directory) -> v1::Directory {
-    let Directory { path, holds, used, device, risky_kind, total, free, full_in_s } = directory;
+    let Directory { path, holds, used, device, risky_kind, total, free, full_in_s, .. } = directory;
     v1::Directory { path, holds, used, device, risky_kind, total, free, full_in_s }
 }
 
 fn directory_from_wire(directory: v1::Directory) -> Directory {
     let v1::Directory { path, holds, used, device, risky_kind, total, free, full_in_s } = directory;
-    Directory { path, holds, used, device, risky_kind, total, free, full_in_s }
+    filled!(Directory { path, holds, used, device, risky_kind, total, free, full_in_s })
 }
 
 fn reach_to_wire(reach: Reach) -> v1::Reach {
-    let Reach { node, address, round_trip_micros, failure } = reach;
+    let Reach { node, address, round_trip_micros, failure, .. } = reach;
     v1::Reach { node, address, round_trip_micros, failure }
 }
 
 fn reach_from_wire(reach: v1::Reach) -> Reach {
     let v1::Reach { node, address, round_trip_micros, failure } = reach;
-    Reach { node, address, round_trip_micros, failure }
+    filled!(Reach { node, address, round_trip_micros, failure })
 }
 
 fn settings_to_wire(settings: InspectedSettings) -> v1::InspectedSettings {
@@ -87,7 +87,7 @@ fn settings_to_wire(settings: InspectedSettings) -> v1::InspectedSettings {
 }
 
 fn settings_from_wire(settings: v1::InspectedSettings) -> InspectedSettings {
-    InspectedSettings {
+    filled!(InspectedSettings {
         listen: settings.listen,
         tls_required: settings.tls_required,
         client_certificates: settings.client_certificates,
@@ -98,5 +98,5 @@ fn settings_from_wire(settings: v1::InspectedSettings) -> InspectedSettings {
         max_connections: settings.max_connections,
         snapshot_entries: settings.snapshot_entries,
         snapshot_bytes: settings.snapshot_bytes,
-    }
+    })
 }

@@ -7,6 +7,7 @@ use crate::wire::v1::membership_refusal::Kind;
 use crate::wire::v1::operation as wire;
 use crate::wire::v1::operation::Operation as Wire;
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
 pub(crate) fn operation_to_wire(operation: Operation, forwarded: bool) -> v1::Operation {
     let operation = match operation {
         Operation::AddLearner { node, address, promote } => {
@@ -20,6 +21,7 @@ pub(crate) fn operation_to_wire(operation: Operation, forwarded: bool) -> v1::Op
         Operation::Move { node, address } => Wire::MoveMember(wire::MoveMember { node, address }),
         Operation::Transfer { to } => Wire::Transfer(wire::Transfer { to }),
         Operation::MakeSnapshot => Wire::MakeSnapshot(wire::MakeSnapshot {}),
+        _ => return v1::Operation { operation: None, forwarded },
     };
     v1::Operation { operation: Some(operation), forwarded }
 }
@@ -42,6 +44,7 @@ pub(crate) fn operation_from_wire(operation: v1::Operation) -> Result<(Operation
     Ok((operation, forwarded))
 }
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
 pub(super) fn membership_to_wire(error: MembershipError) -> v1::MembershipRefusal {
     let refusal = |kind: Kind, node, numbers: &[u64], texts: Vec<String>| v1::MembershipRefusal {
         kind: kind.into(),
@@ -68,6 +71,7 @@ pub(super) fn membership_to_wire(error: MembershipError) -> v1::MembershipRefusa
         }
         E::OtherNode { node, address, found } => refusal(Kind::OtherNode, node, &[found], vec![address]),
         E::NotTransferred { node, why } => refusal(Kind::NotTransferred, node, &[], vec![why]),
+        _ => v1::MembershipRefusal::default(),
     }
 }
 

@@ -5,6 +5,7 @@ use super::operation::{membership_from_wire, membership_to_wire};
 use crate::api::Reason;
 use crate::wire::v1::error_detail as wire;
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
 pub(super) fn reason_to_wire(why: Reason) -> wire::Rejected {
     let of = |reason: wire::Reason| wire::Rejected { reason: reason.into(), ..Default::default() };
     let about = |reason, len, limit| wire::Rejected { len, limit, ..of(reason) };
@@ -40,6 +41,7 @@ pub(super) fn reason_to_wire(why: Reason) -> wire::Rejected {
         Reason::Access(error) => {
             wire::Rejected { access: Some(access_to_wire(&error)), ..because(wire::Reason::Access, error.to_string()) }
         }
+        other => because(wire::Reason::Unsupported, other.to_string()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire};
 use crate::api::{MemberStatus, NodeEvent, NodeReport, NodeStatus, TransferProgress};
-use crate::wire::v1;
+use crate::wire::{filled, v1};
 
 pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
     let status = report.status;
@@ -38,7 +38,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
 
 pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport, Malformed> {
     let events = std::mem::take(&mut report.events);
-    Ok(NodeReport {
+    Ok(filled!(NodeReport {
         certificate_expires_at: report.certificate_expires_at,
         writes_total: report.writes_total,
         reads_total: report.reads_total,
@@ -46,7 +46,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         commit_micros_p99: report.commit_micros_p99,
         events: events.into_iter().map(event_from_wire).collect(),
         status: status_from_wire(report)?,
-    })
+    }))
 }
 
 pub(crate) fn status_from_wire(status: v1::NodeStatus) -> Result<NodeStatus, Malformed> {
@@ -89,13 +89,13 @@ fn member_from_wire(member: v1::MemberStatus) -> Result<MemberStatus, Malformed>
 }
 
 fn event_to_wire(event: NodeEvent) -> v1::NodeEvent {
-    let NodeEvent { at_ms, text, common_at } = event;
+    let NodeEvent { at_ms, text, common_at, .. } = event;
     v1::NodeEvent { at_ms, text, common_at }
 }
 
 fn event_from_wire(event: v1::NodeEvent) -> NodeEvent {
     let v1::NodeEvent { at_ms, text, common_at } = event;
-    NodeEvent { at_ms, text, common_at }
+    filled!(NodeEvent { at_ms, text, common_at })
 }
 
 fn progress_to_wire(progress: TransferProgress) -> v1::TransferProgress {

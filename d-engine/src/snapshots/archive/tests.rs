@@ -4,8 +4,8 @@ use std::fs;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::{SnapshotHead, SnapshotSource};
 use d_engine_core::{ClusterSettings, LogId, Member, MemberKind, Membership};
-use d_engine_net::{SnapshotHead, SnapshotSource};
 
 use super::*;
 

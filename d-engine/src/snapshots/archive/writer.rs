@@ -7,9 +7,9 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use d_engine_api::SnapshotSource;
 use d_engine_core::snapshot::ChecksumWriter;
 use d_engine_core::{Error, Result, SnapshotChecksum};
-use d_engine_net::SnapshotSource;
 
 use super::{Archive, ArchiveHead, END_MAGIC, named};
 use crate::util::fs::{io_error, parent, private, rename_new, sync_dir};

@@ -56,7 +56,7 @@ fn nodes(nodes: &[u64]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::MemberStatus;
+    use crate::MemberStatus;
 
     #[test]
     fn a_node_is_ready_while_it_follows_a_leader_closely_and_says_in_one_line_why_not() {

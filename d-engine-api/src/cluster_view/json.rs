@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ClusterView, NodeView};
-use crate::api::NodeReport;
+use crate::NodeReport;
 
 impl ClusterView {
     /// Returns the JSON that `d-engine status -o json` prints and `/cluster.json` serves.
@@ -70,7 +70,7 @@ fn node(node: &NodeView) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{MemberStatus, NodeAnswer, NodeStatus};
+    use crate::{MemberStatus, NodeAnswer, NodeStatus};
 
     #[test]
     fn a_node_that_does_not_answer_has_the_fields_of_its_place_and_no_others() {

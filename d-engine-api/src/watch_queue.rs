@@ -13,7 +13,7 @@ use d_engine_core::command::{WatchEnd, WatchMessage};
 use futures_util::{Stream, StreamExt as _, stream};
 
 use super::{ClientError, Reason, Result, WatchStream};
-use crate::sync::lock;
+use d_engine_core::sync::lock;
 
 /// Bytes of queued messages after which no further one is accepted.
 const QUEUE_BYTES_MAX: usize = 256 << 10;

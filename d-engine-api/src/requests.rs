@@ -192,7 +192,8 @@ impl Range {
         self
     }
 
-    pub(crate) fn into_query(self, count_only: bool) -> KvRange {
+    #[doc(hidden)]
+    pub fn into_query(self, count_only: bool) -> KvRange {
         let mut range = KvRange::new(KeySpan::new(self.start, self.end));
         (range.after, range.limit, range.reverse) = (self.after, self.limit, self.reverse);
         (range.keys_only, range.count_only) = (self.keys_only, count_only);

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{CoordinationError, PAUSE, Result, insist, passes};
-use crate::api::{ClientError, KeyValue, Reason};
+use crate::{ClientError, KeyValue, Reason};
 
 /// What is known of a lease.
 #[derive(Debug, Clone, Copy)]

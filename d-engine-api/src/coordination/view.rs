@@ -8,7 +8,7 @@ use d_engine_core::command::KvChange;
 
 use super::claim::list;
 use super::{Result, insist, passes};
-use crate::api::{ClientError, KeyValue, Reason, Watch, Watched, Watcher};
+use crate::{ClientError, KeyValue, Reason, Watch, Watched, Watcher};
 
 /// A local copy of the records under a prefix, as of the last change received.
 #[derive(Debug)]

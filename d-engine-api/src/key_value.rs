@@ -59,7 +59,7 @@ pub trait KvCalls: Send + Sync + 'static {
 
 /// The API of the built-in key-value store, for a local node or a remote cluster. Cheap to clone.
 ///
-/// A [`Client`](crate::Client) and a node both dereference to `KeyValue`, so code that takes a `&KeyValue` works with
+/// A `Client` and a node both dereference to `KeyValue`, so code that takes a `&KeyValue` works with
 /// either. If the cluster runs a custom state machine, every method returns `Rejected`.
 ///
 /// # Durability
@@ -296,7 +296,7 @@ impl KeyValue {
     /// Opens a new session, in which key-value writes are retried until their outcome is known and are never applied
     /// twice.
     ///
-    /// A [`Client`](crate::Client) already uses a session for its key-value writes, unless its options disable that.
+    /// A `Client` already uses a session for its key-value writes, unless its options disable that.
     pub async fn session(&self) -> Result<Session> {
         Session::open(Arc::clone(&self.calls)).await
     }
@@ -378,7 +378,7 @@ pub fn answer_of(reply: Reply) -> Result<(LogId, KvAnswer)> {
 }
 
 /// The answer, or the error that it is.
-pub(crate) fn unless_rejected((at, answer): (LogId, KvAnswer)) -> Result<(LogId, KvAnswer)> {
+pub fn unless_rejected((at, answer): (LogId, KvAnswer)) -> Result<(LogId, KvAnswer)> {
     match answer {
         KvAnswer::Rejected(reject) => Err(reject.into()),
         answer => Ok((at, answer)),
@@ -386,7 +386,7 @@ pub(crate) fn unless_rejected((at, answer): (LogId, KvAnswer)) -> Result<(LogId,
 }
 
 /// The error of a command that was applied with an outcome of an unexpected kind.
-pub(crate) fn another_outcome() -> ClientError {
+pub fn another_outcome() -> ClientError {
     tracing::warn!(
         "a key-value command returned an unexpected result type; the state machine may be from a newer version"
     );
@@ -394,7 +394,7 @@ pub(crate) fn another_outcome() -> ClientError {
 }
 
 /// The error of a query with an answer of an unexpected kind.
-pub(crate) fn another_answer() -> ClientError {
+pub fn another_answer() -> ClientError {
     let why = "unexpected response type from the state machine; the node may be running a newer version".to_owned();
     Reason::Unsupported { why }.into()
 }
@@ -405,7 +405,7 @@ pub(super) fn milliseconds(time: Duration) -> u64 {
 }
 
 /// The deadline of an attempt that leaves time for another one.
-pub(crate) fn half_way_to(deadline: Instant) -> Instant {
+pub fn half_way_to(deadline: Instant) -> Instant {
     const WORTH_HALVING: Duration = Duration::from_millis(250);
     let now = Instant::now();
     let left = deadline.saturating_duration_since(now);

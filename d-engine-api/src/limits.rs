@@ -10,4 +10,4 @@ pub const ENTRIES_LEN_MAX: usize = FRAME_LEN_MAX / 2;
 pub const SNAPSHOT_CHUNK_LEN_MAX: usize = 1 << 20;
 
 /// Bytes of one frame that a receiver accepts.
-pub(crate) const FRAME_LEN_MAX: usize = 64 << 20;
+pub const FRAME_LEN_MAX: usize = 64 << 20;

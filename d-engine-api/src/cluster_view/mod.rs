@@ -3,7 +3,7 @@
 //! `status`, `top`, `/cluster.json` and the page `/ui` show this view, so that they agree.
 
 mod events;
-#[cfg(feature = "grpc")]
+#[cfg(feature = "json")]
 mod json;
 mod load;
 mod members;

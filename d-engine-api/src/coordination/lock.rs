@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Claim, Result, directory};
-use crate::api::KeyValue;
+use crate::KeyValue;
 
 /// A distributed lock held by this process.
 ///

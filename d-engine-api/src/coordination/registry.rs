@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::lease::KeptLease;
 use super::{Result, View, directory, insist};
-use crate::api::{ClientError, KeyValue, Put, Reason};
+use crate::{ClientError, KeyValue, Put, Reason};
 
 /// The registration of a service instance, which is renewed for as long as this value exists.
 ///

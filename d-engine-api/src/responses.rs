@@ -166,7 +166,8 @@ pub struct Digest {
 }
 
 impl Digest {
-    pub(crate) fn from_answer((applied, answer): (LogId, KvAnswer)) -> Result<Self> {
+    #[doc(hidden)]
+    pub fn from_answer((applied, answer): (LogId, KvAnswer)) -> Result<Self> {
         match answer {
             KvAnswer::Digest { digest, keys, revision } => Ok(Self { digest, keys, revision, applied }),
             _ => Err(another_answer()),

@@ -50,8 +50,8 @@ impl Hello {
     }
 
     /// Why the node with the Hello `local` must not exchange messages with this one, in plain words.
-    #[cfg(any(feature = "grpc", test))]
-    pub(crate) fn objection(&self, local: &Self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn objection(&self, local: &Self) -> Option<String> {
         let remote = self;
         let (here, there) = (local.node, remote.node);
         if remote.node == 0 {

@@ -154,8 +154,8 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
-    use crate::api::{MemberStatus, NodeStatus};
-    use crate::sync::lock;
+    use crate::{MemberStatus, NodeStatus};
+    use d_engine_core::sync::lock;
 
     /// Long enough for answers that come at once, and short enough to wait for one that never comes.
     const PATIENCE: Duration = Duration::from_millis(50);

@@ -72,7 +72,7 @@ impl ClusterView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{MemberStatus, NodeAnswer, NodeStatus};
+    use crate::{MemberStatus, NodeAnswer, NodeStatus};
 
     fn report(node: u64, writes: u64, reads: u64, applied: u64) -> NodeReport {
         let members = (1..=2).map(|node| MemberStatus { node, address: format!("h{node}:1"), ..Default::default() });

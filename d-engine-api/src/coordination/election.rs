@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Claim, Result, View, directory};
-use crate::api::{KeyValue, Put};
+use crate::{KeyValue, Put};
 
 /// The leadership of an election, held by this process.
 ///

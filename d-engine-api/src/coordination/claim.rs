@@ -14,7 +14,7 @@ use futures_util::future::{Either, select};
 
 use super::lease::KeptLease;
 use super::{CoordinationError, Result, insist, passes};
-use crate::api::{ClientError, KeyValue, Put, Range, Reason, Txn, Watch, Watched};
+use crate::{ClientError, KeyValue, Put, Range, Reason, Txn, Watch, Watched};
 
 /// A [`Lock`](super::Lock) or an [`Elected`](super::Elected) leadership held by this process.
 ///

@@ -61,7 +61,8 @@ impl AccessToken {
         &self.0
     }
 
-    pub(crate) fn secrets(&self) -> Vec<AccessSecret> {
+    #[doc(hidden)]
+    pub fn secrets(&self) -> Vec<AccessSecret> {
         vec![AccessSecret::of_token(&self.0)]
     }
 }
@@ -85,7 +86,7 @@ pub struct AccessList {
 
 /// Access control.
 ///
-/// While access control is on, a [`Client`](crate::Client) needs an admin's token to call these methods. A node in this
+/// While access control is on, a `Client` needs an admin's token to call these methods. A node in this
 /// process needs no token for any request.
 impl KeyValue {
     /// Turns access control on and makes the user of `admin` an admin, atomically.

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::api::ClientError;
+use crate::ClientError;
 #[cfg(doc)]
-use crate::api::KeyValue;
+use crate::KeyValue;
 
 pub use claim::Claim;
 pub use election::{Elected, Leader, Observer};

@@ -155,7 +155,7 @@ impl Watcher {
 }
 
 /// A query whose answer has the store's revision, whether the key exists or not.
-pub(crate) fn revision_query() -> KvQuery {
+pub fn revision_query() -> KvQuery {
     KvQuery::Get { key: Bytes::from_static(b"?") }
 }
 
@@ -232,7 +232,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::sync::lock;
+    use d_engine_core::sync::lock;
 
     type Messages = Vec<Result<WatchMessage>>;
 

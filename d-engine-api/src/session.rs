@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClientError, KeyValue, KvCalls, ReadMode, Reason, Result, WatchStream, another_outcome, half_way_to};
-use crate::sync::lock;
+use d_engine_core::sync::lock;
 
 /// Pause between two attempts of one write.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -70,7 +70,7 @@ impl Deref for Session {
 }
 
 /// Adds a session and a sequence number to every write.
-pub(crate) struct SessionCalls {
+pub struct SessionCalls {
     inner: Arc<dyn KvCalls>,
     current: RwLock<Option<Arc<Open>>>,
     /// Locked while a session is opened, so that concurrent writers open only one.
@@ -89,7 +89,7 @@ struct Open {
 
 impl SessionCalls {
     /// The first write opens the session.
-    pub(crate) fn new(inner: Arc<dyn KvCalls>, renews: bool) -> Self {
+    pub fn new(inner: Arc<dyn KvCalls>, renews: bool) -> Self {
         Self {
             inner,
             current: RwLock::default(),
@@ -100,8 +100,8 @@ impl SessionCalls {
     }
 
     /// Ends the session, if one is open.
-    #[cfg(feature = "grpc")]
-    pub(crate) async fn close(&self) -> Result<()> {
+    #[doc(hidden)]
+    pub async fn close(&self) -> Result<()> {
         let Some(open) = self.current.write().unwrap_or_else(PoisonError::into_inner).take() else { return Ok(()) };
         let command = KvCommand::SessionClose { session: open.id };
         self.repeat(&command.into(), Instant::now() + self.timeout()).await.map(|_| ())

@@ -1,16 +1,23 @@
-//! What callers and embedding nodes see. Nothing here opens a socket.
+//! The API of a d-engine node, independent of the transport. Nothing in this crate opens a socket.
+//!
+//! * [`KeyValue`] is the typed key-value API, which is the same in process and over the network.
+//! * [`coordination`] builds locks, elections and a service registry on it.
+//! * [`NodeService`] is the interface that a node offers to the servers in front of it.
 
 mod access;
 mod admin;
 mod cluster_view;
+pub mod coordination;
 mod error;
 mod hello;
 mod history;
 mod inspection;
 mod key_value;
 mod limits;
+#[doc(hidden)]
+pub mod metrics;
 mod readiness;
-pub(crate) mod renamed;
+mod renamed;
 mod report;
 mod requests;
 mod responses;
@@ -18,26 +25,26 @@ mod server_limits;
 mod service;
 mod session;
 mod snapshot;
-#[cfg(feature = "grpc")]
+#[cfg(feature = "json")]
 mod status_json;
-pub(crate) mod trace;
+#[doc(hidden)]
+pub mod trace;
 mod watch_queue;
 mod watcher;
 
 pub use access::{AccessList, AccessToken};
 pub use admin::{MembershipError, Operated, Operation};
 pub use cluster_view::{ClusterLoad, ClusterObserver, ClusterView, NodeAnswer, NodeView};
+pub use d_engine_core::command::{AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
+pub use d_engine_core::command::{KvChange, KvLease, KvOp, KvOpResult, Relation};
 pub use error::{ClientError, LeaderHint, Reason, Result};
 pub use hello::{Hello, PROTOCOL_VERSIONS};
 pub use history::{History, RecordsResponse};
 pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};
-#[cfg(feature = "grpc")]
-pub(crate) use key_value::unless_rejected;
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
-pub(crate) use key_value::{another_answer, another_outcome, half_way_to};
-#[cfg(feature = "grpc")]
-pub(crate) use limits::FRAME_LEN_MAX;
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
+#[doc(no_inline)]
+pub use renamed::*;
 pub use report::{NodeEvent, NodeReport};
 pub use requests::{Delete, Put, Range, Txn, Watch};
 pub use responses::{
@@ -48,11 +55,20 @@ pub use responses::{
 pub use server_limits::ServerLimits;
 pub use service::{MemberStatus, NodeService, NodeStatus, ReadMode, Reply, TransferProgress};
 pub use session::Session;
-#[cfg(feature = "grpc")]
-pub(crate) use session::SessionCalls;
 pub use snapshot::{SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSink, SnapshotSource};
 pub use trace::{REQUESTS, Trace, TraceContext, TraceIds, Traced, set_trace_ids};
 pub use watch_queue::{WatchProgress, watch_begun, watch_queue, watch_queue_with_progress, watch_within};
-#[cfg(feature = "grpc")]
-pub(crate) use watcher::revision_query;
 pub use watcher::{Watched, Watcher};
+// For d-engine's own clients and servers.
+#[doc(hidden)]
+pub use {
+    key_value::{another_answer, another_outcome, half_way_to, unless_rejected},
+    limits::FRAME_LEN_MAX,
+    session::SessionCalls,
+    watcher::revision_query,
+};
+
+/// Compiles the example in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
