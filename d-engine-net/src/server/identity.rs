@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tonic::{Extensions, Request};
 
-use super::unread::Reader;
+use crate::server::limits::unread::Reader;
 
 /// How the other end of a connection has proved who it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -1,33 +1,12 @@
 //! Serves peers and clients on one port, and HTTP/1.1 on a second one if there is one.
 
-mod accept;
 mod access;
-mod access_service;
-mod authority;
-mod caller;
-mod cluster;
-mod descriptors;
-mod framed;
-mod health;
+mod grpc;
 mod http;
-mod http2;
 mod identity;
-mod kv;
-mod lease;
-mod limited;
-mod partial;
-mod pipeline;
-pub mod port;
-mod quota;
-mod rate;
-mod reflection;
-mod refusal;
+mod limits;
+mod listen;
 mod response_size;
-mod services;
-mod snapshots;
-mod traced;
-mod unread;
-mod watch;
 
 use std::future::Future;
 use std::pin::pin;
@@ -42,12 +21,14 @@ use tokio::time::timeout;
 use crate::api::NodeService;
 use crate::peers::Peers;
 use crate::sync::{OnceAMinute, Phase, Stop};
-use accept::Acceptor;
 use access::Gate;
-use descriptors::NodeAddresses;
+use grpc::{health, services};
 use http::Http;
 pub use identity::PeerIdentity;
-use limited::Limits;
+use limits::limited::Limits;
+use listen::accept::{self, Acceptor};
+use listen::descriptors::NodeAddresses;
+pub use listen::port;
 
 /// Time for requests in flight to be answered when the server stops.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);

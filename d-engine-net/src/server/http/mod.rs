@@ -25,12 +25,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tonic::{Code, Status};
 
 use super::access::Gate;
-use super::authority::ClientStream;
 use super::identity::{PeerIdentity, info};
-use super::limited::Limits;
-use super::partial::CALL_BYTES;
-use super::unread::Reader;
 use crate::api::{ClientError, Reason, ServerLimits};
+use crate::server::limits::limited::Limits;
+use crate::server::limits::partial::CALL_BYTES;
+use crate::server::limits::unread::Reader;
+use crate::server::listen::authority::ClientStream;
 use crate::sync::{OnceAMinute, Phase, Stop};
 use crate::wire::credentials::token_in;
 use answer::text;

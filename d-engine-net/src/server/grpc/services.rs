@@ -14,21 +14,21 @@ use tonic::codegen::Service as _;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
 
-use super::access::Gate;
-use super::authority::ClientStream;
 use super::cluster::ClusterService;
 use super::framed;
 use super::health::Health;
-use super::http::Http;
-use super::http2::Http2;
 use super::kv::KvService;
-use super::limited::{Lasting, Limited, Limits};
 use super::pipeline::PipelineService;
 use super::reflection::add_reflection;
 use super::snapshots::SnapshotService;
 use super::watch::WatchService;
 use crate::api::{NodeService, ServerLimits};
 use crate::peers::Peers;
+use crate::server::access::Gate;
+use crate::server::http::Http;
+use crate::server::limits::limited::{Lasting, Limited, Limits};
+use crate::server::listen::authority::ClientStream;
+use crate::server::listen::http2::Http2;
 use crate::sync::Stop;
 use crate::wire::HTTP2_FRAME_LEN;
 use crate::wire::v1::access_server::AccessServer;
@@ -42,7 +42,7 @@ use crate::wire::v1::watch_server::WatchServer;
 
 /// The services, and the most frequent one apart.
 #[derive(Clone)]
-pub(super) struct Services {
+pub(crate) struct Services {
     all: Routes,
     kv: Limited<KvServer<KvService>>,
 }
@@ -59,7 +59,7 @@ impl Services {
 }
 
 /// Serves the connections that arrive, until no more can and all have ended. Dropping the future closes them.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     mut arriving: mpsc::Receiver<ClientStream>,
     routes: Services,
     node: &dyn NodeService,
@@ -95,7 +95,7 @@ fn is_short(path: &str) -> bool {
     matches!(method, Some("Kv/Put" | "Kv/Get" | "Kv/Delete" | "Kv/CompareAndSwap" | "Lease/Grant" | "Lease/KeepAlive"))
 }
 
-pub(super) fn routes(
+pub(crate) fn routes(
     gate: &Gate,
     peers: &Peers,
     stop: &Stop,

@@ -17,11 +17,11 @@ use futures_util::{Stream, StreamExt as _};
 use prost::Message as _;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::access::{Door, Gate};
-use super::identity::address_of;
-use super::limited::Limits;
 use super::traced;
 use crate::api::{ClientError, NodeService, Result, Trace, Traced};
+use crate::server::access::{Door, Gate};
+use crate::server::identity::address_of;
+use crate::server::limits::limited::Limits;
 use crate::sync::{Phase, Stop};
 use crate::traffic::Method;
 use crate::wire::convert::code_of;
@@ -37,14 +37,14 @@ const UNANSWERED_BYTES_MAX: usize = 64 << 20;
 // A response is moved about fifteen times on its way. Long and rare results are boxed in xtask/src/codegen.rs.
 const _: () = assert!(size_of::<v1::Response>() <= 80);
 
-pub(super) struct PipelineService {
+pub(crate) struct PipelineService {
     gate: Gate,
     limits: Arc<Limits>,
     stop: Stop,
 }
 
 impl PipelineService {
-    pub(super) fn new(gate: Gate, limits: Arc<Limits>, stop: Stop) -> Self {
+    pub(crate) fn new(gate: Gate, limits: Arc<Limits>, stop: Stop) -> Self {
         Self { gate, limits, stop }
     }
 }

@@ -11,41 +11,41 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::Listeners;
 use super::authority::ClientStream;
 use super::caller::{Caller, Client, Port, identify};
 use super::descriptors::{NodeAddresses, Room, Undecided, UndecidedPlace, room_for};
-use super::health::Health;
-use super::http::{Allowed, Http};
-use super::identity::PeerIdentity;
-use super::quota::{Full, Place, Quota};
 use super::refusal::refuse_http2;
-use super::unread::Readers;
 use crate::api::ServerLimits;
 use crate::peers::{PeersInner, inbound};
+use crate::server::Listeners;
+use crate::server::grpc::health::Health;
+use crate::server::http::{Allowed, Http};
+use crate::server::identity::PeerIdentity;
+use crate::server::limits::quota::{Full, Place, Quota};
+use crate::server::limits::unread::Readers;
 use crate::sync::{OnceAMinute, Phase, Stop};
 use crate::wire::convert::refusal;
 use crate::wire::pipeline_frame::is_framed;
 
 /// Clients' connections in the queue to the gRPC server, at most.
-pub(super) const QUEUE_MAX: usize = 64;
+pub(crate) const QUEUE_MAX: usize = 64;
 /// Pause after a connection that could not be accepted.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Takes accepted connections to those who serve them.
-pub(super) struct Acceptor {
-    pub(super) peers: Arc<PeersInner>,
-    pub(super) clients: mpsc::Sender<ClientStream>,
-    pub(super) http: Http,
-    pub(super) health: Health,
-    pub(super) readers: Arc<Readers>,
-    pub(super) stop: Stop,
-    pub(super) nodes: NodeAddresses,
-    pub(super) refusals: OnceAMinute,
+pub(crate) struct Acceptor {
+    pub(crate) peers: Arc<PeersInner>,
+    pub(crate) clients: mpsc::Sender<ClientStream>,
+    pub(crate) http: Http,
+    pub(crate) health: Health,
+    pub(crate) readers: Arc<Readers>,
+    pub(crate) stop: Stop,
+    pub(crate) nodes: NodeAddresses,
+    pub(crate) refusals: OnceAMinute,
 }
 
 /// Accepts connections until the server stops, and then ends those of peers.
-pub(super) async fn accept(listeners: Listeners, acceptor: Acceptor, limits: &ServerLimits) {
+pub(crate) async fn accept(listeners: Listeners, acceptor: Acceptor, limits: &ServerLimits) {
     let quota = Quota::new(limits.connections, limits.connections_per_address);
     let mut connections = JoinSet::new();
     let mut stopping = acceptor.stop.clone();
@@ -169,7 +169,7 @@ impl Acceptor {
 }
 
 /// Accepts a client's connection, or says why not.
-pub(super) fn admit(
+pub(crate) fn admit(
     refusals: &OnceAMinute,
     from: IpAddr,
     is_node: bool,

@@ -21,7 +21,7 @@ use tonic::codegen::Service as _;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
 
-use super::authority::ClientStream;
+use crate::server::listen::authority::ClientStream;
 use crate::sync::{Phase, Stop, lock};
 use crate::wire::credentials::metadata_of_lines;
 use crate::wire::frame::REFUSED_TIMEOUT;
@@ -37,7 +37,7 @@ const READ_LEN_MIN: usize = 2 << 10;
 const READ_LEN_MAX: usize = 64 << 10;
 
 /// Serves until the client goes, or the server stops and the requests are answered. The credentials may have `header_bytes`.
-pub(super) async fn serve(mut stream: ClientStream, mut routes: Routes, header_bytes: usize, mut stop: Stop) {
+pub(crate) async fn serve(mut stream: ClientStream, mut routes: Routes, header_bytes: usize, mut stop: Stop) {
     let metadata = tokio::select! {
         () = stop.reached(Phase::Stopping) => return,
         metadata = timeout(GREETING_TIMEOUT, read_greeting(&mut stream, header_bytes)) => metadata,

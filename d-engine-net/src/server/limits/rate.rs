@@ -12,7 +12,7 @@ use crate::sync::lock;
 const KNOWN_MAX: usize = 1024;
 
 /// What each address may still ask for. A second's worth of requests may come at once.
-pub(super) struct Rates {
+pub(crate) struct Rates {
     /// 0: any number.
     per_s: u32,
     left: Mutex<HashMap<IpAddr, Left>>,
@@ -24,12 +24,12 @@ struct Left {
 }
 
 impl Rates {
-    pub(super) fn new(per_s: u32) -> Self {
+    pub(crate) fn new(per_s: u32) -> Self {
         Self { per_s, left: Mutex::default() }
     }
 
     /// Counts one request; an error says why it is refused.
-    pub(super) fn take(&self, from: Option<IpAddr>) -> Result<(), String> {
+    pub(crate) fn take(&self, from: Option<IpAddr>) -> Result<(), String> {
         from.filter(|_| self.per_s > 0).map_or(Ok(()), |from| self.take_at(from, Instant::now()))
     }
 

@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::identity::PeerIdentity;
 use crate::peers::{PeersInner, inbound};
+use crate::server::identity::PeerIdentity;
 use crate::tls::{self, Encrypted, NodeTls, Purpose, Secured, Stream, Unsecured};
 use crate::wire::convert::lasting_refusal;
 use crate::wire::frame::{PREAMBLE, send_last};
@@ -25,7 +25,7 @@ const HTTP2_LEN: usize = 24;
 
 /// The port at which somebody has connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Port {
+pub(crate) enum Port {
     /// Of the node: for peers, gRPC and HTTP/1.1.
     Node,
     /// For HTTP/1.1 alone, without certificate and token.
@@ -33,26 +33,26 @@ pub(super) enum Port {
 }
 
 /// Who has connected.
-pub(super) enum Caller {
+pub(crate) enum Caller {
     Peer(TcpStream),
     EncryptedPeer(Box<Encrypted>),
     Client(Client),
 }
 
 /// A client.
-pub(super) struct Client {
-    pub(super) stream: Stream,
-    pub(super) identity: PeerIdentity,
-    pub(super) is_http2: bool,
+pub(crate) struct Client {
+    pub(crate) stream: Stream,
+    pub(crate) identity: PeerIdentity,
+    pub(crate) is_http2: bool,
     /// What was read of its first request.
-    pub(super) begun: Vec<u8>,
+    pub(crate) begun: Vec<u8>,
     /// Why it gets no answer but to whether the node is well.
-    pub(super) objection: Option<Status>,
+    pub(crate) objection: Option<Status>,
 }
 
 /// Waits for the first bytes, and for the handshake if they begin one. `None`: the connection has ended, or it is refused and has
 /// been told why.
-pub(super) async fn identify(socket: TcpStream, from: SocketAddr, port: Port, peers: &PeersInner) -> Option<Caller> {
+pub(crate) async fn identify(socket: TcpStream, from: SocketAddr, port: Port, peers: &PeersInner) -> Option<Caller> {
     const PLAIN: &str = "this node requires TLS; specify the CA that signed its certificate (--tls-ca)";
     const PLAIN_PEER: &str = "this node requires TLS; start the connecting node with a certificate (--tls-cert)";
     const NO_GRPC: &str = "this port (http.listen) serves only HTTP/1.1; use node.listen for gRPC";
@@ -79,7 +79,7 @@ pub(super) async fn identify(socket: TcpStream, from: SocketAddr, port: Port, pe
 }
 
 /// Waits for the first byte, and leaves it to be read.
-pub(super) async fn first_byte(socket: &TcpStream) -> Option<u8> {
+pub(crate) async fn first_byte(socket: &TcpStream) -> Option<u8> {
     let mut first = [0];
     let peeked = timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut first)).await;
     matches!(peeked, Ok(Ok(1))).then_some(first[0])
@@ -115,14 +115,14 @@ async fn handshake(socket: TcpStream, from: SocketAddr, peers: &PeersInner) -> O
 }
 
 /// Says that there is no TLS here.
-pub(super) async fn refuse_handshake(socket: TcpStream) -> Option<Caller> {
+pub(crate) async fn refuse_handshake(socket: TcpStream) -> Option<Caller> {
     let (reader, writer) = socket.into_split();
     send_last(reader, writer, &tls::NO_TLS_HERE).await;
     None
 }
 
 /// Reads enough to tell the versions of HTTP apart.
-pub(super) async fn client(mut stream: Stream, identity: PeerIdentity) -> Option<Client> {
+pub(crate) async fn client(mut stream: Stream, identity: PeerIdentity) -> Option<Client> {
     let mut begun = Vec::with_capacity(HTTP2_LEN);
     let read = async {
         while begun.len() < HTTP2.len() && HTTP2.starts_with(&begun) {

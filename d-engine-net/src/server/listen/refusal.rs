@@ -22,8 +22,8 @@ use tonic::codegen::Service as _;
 use tonic::transport::server::Connected as _;
 
 use super::authority::ClientStream;
-use super::health::{Health, is_for_health};
-use super::http::{Allowed, Http, is_grpc};
+use crate::server::grpc::health::{Health, is_for_health};
+use crate::server::http::{Allowed, Http, is_grpc};
 use crate::sync::{Phase, Stop};
 
 /// Time for the first call.
@@ -34,7 +34,7 @@ const END_TIMEOUT: Duration = Duration::from_millis(500);
 const CALLS_MAX: u32 = 16;
 
 /// Answers the calls on a connection of HTTP/2 with `why`, until the first one is answered.
-pub(super) async fn refuse_http2(stream: ClientStream, why: Status, http: &Http, health: &Health, mut stop: Stop) {
+pub(crate) async fn refuse_http2(stream: ClientStream, why: Status, http: &Http, health: &Health, mut stop: Stop) {
     let (info, answered) = (stream.connect_info(), Arc::new(Notify::new()));
     let allowed = Allowed::Health(why.clone());
     let answer = service_fn({

@@ -16,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::server::Connected;
 
-use super::identity::{PeerIdentity, PeerInfo};
-use super::quota::Place;
-use super::unread::Reader;
+use crate::server::identity::{PeerIdentity, PeerInfo};
+use crate::server::limits::quota::Place;
+use crate::server::limits::unread::Reader;
 use crate::tls::Stream;
 use crate::wire::pipeline_frame::is_framed;
 
@@ -44,7 +44,7 @@ pub(crate) struct ClientStream {
 }
 
 impl ClientStream {
-    pub(super) fn new(
+    pub(crate) fn new(
         socket: Stream,
         identity: PeerIdentity,
         reader: Arc<Reader>,
@@ -54,7 +54,7 @@ impl ClientStream {
     }
 
     /// Puts back what was read to tell the versions of HTTP apart.
-    pub(super) fn begun(mut self, bytes: Vec<u8>, is_http2: bool) -> Self {
+    pub(crate) fn begun(mut self, bytes: Vec<u8>, is_http2: bool) -> Self {
         self.begun = bytes.into();
         self.is_new_http2 = is_http2;
         self.scanner = is_http2.then(Box::default);
@@ -62,7 +62,7 @@ impl ClientStream {
     }
 
     /// Replaces the whole authority, also where it is Huffman-coded: etcd's clients in Go put a URL or a list there.
-    pub(super) fn with_any_authority(mut self) -> Self {
+    pub(crate) fn with_any_authority(mut self) -> Self {
         if let Some(scanner) = &mut self.scanner {
             (scanner.replaces_all, scanner.is_needed) = (true, true);
         }
@@ -70,16 +70,16 @@ impl ClientStream {
     }
 
     /// Whether it begins as a pipeline on plain frames. To be asked before anything is read.
-    pub(super) fn is_framed(&self) -> bool {
+    pub(crate) fn is_framed(&self) -> bool {
         is_framed(&self.begun)
     }
 
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has TCP_USER_TIMEOUT"))]
-    pub(super) fn socket(&self) -> &TcpStream {
+    pub(crate) fn socket(&self) -> &TcpStream {
         self.socket.socket()
     }
 
-    pub(super) fn reader(&self) -> &Arc<Reader> {
+    pub(crate) fn reader(&self) -> &Arc<Reader> {
         &self.reader
     }
 

@@ -15,30 +15,30 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use super::identity::info;
 use super::partial::{CALL_BYTES, Partials, Refused};
 use super::quota::{Full, Place, Quota};
 use super::rate::Rates;
-use super::traced;
 use super::unread::{Reader, Readers};
 use crate::api::{ClientError, ServerLimits, Traced};
+use crate::server::grpc::traced;
+use crate::server::identity::info;
 use crate::traffic::{Asked, Traffic};
 use crate::wire::convert::error_to_status;
 
 /// Keeps the limits of all services.
-pub(super) struct Limits {
-    pub(super) partials: Partials,
-    pub(super) rates: Rates,
-    pub(super) readers: Arc<Readers>,
+pub(crate) struct Limits {
+    pub(crate) partials: Partials,
+    pub(crate) rates: Rates,
+    pub(crate) readers: Arc<Readers>,
     /// Watches and pipelines, by the client's end of the connection.
     lasting: Arc<Quota<SocketAddr>>,
     request_bytes: usize,
-    pub(super) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 /// Which side of a service's calls goes on for as long as the client likes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lasting {
+pub(crate) enum Lasting {
     Neither,
     Answers,
     Both,
@@ -47,7 +47,7 @@ pub(super) enum Lasting {
 }
 
 impl Limits {
-    pub(super) fn new(limits: &ServerLimits, traffic: &Arc<Traffic>) -> Arc<Self> {
+    pub(crate) fn new(limits: &ServerLimits, traffic: &Arc<Traffic>) -> Arc<Self> {
         Arc::new(Self {
             partials: Partials::new(limits),
             rates: Rates::new(limits.requests_per_s),
@@ -60,7 +60,7 @@ impl Limits {
     }
 
     /// A place for a watch or a pipeline.
-    pub(super) fn enter(&self, from: SocketAddr) -> Result<Place<SocketAddr>, ClientError> {
+    pub(crate) fn enter(&self, from: SocketAddr) -> Result<Place<SocketAddr>, ClientError> {
         self.lasting.enter(from).map_err(|full| {
             ClientError::unavailable(match full {
                 Full::Total => "this node has reached its watch limit (limits.max_watches)",
@@ -73,14 +73,14 @@ impl Limits {
     }
 
     /// Puts a service behind the limits.
-    pub(super) fn guard<S>(self: &Arc<Self>, lasting: Lasting, service: S) -> Limited<S> {
+    pub(crate) fn guard<S>(self: &Arc<Self>, lasting: Lasting, service: S) -> Limited<S> {
         Limited { service, limits: Arc::clone(self), lasting }
     }
 }
 
 /// A service behind the limits.
 #[derive(Clone)]
-pub(super) struct Limited<S> {
+pub(crate) struct Limited<S> {
     service: S,
     limits: Arc<Limits>,
     lasting: Lasting,
@@ -128,7 +128,7 @@ where
 }
 
 /// A call until its answer begins.
-pub(super) struct Answering<F> {
+pub(crate) struct Answering<F> {
     answer: Answer<F>,
     asked: Option<Asked>,
     reader: Option<Arc<Reader>>,
@@ -167,7 +167,7 @@ impl<F: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Futur
 }
 
 /// An answer as it is sent.
-pub(super) struct Outgoing {
+pub(crate) struct Outgoing {
     body: Body,
     /// Until the status is sent, which comes last.
     asked: Option<Asked>,
@@ -178,7 +178,7 @@ pub(super) struct Outgoing {
 
 impl Outgoing {
     /// The body of an HTTP response that is no gRPC.
-    pub(super) fn unframed(body: Body, reader: Arc<Reader>) -> Self {
+    pub(crate) fn unframed(body: Body, reader: Arc<Reader>) -> Self {
         Self { body, asked: None, reader: Some(reader), more: 0, _place: None }
     }
 }
@@ -212,7 +212,7 @@ impl http_body::Body for Outgoing {
 }
 
 /// The bytes of a call's requests as they arrive.
-pub(super) struct Incoming {
+pub(crate) struct Incoming {
     body: Body,
     limits: Arc<Limits>,
     is_stream: bool,
@@ -273,7 +273,7 @@ impl Incoming {
     }
 
     /// The body of an HTTP request that is no gRPC: it has arrived in part until it ends. Its reader limits its length.
-    pub(super) fn unframed(body: Body, limits: Arc<Limits>) -> Self {
+    pub(crate) fn unframed(body: Body, limits: Arc<Limits>) -> Self {
         let mut incoming = Self::new(body, limits, false);
         incoming.request = Progress { head_len: incoming.request.head.len(), left: usize::MAX, ..Progress::default() };
         incoming

@@ -9,10 +9,10 @@ use futures_util::{Stream, stream};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::Gate;
-use super::identity::PeerIdentity;
 use crate::api::{ClientError, NodeService, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use crate::peers::{Peers, PeersInner};
+use crate::server::access::Gate;
+use crate::server::identity::PeerIdentity;
 use crate::sync::{Phase, Stop};
 use crate::wire::channel::stream_end;
 use crate::wire::convert::{
@@ -27,14 +27,14 @@ use crate::wire::{Hello, SNAPSHOT_CHUNK_LEN_MAX, v1};
 /// Silence after which the sender counts as gone; its rate limit never pauses longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-pub(super) struct SnapshotService {
+pub(crate) struct SnapshotService {
     gate: Gate,
     shared: Arc<PeersInner>,
     stop: Stop,
 }
 
 impl SnapshotService {
-    pub(super) fn new(gate: Gate, peers: &Peers, stop: Stop) -> Self {
+    pub(crate) fn new(gate: Gate, peers: &Peers, stop: Stop) -> Self {
         Self { gate, shared: peers.shared().clone(), stop }
     }
 }

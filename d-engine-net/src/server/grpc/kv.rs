@@ -9,9 +9,9 @@ use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use super::access::Gate;
-use super::response_size::{UNARY_LEN_MAX, check_applied, check_write};
 use crate::api::{ClientError, NodeService, Result, another_answer, another_outcome, outcome_of, unless_rejected};
+use crate::server::access::Gate;
+use crate::server::response_size::{UNARY_LEN_MAX, check_applied, check_write};
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{
     Malformed, at_to_wire, delete_from_wire, error_to_status, header_from_wire, mode_from_wire, put_command,
@@ -20,19 +20,19 @@ use crate::wire::convert::{
 use crate::wire::v1;
 
 #[derive(Clone)]
-pub(super) struct KvService {
+pub(crate) struct KvService {
     service: Arc<dyn NodeService>,
     gate: Gate,
     stop: Stop,
 }
 
 impl KvService {
-    pub(super) fn new(service: Arc<dyn NodeService>, gate: Gate, stop: Stop) -> Self {
+    pub(crate) fn new(service: Arc<dyn NodeService>, gate: Gate, stop: Stop) -> Self {
         Self { service, gate, stop }
     }
 
     /// This service as the sender of `request` may use it.
-    pub(super) fn seen_by<T>(&self, request: &Request<T>) -> Cow<'_, Self> {
+    pub(crate) fn seen_by<T>(&self, request: &Request<T>) -> Cow<'_, Self> {
         if !self.gate.is_on() {
             return Cow::Borrowed(self);
         }
@@ -40,7 +40,7 @@ impl KvService {
     }
 
     /// Proposes a command, and responds with what `response` makes of its outcome.
-    pub(super) async fn write<T>(
+    pub(crate) async fn write<T>(
         &self,
         command: Result<KvCommand, Malformed>,
         session: Option<v1::SessionHeader>,
@@ -64,7 +64,7 @@ impl KvService {
     }
 
     /// Asks the state machine, and responds with what `response` makes of its answer.
-    pub(super) async fn read<T>(
+    pub(crate) async fn read<T>(
         &self,
         query: KvQuery,
         mode: i32,

@@ -8,19 +8,19 @@ use d_engine_core::command::{WatchEnd, WatchMessage};
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use super::access::{Door, Gate};
 use crate::api::{ClientError, ReadMode, Result, WatchStream, revision_query, watch_queue};
+use crate::server::access::{Door, Gate};
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{error_to_status, watch_from_wire, watch_message_to_wire};
 use crate::wire::v1;
 
-pub(super) struct WatchService {
+pub(crate) struct WatchService {
     gate: Gate,
     stop: Stop,
 }
 
 impl WatchService {
-    pub(super) fn new(gate: Gate, stop: Stop) -> Self {
+    pub(crate) fn new(gate: Gate, stop: Stop) -> Self {
         Self { gate, stop }
     }
 

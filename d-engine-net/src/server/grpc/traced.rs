@@ -13,13 +13,13 @@ use crate::wire::v1::request::Op;
 const TRACEPARENT: &str = "traceparent";
 
 /// Begins the trace of a call of its own; `None` if nobody needs to know of it.
-pub(super) fn call<B>(request: &http::Request<B>, from: Option<IpAddr>) -> Option<Box<Trace>> {
+pub(crate) fn call<B>(request: &http::Request<B>, from: Option<IpAddr>) -> Option<Box<Trace>> {
     let parent = request.headers().get(TRACEPARENT).and_then(|value| TraceContext::parse(value.to_str().ok()?));
     begin(request.uri().path().trim_start_matches('/'), from, parent)
 }
 
 /// Begins the trace of a request on a pipeline; `None` if nobody needs to know of it.
-pub(super) fn pipelined(request: &Request, from: Option<IpAddr>) -> Option<Box<Trace>> {
+pub(crate) fn pipelined(request: &Request, from: Option<IpAddr>) -> Option<Box<Trace>> {
     let name = match request.op {
         Some(Op::Propose(_)) => "propose",
         Some(Op::Read(_)) => "read",

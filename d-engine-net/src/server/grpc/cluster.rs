@@ -2,23 +2,23 @@
 
 use tonic::{Request, Response, Status};
 
-use super::access::Gate;
 use crate::api::{NodeService, Operated, Result};
+use crate::server::access::Gate;
 use crate::wire::convert::{error_to_status, inspection_to_wire, operation_from_wire, report_to_wire};
 use crate::wire::v1;
 
-pub(super) struct ClusterService {
+pub(crate) struct ClusterService {
     gate: Gate,
 }
 
 impl ClusterService {
-    pub(super) fn new(gate: Gate) -> Self {
+    pub(crate) fn new(gate: Gate) -> Self {
         Self { gate }
     }
 }
 
 /// Answers a request for the node's status.
-pub(super) async fn status(service: &dyn NodeService, request: v1::StatusRequest) -> Result<v1::NodeStatus> {
+pub(crate) async fn status(service: &dyn NodeService, request: v1::StatusRequest) -> Result<v1::NodeStatus> {
     service.check_caller().await?;
     let confirmed = if request.confirmed { Some(service.confirmed_status().await?) } else { None };
     let mut report = service.report();
@@ -30,14 +30,14 @@ pub(super) async fn status(service: &dyn NodeService, request: v1::StatusRequest
 }
 
 /// Carries out an operator's request.
-pub(super) async fn operate(service: &dyn NodeService, request: v1::Operation) -> Result<v1::Operated> {
+pub(crate) async fn operate(service: &dyn NodeService, request: v1::Operation) -> Result<v1::Operated> {
     let (operation, forwarded) = operation_from_wire(request)?;
     let Operated { index, .. } = service.operate(operation, forwarded).await?;
     Ok(v1::Operated { index })
 }
 
 /// Answers what the node finds out about its machine and its way to the others.
-pub(super) async fn inspect(service: &dyn NodeService, request: v1::InspectRequest) -> Result<v1::Inspection> {
+pub(crate) async fn inspect(service: &dyn NodeService, request: v1::InspectRequest) -> Result<v1::Inspection> {
     service.inspect(request.only_clocks).await.map(inspection_to_wire)
 }
 

@@ -15,12 +15,12 @@ use crate::api::ServerLimits;
 use crate::sync::lock;
 
 /// What a call takes besides its bytes: a task, and the buffers of the gRPC library.
-pub(super) const CALL_BYTES: usize = 8 << 10;
+pub(crate) const CALL_BYTES: usize = 8 << 10;
 /// Between two looks for requests that take too long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The requests of all clients that have arrived in part.
-pub(super) struct Partials {
+pub(crate) struct Partials {
     bytes_max: usize,
     timeout: Duration,
     state: Mutex<State>,
@@ -44,7 +44,7 @@ struct Partial {
 
 /// Why the rest of a request is not waited for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(crate) enum Refused {
     /// It took longer than the timeout.
     Slow,
     /// It was the oldest when all together held too many bytes.
@@ -52,12 +52,12 @@ pub(super) enum Refused {
 }
 
 impl Partials {
-    pub(super) fn new(limits: &ServerLimits) -> Self {
+    pub(crate) fn new(limits: &ServerLimits) -> Self {
         Self { bytes_max: limits.partial_bytes, timeout: limits.receive_timeout, state: Mutex::default() }
     }
 
     /// Begins to count a request; returns its number.
-    pub(super) fn begin(&self) -> u64 {
+    pub(crate) fn begin(&self) -> u64 {
         let mut state = lock(&self.state);
         let number = state.next;
         state.next += 1;
@@ -68,7 +68,7 @@ impl Partials {
     }
 
     /// More bytes of a request have arrived.
-    pub(super) fn add(&self, number: u64, bytes: usize) {
+    pub(crate) fn add(&self, number: u64, bytes: usize) {
         let mut state = lock(&self.state);
         let Some(request) = state.requests.get_mut(&number).filter(|request| request.refused.is_none()) else { return };
         request.bytes += bytes;
@@ -86,7 +86,7 @@ impl Partials {
     }
 
     /// Whether the request is refused; otherwise its task is woken when it is.
-    pub(super) fn poll_refused(&self, number: u64, context: &Context<'_>) -> Poll<Refused> {
+    pub(crate) fn poll_refused(&self, number: u64, context: &Context<'_>) -> Poll<Refused> {
         let mut state = lock(&self.state);
         let Some(request) = state.requests.get_mut(&number) else { return Poll::Pending };
         match request.refused {
@@ -99,7 +99,7 @@ impl Partials {
     }
 
     /// The request has arrived, or its call has ended.
-    pub(super) fn end(&self, number: u64) {
+    pub(crate) fn end(&self, number: u64) {
         let mut state = lock(&self.state);
         if let Some(request) = state.requests.remove(&number) {
             state.bytes -= request.bytes;
@@ -107,7 +107,7 @@ impl Partials {
     }
 
     /// Refuses requests that take too long; never returns.
-    pub(super) async fn refuse_slow_ones(&self) -> Infallible {
+    pub(crate) async fn refuse_slow_ones(&self) -> Infallible {
         let mut ticks = interval(SWEEP_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

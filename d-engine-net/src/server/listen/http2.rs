@@ -24,8 +24,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::authority::ClientStream;
-use super::http::is_grpc;
 use crate::api::{NodeService, ServerLimits};
+use crate::server::http::is_grpc;
 use crate::sync::{Phase, Stop, lock};
 use crate::wire::WINDOW_LEN;
 
@@ -36,16 +36,16 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const SHARED_MAX: usize = 128;
 
 /// A connection that is not served yet.
-pub(super) struct Http2 {
+pub(crate) struct Http2 {
     /// For the settings in which ports differ.
-    pub(super) builder: Builder<Executor>,
+    pub(crate) builder: Builder<Executor>,
     executor: Executor,
     /// False if reads may wait for a disk, which they must do side by side.
     may_share: bool,
 }
 
 impl Http2 {
-    pub(super) fn new(node: &dyn NodeService, allowed: &ServerLimits) -> Self {
+    pub(crate) fn new(node: &dyn NodeService, allowed: &ServerLimits) -> Self {
         let executor = Executor::default();
         let mut builder = Builder::new(executor.clone());
         builder
@@ -62,7 +62,7 @@ impl Http2 {
 
     /// Serves until the client goes, or the server stops and the open calls have ended. A call whose path is not `is_short` gets a
     /// task of its own: it may stream or compute for long, while the connection must answer pings.
-    pub(super) async fn serve<F, B>(
+    pub(crate) async fn serve<F, B>(
         self,
         stream: ClientStream,
         mut stop: Stop,
@@ -103,7 +103,7 @@ impl Http2 {
 
 /// Takes each call from hyper, which hands it over directly after it has called the service.
 #[derive(Clone, Default)]
-pub(super) struct Executor(Arc<Mutex<Accepted>>);
+pub(crate) struct Executor(Arc<Mutex<Accepted>>);
 
 #[derive(Default)]
 struct Accepted {

@@ -26,14 +26,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections of all clients, and what they leave unread.
 #[derive(Debug)]
-pub(super) struct Readers {
+pub(crate) struct Readers {
     bytes_max: usize,
     bytes: AtomicUsize,
     connected: Mutex<HashMap<SocketAddr, Weak<Reader>>>,
     /// When slow connections were looked for last.
     looked: Mutex<Option<Instant>>,
     closings: OnceAMinute,
-    pub(super) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 /// One client's connection.
@@ -77,7 +77,7 @@ impl Answers {
 }
 
 impl Readers {
-    pub(super) fn new(bytes_max: usize, traffic: Arc<Traffic>) -> Arc<Self> {
+    pub(crate) fn new(bytes_max: usize, traffic: Arc<Traffic>) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
             bytes: AtomicUsize::new(0),
@@ -88,7 +88,7 @@ impl Readers {
         })
     }
 
-    pub(super) fn connect(self: &Arc<Self>, from: SocketAddr) -> Arc<Reader> {
+    pub(crate) fn connect(self: &Arc<Self>, from: SocketAddr) -> Arc<Reader> {
         let (unread, connection) = (Mutex::new(Some(Answers::none_at(Instant::now()))), AtomicWaker::new());
         let reader = Arc::new(Reader { from, unread, connection, readers: Arc::clone(self) });
         self.traffic.connections.fetch_add(1, Ordering::Relaxed);
@@ -97,7 +97,7 @@ impl Readers {
     }
 
     /// Bytes that all clients have left unread.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
@@ -133,27 +133,27 @@ impl Readers {
 }
 
 impl Reader {
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.from
     }
 
-    pub(super) fn traffic(&self) -> &Traffic {
+    pub(crate) fn traffic(&self) -> &Traffic {
         &self.readers.traffic
     }
 
     /// Whether the connection must end. Its answers count no longer.
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         lock(&self.unread).is_none()
     }
 
     /// An error once the connection must end; otherwise the task is woken when it must.
-    pub(super) fn check(&self, context: &Context<'_>) -> io::Result<()> {
+    pub(crate) fn check(&self, context: &Context<'_>) -> io::Result<()> {
         self.connection.register(context.waker());
         if self.is_closed() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
     /// Counts these bytes of an answer until the socket has taken them, and `more` that are kept with them.
-    pub(super) fn count(self: &Arc<Self>, data: Bytes, more: usize) -> Bytes {
+    pub(crate) fn count(self: &Arc<Self>, data: Bytes, more: usize) -> Bytes {
         let counted = data.len() + more;
         self.add(counted);
         Bytes::from_owner(Unread { data, reader: Arc::clone(self), counted })

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use crate::sync::lock;
 
 /// So many places, in total and for each holder.
-pub(super) struct Quota<K> {
+pub(crate) struct Quota<K> {
     total_max: usize,
     each_max: usize,
     taken: Mutex<Taken<K>>,
@@ -20,24 +20,24 @@ struct Taken<K> {
 
 /// Which limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Full {
+pub(crate) enum Full {
     Total,
     Each,
 }
 
 /// One place, until it is dropped.
-pub(super) struct Place<K: Eq + Hash> {
+pub(crate) struct Place<K: Eq + Hash> {
     quota: Arc<Quota<K>>,
     holder: K,
 }
 
 impl<K: Copy + Eq + Hash> Quota<K> {
-    pub(super) fn new(total_max: usize, each_max: usize) -> Arc<Self> {
+    pub(crate) fn new(total_max: usize, each_max: usize) -> Arc<Self> {
         let taken = Mutex::new(Taken { total: 0, by_holder: HashMap::new() });
         Arc::new(Self { total_max, each_max, taken })
     }
 
-    pub(super) fn enter(self: &Arc<Self>, holder: K) -> Result<Place<K>, Full> {
+    pub(crate) fn enter(self: &Arc<Self>, holder: K) -> Result<Place<K>, Full> {
         let mut taken = lock(&self.taken);
         if taken.total >= self.total_max {
             return Err(Full::Total);

@@ -12,12 +12,12 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_reflection::server::Builder;
 
-use super::limited::{Incoming, Lasting, Limits};
+use crate::server::limits::limited::{Incoming, Lasting, Limits};
 use crate::sync::{Phase, Stop};
 use crate::wire::DESCRIPTORS;
 
 /// Adds both versions of the service: many tools know only the older one.
-pub(super) fn add_reflection(routes: Routes, limits: &Arc<Limits>, stop: &Stop) -> Routes {
+pub(crate) fn add_reflection(routes: Routes, limits: &Arc<Limits>, stop: &Stop) -> Routes {
     const GENERATED: &str = "the generated descriptors are valid";
     let described = || Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let new = UntilStop { service: described().build_v1().expect(GENERATED), stop: stop.clone() };

@@ -8,9 +8,9 @@ use d_engine_core::command::EncodedPut;
 use prost::Message as _;
 use tonic::Code;
 
-use super::super::cluster;
-use super::super::response_size::{PIPELINED_LEN_MAX, check_applied, check_write};
 use crate::api::{ClientError, NodeService, Reason, Reply, Result, Trace};
+use crate::server::grpc::cluster;
+use crate::server::response_size::{PIPELINED_LEN_MAX, check_applied, check_write};
 use crate::traffic::Method;
 use crate::wire::convert::{code_of, error_to_detail, mode_from_wire, reply_to_wire};
 use crate::wire::v1::request::Op;

@@ -10,10 +10,10 @@ use futures_util::{Stream, stream};
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use super::identity::address_of;
-use super::limited::{Lasting, Limited, Limits};
-use super::quota::Place;
 use crate::api::NodeService;
+use crate::server::identity::address_of;
+use crate::server::limits::limited::{Lasting, Limited, Limits};
+use crate::server::limits::quota::Place;
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::error_to_status;
 use crate::wire::health::health_check_response::ServingStatus;
@@ -38,23 +38,23 @@ const SERVICES: [&str; 8] = [
 ];
 
 /// The service behind the limits.
-pub(super) type Health = Limited<HealthServer<HealthService>>;
+pub(crate) type Health = Limited<HealthServer<HealthService>>;
 
 /// Says whether the node's services can serve.
-pub(super) struct HealthService {
+pub(crate) struct HealthService {
     node: Arc<dyn NodeService>,
     limits: Arc<Limits>,
     stop: Stop,
 }
 
 /// The service, for every server of the node.
-pub(super) fn health(node: &Arc<dyn NodeService>, limits: &Arc<Limits>, stop: &Stop) -> Health {
+pub(crate) fn health(node: &Arc<dyn NodeService>, limits: &Arc<Limits>, stop: &Stop) -> Health {
     let service = HealthService { node: Arc::clone(node), limits: Arc::clone(limits), stop: stop.clone() };
     limits.guard(Lasting::Neither, HealthServer::new(service))
 }
 
 /// Whether a call is for this service.
-pub(super) fn is_for_health(path: &str) -> bool {
+pub(crate) fn is_for_health(path: &str) -> bool {
     path.split('/').nth(1) == Some(health_server::SERVICE_NAME)
 }
 

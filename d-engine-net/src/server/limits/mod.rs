@@ -1,0 +1,7 @@
+//! Limits on what clients may send and hold.
+
+pub(super) mod limited;
+pub(super) mod partial;
+pub(super) mod quota;
+pub(super) mod rate;
+pub(super) mod unread;
