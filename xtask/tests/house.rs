@@ -13,7 +13,7 @@ use toml::{Table, Value};
 mod folders;
 
 /// Crates that may depend on anything.
-const FREE: &[&str] = &["docs/", "examples/", "benches/", "chaos", "fuzz/", "released", "xtask", "xtask/"];
+const FREE: &[&str] = &["examples/", "benches/", "fuzz/", "tests/", "xtask", "xtask/"];
 
 /// Members that take nothing from the workspace, so that a copy of them works elsewhere.
 const STANDS_ALONE: &[&str] = &["examples/custom-storage-engine"];

@@ -18,7 +18,7 @@ struct Block {
 
 fn main() -> Result<(), Error> {
     let mut tests = String::new();
-    let mut names: Vec<_> = fs::read_dir("..")?.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
+    let mut names: Vec<_> = fs::read_dir("../../docs")?.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
     names.sort();
     for path in names.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
         writeln!(std::io::stdout(), "cargo::rerun-if-changed={}", path.display())?;

@@ -53,7 +53,7 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn today(dir: &str) -> Lines {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(dir);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap().join(dir);
     let mut found = Lines::new();
     protox::compile(files_below(&dir), [&dir]).unwrap().file.iter().for_each(|file| lines(file, &mut found));
     found

@@ -46,7 +46,7 @@ fn of_enum(prefix: &str, values: &EnumDescriptorProto, found: &mut BTreeSet<Stri
 
 #[test]
 fn every_released_message_field_value_and_method_is_there() {
-    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("proto");
+    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap().join("proto");
     let entries = std::fs::read_dir(proto.join("d_engine/v1")).unwrap();
     let files: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     let mut today = BTreeSet::new();

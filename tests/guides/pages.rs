@@ -44,7 +44,7 @@ fn value(cell: &str) -> String {
 fn the_defaults_on_the_page_about_tuning_are_those_of_the_code() {
     let config = toml::Table::try_from(d_engine::NodeConfig::default()).unwrap();
     let mut checked = 0;
-    for line in include_str!("../tuning.md").lines() {
+    for line in include_str!("../../docs/tuning.md").lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let ["", key, default, ..] = cells[..] else { continue };
         let Some((section, name)) = key.trim_matches('`').split_once('.') else { continue };

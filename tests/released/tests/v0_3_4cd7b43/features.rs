@@ -8,7 +8,7 @@ const RELEASED: &str = include_str!("features.txt");
 
 #[test]
 fn every_feature_is_still_there() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap();
     let mut today = Lines::new();
     for package in RELEASED.lines().filter_map(|line| line.split(' ').next()) {
         let manifest: toml::Table =
