@@ -6,17 +6,17 @@
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use d_engine_core::command::{KvWatch, SessionHeader};
+use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClientError, KeyValue, KvCalls, ReadMode, Reason, Result, WatchStream, another_outcome, half_way_to};
-use d_engine_core::sync::lock;
 
 /// Pause between two attempts of one write.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -102,13 +102,13 @@ impl SessionCalls {
     /// Ends the session, if one is open.
     #[doc(hidden)]
     pub async fn close(&self) -> Result<()> {
-        let Some(open) = self.current.write().unwrap_or_else(PoisonError::into_inner).take() else { return Ok(()) };
+        let Some(open) = write_lock(&self.current).take() else { return Ok(()) };
         let command = KvCommand::SessionClose { session: open.id };
         self.repeat(&command.into(), Instant::now() + self.timeout()).await.map(|_| ())
     }
 
     fn current(&self) -> Option<Arc<Open>> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        read_lock(&self.current).clone()
     }
 
     /// The open session, or a new one; `None`: the state machine has no sessions.
@@ -132,7 +132,7 @@ impl SessionCalls {
         match self.repeat(&KvCommand::SessionOpen.into(), deadline).await {
             Ok((_, KvOutcome::SessionOpened { session, window, .. })) => {
                 let open = Arc::new(Open { id: session, numbers: Numbers::new(window) });
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&open));
+                *write_lock(&self.current) = Some(Arc::clone(&open));
                 Ok(Some(open))
             }
             Ok((_, other)) => {
@@ -151,7 +151,7 @@ impl SessionCalls {
     }
 
     fn forget(&self, expired: &Arc<Open>) {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = write_lock(&self.current);
         if current.as_ref().is_some_and(|open| Arc::ptr_eq(open, expired)) {
             *current = None;
         }

@@ -8,11 +8,12 @@ use std::future::poll_fn;
 use std::io::{self, BufWriter, Seek};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::task::Poll;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_types::sync::{read_lock, write_lock};
 
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
@@ -118,13 +119,12 @@ impl<S: InMemoryState> InMemory<S> {
         Self { replica: RwLock::new(replica), initial: saved }
     }
 
-    // A poisoned lock is used on: what may panic while the replica changes is caught.
     fn replica(&self) -> RwLockReadGuard<'_, Replica<S>> {
-        self.replica.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.replica)
     }
 
     fn replica_mut(&self) -> RwLockWriteGuard<'_, Replica<S>> {
-        self.replica.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.replica)
     }
 
     fn saved(&self) -> Result<Saved> {

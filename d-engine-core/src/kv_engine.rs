@@ -10,10 +10,11 @@
 //! do not count any more are removed afterwards, or when the store is opened.
 
 use std::ops::{Bound, RangeInclusive};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_types::sync::{lock, read_lock, write_lock};
 use d_engine_types::{seal, unseal};
 
 use crate::{
@@ -123,7 +124,7 @@ pub struct KvLog<S: KvStore> {
 
 impl<S: KvStore> KvLog<S> {
     fn writer(&self) -> Result<MutexGuard<'_, Option<String>>> {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = lock(&self.writer);
         match &*writer {
             None => Ok(writer),
             Some(why) => Err(Error::Poisoned { why: why.clone() }),
@@ -131,11 +132,11 @@ impl<S: KvStore> KvLog<S> {
     }
 
     fn ends(&self) -> RwLockReadGuard<'_, Ends> {
-        self.ends.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.ends)
     }
 
     fn set_ends(&self, new: Ends) {
-        *self.ends.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *write_lock(&self.ends) = new;
     }
 
     /// Replaces a record durably, or leaves the old one.
@@ -181,7 +182,7 @@ impl<S: KvStore> KvLog<S> {
     /// The end of the log from `from` on becomes `entries`; the next index, if none is given.
     fn replace_end(&self, from: Option<u64>, entries: &[Entry]) -> Result<()> {
         let mut writer = self.writer()?;
-        let mut ends = self.ends.write().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = write_lock(&self.ends);
         let next = ends.last + 1;
         let from = from.map_or(next, |from| from.min(next));
         ends.expect_kept(from)?;

@@ -13,10 +13,11 @@
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter, Steady, SyncData};
+use d_engine_core::sync::lock;
 use d_engine_core::{
     Direction, Error, KeyRange, KvStore, KvView, Result, SHORT_VALUE_MAX, Severity, WriteBatch, compact_pair,
 };
@@ -102,9 +103,8 @@ impl FileKvStore {
         })
     }
 
-    // A poisoned lock is used on: every field is set after the step that it describes.
     fn checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
-        self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.checkpoint)
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_core::{Error, HardState, MetaStore, Result, Severity};
 
-use crate::log::files::lock;
 use crate::slot_file::SlotFile;
 use crate::vfs::{Vfs, VfsLock};
+use d_engine_core::sync::lock;
 
 const TAG: [u8; 4] = *b"hard";
 

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::command::{AccessControl, EncodedPut, KvWatch, check_key};
 use d_engine_core::snapshot::SnapshotCompression;
+use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{
     ApplyResult, Direction, Entry, Error, KeyRange, KeyValueCounts, KvAnswer, KvCommand, KvQuery, KvRequest, KvStore,
     KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
@@ -134,7 +135,7 @@ impl KvStateMachine {
 
     /// Applies the chunk and returns one encoded outcome per entry, empty for an entry that had been applied before.
     fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<Bytes>> {
-        let mut live = self.applying.write().unwrap_or_else(PoisonError::into_inner);
+        let mut live = write_lock(&self.applying);
         if live.stale {
             live.tables = Tables::load(&Present(&*self.store))?;
             live.tables.access.show(&self.access);
@@ -198,7 +199,7 @@ impl KvStateMachine {
     /// Stores the history of watches with the state to which it leads. Without it watchers may learn after the next start
     /// that changes are gone, which is no reason to fail.
     fn save_history(&self) {
-        let mut live = self.applying.write().unwrap_or_else(PoisonError::into_inner);
+        let mut live = write_lock(&self.applying);
         if live.stale || !live.saved_history.is_empty() {
             return;
         }
@@ -218,7 +219,7 @@ impl KvStateMachine {
         if self.store.with_view(f)? {
             return Ok(());
         }
-        let _no_writer = self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        let _no_writer = read_lock(&self.applying);
         f(&Present(&*self.store))
     }
 
@@ -245,7 +246,7 @@ impl KvStateMachine {
     /// The most frequent question. It takes no view: as long as there is one, a store in memory copies what a writer changes.
     fn get_record(&self, key: &Bytes) -> Result<(KvAnswer, LogId)> {
         check_key(key).map_err(|reject| Error::invalid(reject.to_string()))?;
-        let no_writer = || self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        let no_writer = || read_lock(&self.applying);
         let _no_writer = (!self.has_views).then(no_writer);
         if let Some((record, book)) = self.book.read_with(|| with_store_key(key, |key| self.store.get(key)))? {
             return answer_get(key, record, &book);
@@ -259,7 +260,7 @@ impl KvStateMachine {
     }
 
     fn clock(&self) -> MutexGuard<'_, Clock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.clock)
     }
 }
 
@@ -361,7 +362,7 @@ impl StateMachine for KvStateMachine {
 
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         let verified = snapshot::Verified::open(metadata, &path)?;
-        let mut live = self.applying.write().unwrap_or_else(PoisonError::into_inner);
+        let mut live = write_lock(&self.applying);
         // Before its keys can be read.
         live.stale = true;
         verified.access.show(&self.access);
@@ -381,14 +382,14 @@ impl StateMachine for KvStateMachine {
     }
 
     async fn reset(&self) -> Result<(), Error> {
-        let mut live = self.applying.write().unwrap_or_else(PoisonError::into_inner);
+        let mut live = write_lock(&self.applying);
         let emptied = || self.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
         let book = self.book.change(emptied)?;
         self.replaced(&mut live, book)
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
-        let live = self.applying.read().unwrap_or_else(PoisonError::into_inner);
+        let live = read_lock(&self.applying);
         let mut clock = self.clock();
         match (leads, clock.leases.leads()) {
             // Tables that are not the store's would give a lease a wrong time; the next chunk loads them.

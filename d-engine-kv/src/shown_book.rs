@@ -5,8 +5,9 @@
 //! after, has read what belongs together.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{LogId, Result};
 
 use crate::layout::Bookkeeping;
@@ -74,9 +75,8 @@ impl ShownBook {
         Bookkeeping { last_applied, revision: number(&self.revision), keys: number(&self.keys) }
     }
 
-    // A poisoned lock is used on: what it guards is replaced whole, after the store's write has returned.
     fn lock(&self) -> MutexGuard<'_, Bookkeeping> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.now)
     }
 }
 

@@ -13,12 +13,13 @@ mod thread;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::task::Wake;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, KvStore, LogId, Result, WatchSink};
 
 use crate::layout::{Bookkeeping, with_store_key};
@@ -117,14 +118,14 @@ impl Watches {
 
     /// The history to be kept with a snapshot of the present state; `None` where nobody has watched.
     pub(crate) fn for_snapshot(&self) -> Option<History> {
-        let is_watched = self.thread.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        let is_watched = lock(&self.thread).is_some();
         is_watched.then(|| self.shared.lock().history.clone())
     }
 
     /// The state is that of a snapshot with this history. While somebody watches, nothing happens: the numbers of the
     /// present history are theirs.
     pub(crate) fn restore(&self, records: &[Bytes], book: &Bookkeeping) {
-        if self.thread.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
+        if lock(&self.thread).is_some() {
             return;
         }
         self.shared.change(|state| {
@@ -195,7 +196,7 @@ impl Watches {
     }
 
     fn start(&self) -> Result<()> {
-        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut thread = lock(&self.thread);
         if thread.is_none() {
             {
                 let mut state = self.shared.lock();
@@ -216,7 +217,7 @@ impl Watches {
 
     /// Ends every watch, and the thread.
     pub(crate) fn stop(&self) {
-        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut thread = lock(&self.thread);
         let Some(running) = thread.take() else { return };
         self.shared.change(|state| state.stop = true);
         // It panics only if a sink does; then there is nobody left to tell.
@@ -255,9 +256,8 @@ impl Shared {
         Some(kept.compacted + 1)
     }
 
-    // A poisoned lock is used on: each change of what it guards is whole.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Changes the state and wakes the thread if it waits.

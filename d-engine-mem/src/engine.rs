@@ -1,7 +1,8 @@
 //! The storage engine of the in-memory backend: a log and a hard state that live as long as their handles.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, HardState, MetaStore, Result, StorageEngine};
 
 use crate::MemLogStore;
@@ -49,9 +50,8 @@ pub struct MemMetaStore {
 }
 
 impl MemMetaStore {
-    // A poisoned lock is used on: the value under it is replaced whole.
     fn state(&self) -> MutexGuard<'_, Option<HardState>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use async_trait::async_trait;
+use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, Result};
 
 /// A Raft log in memory. Every call is whole the moment it returns; `flush` has nothing to do.
@@ -21,13 +22,12 @@ struct Log {
 }
 
 impl MemLogStore {
-    // A poisoned lock is used on: every writer checks first and then changes the log in steps that do not panic.
     fn read(&self) -> RwLockReadGuard<'_, Log> {
-        self.log.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.log)
     }
 
     fn lock(&self) -> RwLockWriteGuard<'_, Log> {
-        self.log.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.log)
     }
 }
 

@@ -6,9 +6,10 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
+use d_engine_core::sync::write_lock;
 use d_engine_core::{Error, Result};
 
 use crate::OrderedMap;
@@ -102,7 +103,7 @@ impl SharedMap {
     pub fn replace(&self, new: OrderedMap, then: impl FnOnce()) -> Option<OrderedMap> {
         let mut handles = Vec::with_capacity(self.handles.len());
         for handle in &self.handles {
-            handles.push(handle.0.write().unwrap_or_else(PoisonError::into_inner));
+            handles.push(write_lock(&handle.0));
             handle.0.clear_poison();
         }
         let old = handles.iter_mut().filter_map(|handle| handle.take()).last();

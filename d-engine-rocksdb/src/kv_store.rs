@@ -8,9 +8,10 @@ use std::fs;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use bytes::Bytes;
+use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch, WriteOp, checksum};
 use rocksdb::{Cache, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteOptions};
 
@@ -92,9 +93,8 @@ impl RocksKvStore {
         })
     }
 
-    // A poisoned lock is used on: what is under it is replaced whole.
     fn current(&self) -> Arc<Generation> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&read_lock(&self.current))
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
@@ -151,13 +151,13 @@ impl KvStore for RocksKvStore {
         }
         // After an error it is not known which of the two counts after a crash.
         self.directory.sync().map_err(|error| self.failures.poison(error))?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        *write_lock(&self.current) = Arc::new(next);
         old.retire();
         Ok(())
     }
 
     fn flush(&self) -> Result<(), Error> {
-        let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _flushing = lock(&self.flushing);
         self.failures.check()?;
         let generation = self.current();
         let doing = "flushing the memtables";

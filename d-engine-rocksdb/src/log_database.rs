@@ -4,8 +4,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, WriteBatch};
 
@@ -136,7 +137,7 @@ impl LogDatabase {
     }
 
     fn sync(&self) -> Result<()> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = lock(&self.syncing);
         self.failures.check()?;
         let written = self.db.latest_sequence_number();
         self.failures.written("syncing the write-ahead log", self.db.flush_wal(true))?;

@@ -9,10 +9,11 @@
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, Reader, Result, checksum};
 use rocksdb::{DBRawIterator, Snapshot, WriteBatch};
 
@@ -103,18 +104,17 @@ impl RocksLogStore {
         Ok(Self { state: RwLock::new(state), removing: RwLock::new(()), moves: AtomicU64::new(0), database })
     }
 
-    // A poisoned lock is used on: the state under it is replaced whole.
     fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.state)
     }
 
     fn set_state(&self, next: State) {
-        *self.state.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *write_lock(&self.state) = next;
     }
 
     /// Never waits for a read, nor for a write that adds entries.
     fn view(&self) -> View<'_> {
-        let _removing = self.removing.read().unwrap_or_else(PoisonError::into_inner);
+        let _removing = read_lock(&self.removing);
         // The state first: the snapshot may have more, but not less.
         let state = *self.state();
         View { state, entries: self.database.db().snapshot() }
@@ -122,7 +122,7 @@ impl RocksLogStore {
 
     /// Applies one batch, after which the log is as `next` says.
     fn apply(&self, writer: &mut Writer<'_>, doing: &str, batch: WriteBatch, next: State) -> Result<()> {
-        let _removing = self.removing.write().unwrap_or_else(PoisonError::into_inner);
+        let _removing = write_lock(&self.removing);
         writer.write(doing, batch)?;
         self.set_state(next);
         Ok(())

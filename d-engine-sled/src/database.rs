@@ -9,9 +9,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
 
@@ -69,7 +70,7 @@ impl Database {
     pub(crate) fn open(dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
-        let lock = lock(dir)?;
+        let lock = lock_directory(dir)?;
         let is_new = !is_used(dir, content)?;
         if is_new {
             begin_to_make(dir)?;
@@ -145,7 +146,7 @@ impl Database {
 
     /// Makes every write that has returned durable; one sync for all who wait.
     pub(crate) fn flush(&self) -> Result<()> {
-        let mut synced = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = lock(&self.syncing);
         self.check()?;
         let db = self.db()?;
         let doing = "syncing the store";
@@ -258,7 +259,7 @@ fn make_private(dir: &Path) {
     }
 }
 
-fn lock(dir: &Path) -> Result<File> {
+fn lock_directory(dir: &Path) -> Result<File> {
     let doing = |error| Error::io(format!("locking {}", dir.display()), error);
     let file = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(doing)?;
     match file.try_lock() {

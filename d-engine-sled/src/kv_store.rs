@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 use sled::{Batch, IVec, Tree};
 
@@ -77,13 +78,12 @@ impl SledKvStore {
         Ok(Self { current, meta, writer: Mutex::new(()), database })
     }
 
-    // A poisoned lock is used on: what is under it is replaced whole.
     fn current(&self) -> RwLockReadGuard<'_, Generation> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.current)
     }
 
     fn current_mut(&self) -> RwLockWriteGuard<'_, Generation> {
-        self.current.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.current)
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {

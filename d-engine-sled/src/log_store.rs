@@ -11,10 +11,11 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, Reader, Result, checksum};
 use sled::{Batch, IVec, Tree};
 
@@ -117,13 +118,12 @@ impl SledLogStore {
         Ok(writer)
     }
 
-    // A poisoned lock is used on: the state under it is replaced whole.
     fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.state)
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.state)
     }
 
     /// Applies one batch, after which the log is as `next` says.

@@ -1,9 +1,10 @@
 //! Opens a store again that was just closed, though a process that is being started may hold its lock for a moment.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use d_engine_core::Error;
+use d_engine_core::sync::lock;
 
 /// Processes that are being started, and when the last one was.
 struct Starts {
@@ -18,9 +19,8 @@ static STARTS: Mutex<Starts> = Mutex::new(Starts { under_way: 0, last: None });
 const SETTLING: Duration = Duration::from_secs(1);
 
 impl Starts {
-    // A poisoned lock is used on: two plain values are under it.
     fn lock() -> MutexGuard<'static, Self> {
-        STARTS.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&STARTS)
     }
 
     fn may_hold_locks() -> bool {

@@ -113,7 +113,6 @@ impl Cluster {
         Self::builder(size).start().await
     }
 
-    // A poisoned lock is used on: nothing that can panic runs under it.
     fn seats(&self) -> MutexGuard<'_, BTreeMap<NodeId, Seat>> {
         lock(&self.seats)
     }

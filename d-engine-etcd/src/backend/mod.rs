@@ -7,10 +7,11 @@ mod keep_alive;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use d_engine::{ClientError, KvAnswer, KvCommand, KvQuery, Leadership, Node, ReadMode};
+use d_engine_core::sync::lock;
 use d_engine_net::{NodeService, outcome_of};
 use futures_util::stream::BoxStream;
 use tokio::sync::{Semaphore, watch};
@@ -211,7 +212,7 @@ impl Backend {
     /// Runs work of bounded time that must not end with its call.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = lock(&self.tasks);
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(work, &runtime);
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use d_engine_core::sync::lock;
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
@@ -103,6 +104,6 @@ impl<'a> Connection<'a> {
     }
 
     fn login(&self) -> MutexGuard<'_, Arc<Login>> {
-        self.login.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.login)
     }
 }

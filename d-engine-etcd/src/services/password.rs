@@ -1,10 +1,11 @@
 //! Derives a user's token from a password. Replicas keep the salt and the token's hash, never password or token.
 
 use std::num::NonZeroU32;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::command::{AccessSecret, MAX_USERS};
+use d_engine_core::sync::lock;
 use ring::pbkdf2;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
@@ -44,7 +45,7 @@ pub(super) async fn log_in(backend: &Backend, user: &str, password: String) -> R
     if !is_valid(&token) {
         return Err(errors::LOGIN_FAILED.into());
     }
-    let mut logins = backend.logins.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logins = lock(&backend.logins);
     if logins.len() >= MAX_USERS {
         logins.clear();
     }
@@ -67,7 +68,7 @@ async fn derive(backend: &Backend, user: &str, password: String, salt: [u8; 32],
     let (logins, user) = (Arc::clone(&backend.logins), user.to_owned());
     let token = move || {
         // Looked up in turn with the wrong guesses: a quicker answer would let a guesser skip their cost.
-        if let Some(token) = logins.lock().unwrap_or_else(PoisonError::into_inner).get(&login_of(salt, &password)) {
+        if let Some(token) = lock(&logins).get(&login_of(salt, &password)) {
             return token.clone();
         }
         let mut key = [0; 32];

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
+use d_engine_core::sync::lock;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
@@ -98,7 +99,7 @@ impl Reader {
     /// # Errors
     /// The file cannot be read, or has changed since it was opened.
     pub fn read(&self, entry: &KeyEntry) -> Result<KeyValue, ReadError> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = lock(&self.file);
         decode(read_at(&file, entry.offset, entry.len)?.into(), entry.offset)
     }
 }

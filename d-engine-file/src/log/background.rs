@@ -8,15 +8,16 @@
 //! The log store owns and joins it. It never writes to a file that has the name of a segment.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use d_engine_core::sync::{lock, unpoisoned};
 use d_engine_core::{Error, Result};
 
 use crate::format::segment::Position;
 use crate::log::cache::Cached;
-use crate::log::files::{LogFiles, lock};
+use crate::log::files::LogFiles;
 use crate::log::index::Segment;
 use crate::log::wal::{Prepared, STEP, WalDir};
 use crate::vfs::VfsFile;
@@ -135,7 +136,7 @@ impl Background {
             state.wanted = Some(enough(state.wanted.unwrap_or(0)));
             state.urgent = true;
             self.requests.changed.notify_all();
-            state = self.requests.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.requests.changed.wait(state));
         }
     }
 
@@ -268,8 +269,7 @@ fn run(files: &LogFiles, requests: &Requests) {
             _ if state.unsaved => {
                 let mut rested = false;
                 if !state.save_now {
-                    let (guard, waited) =
-                        requests.changed.wait_timeout(state, REST).unwrap_or_else(PoisonError::into_inner);
+                    let (guard, waited) = unpoisoned(requests.changed.wait_timeout(state, REST));
                     state = guard;
                     rested = waited.timed_out();
                 }
@@ -287,7 +287,7 @@ fn run(files: &LogFiles, requests: &Requests) {
                 }
                 seen = synced;
             }
-            _ => state = requests.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+            _ => state = unpoisoned(requests.changed.wait(state)),
         }
     }
     for prepared in partial.iter().chain(state.ready.iter().flatten()) {

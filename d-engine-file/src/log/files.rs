@@ -1,8 +1,9 @@
 //! The part of the log that its callers and its background thread use: the state file, the synced position, the first failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result, Severity};
 
 use crate::format::segment::Position;
@@ -10,11 +11,6 @@ use crate::log::state::LogState;
 use crate::log::wal::WalDir;
 use crate::slot_file::SlotFile;
 use crate::vfs::VfsFile;
-
-/// Locks a mutex under which a panic leaves nothing half done.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[derive(Debug)]
 pub(crate) struct LogFiles {

@@ -18,9 +18,10 @@ pub(crate) mod wal;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use async_trait::async_trait;
+use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, LogSummary, Result, Severity};
 
 use crate::format::batch::{self, Change, Place};
@@ -102,11 +103,11 @@ impl FileLogStore {
     }
 
     fn index(&self) -> RwLockReadGuard<'_, LogIndex> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.index)
     }
 
     fn index_mut(&self) -> RwLockWriteGuard<'_, LogIndex> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.index)
     }
 
     /// Changes the index. Entries that the cache drops by it are freed on the background thread, not under the lock.
@@ -183,7 +184,7 @@ impl FileLogStore {
     /// found here, and by the read that meets it.
     pub fn verify(&self) -> Result<LogCheck> {
         let (last, segments) = {
-            let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let writer = lock(&self.writer);
             (writer.active.position(), self.index().segments().map(SegmentFile::of).collect::<Vec<_>>())
         };
         verify::verify(&self.files.wal, self.files.uuid(), &segments, last)

@@ -1,13 +1,14 @@
 //! The thread that hands changes out to watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
 use d_engine_core::WatchSink;
 use d_engine_core::command::{KeySpan, KvChange, KvWatch, WatchEnd, WatchMessage};
+use d_engine_core::sync::unpoisoned;
 use hashbrown::HashMap;
 
 use super::history::Wanted;
@@ -113,7 +114,7 @@ impl Thread<'_> {
                 && state.history.end() == self.number
             {
                 state.waits = true;
-                state = self.shared.news.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state = unpoisoned(self.shared.news.wait(state));
             }
             if state.stop {
                 // Watchers that have just arrived learn it, too.

@@ -14,12 +14,13 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::command::KvWatch;
+use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{KvAnswer, KvOutcome, KvQuery, KvRequest, LogId};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -526,7 +527,7 @@ impl ClientInner {
 
     fn prefer(&self, connection: &Connection) {
         if !read_lock(&self.preferred).is(connection) {
-            *self.preferred.write().unwrap_or_else(PoisonError::into_inner) = connection.clone();
+            *write_lock(&self.preferred) = connection.clone();
         }
     }
 
@@ -605,9 +606,4 @@ fn call_error(call: &str, address: &str, status: &Status) -> ClientError {
         )),
         None => ClientError::unavailable(format!("{call} {address}: {}", stream_end(status))),
     }
-}
-
-/// Locks for reading, also after a panic under the lock: its value is replaced as a whole.
-fn read_lock<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
 }

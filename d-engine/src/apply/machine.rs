@@ -5,10 +5,11 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use d_engine_api::ReadMode;
 use d_engine_core::StateMachine;
+use d_engine_core::sync::{read_lock, write_lock};
 
 /// A thread more than locks shares one.
 const LOCKS: usize = 16;
@@ -53,15 +54,14 @@ impl MachineHandle {
 
     /// Runs `ask` on the machine; `None`: it was released.
     pub(crate) fn ask<T>(&self, ask: impl FnOnce(&dyn StateMachine) -> T) -> Option<T> {
-        // A poisoned lock is used on: no holder changes the machine.
-        let machine = self.own().machine.read().unwrap_or_else(PoisonError::into_inner);
+        let machine = read_lock(&self.own().machine);
         machine.as_deref().map(ask)
     }
 
     /// Releases the machine. No call reaches it afterwards, though handles of the node remain.
     pub(crate) fn release(&self) {
         for Handle { machine, .. } in &self.handles {
-            machine.write().unwrap_or_else(PoisonError::into_inner).take();
+            write_lock(machine).take();
         }
     }
 }

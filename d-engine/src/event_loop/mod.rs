@@ -18,7 +18,7 @@ mod reply;
 mod submitted;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ use d_engine_raft::{Change, Event as CoreEvent, Message, NodeId};
 
 use crate::util::combiner::Combiner;
 use crate::util::spans;
-use crate::util::sync::lock;
+use crate::util::sync::{lock, unpoisoned};
 use crate::util::threads::catch;
 use batching::{Hold, Part};
 use in_flight::InFlight;
@@ -453,8 +453,8 @@ impl EventLoop {
             }
             queue.sleeps_until = Some(next_turn);
             queue = match time {
-                None => self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner),
-                Some(time) => self.wake.wait_timeout(queue, time).unwrap_or_else(PoisonError::into_inner).0,
+                None => unpoisoned(self.wake.wait(queue)),
+                Some(time) => unpoisoned(self.wake.wait_timeout(queue, time)).0,
             };
             queue.sleeps_until = None;
         }

@@ -5,7 +5,7 @@
 //! caller's runtime, and while the disk or the apply thread hangs. Slots are reused, so that waiting allocates nothing.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 use tracing::Span;
 
-use crate::util::sync::lock;
+use crate::util::sync::{lock, unpoisoned};
 
 /// With fewer calls than this it is not worth looking for those that have ended.
 const SWEEP_MIN: usize = 64;
@@ -253,7 +253,7 @@ impl<T> Replies<T> {
             && let Some(slot) = Arc::get_mut(&mut free)
         {
             (slot.deadline, slot.span) = (Some(deadline), span);
-            *slot.stage.get_mut().unwrap_or_else(PoisonError::into_inner) = Stage::Open(None);
+            *unpoisoned(slot.stage.get_mut()) = Stage::Open(None);
             return free;
         }
         Arc::new(Slot { span, ..Slot::new(Some(deadline)) })

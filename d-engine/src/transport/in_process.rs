@@ -1,7 +1,7 @@
 //! Joins nodes of one process without a network: for tests, and for looking at a cluster in a debugger.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Attempt, Transport, attempt};
 use crate::event_loop::EventLoop;
+use crate::util::sync::{read_lock, write_lock};
 use crate::util::trace;
 
 /// Routes messages between nodes in one process. Clones refer to the same router.
@@ -92,13 +93,12 @@ impl LocalRouter {
         self.write().weather = weather;
     }
 
-    // A poisoned lock is used on: nothing that can panic runs under it.
     fn read(&self) -> RwLockReadGuard<'_, Net> {
-        self.net.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.net)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Net> {
-        self.net.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.net)
     }
 
     /// The event loop of `to`, if a message from `from` gets there.

@@ -6,9 +6,10 @@ pub(crate) mod fs;
 pub(crate) mod poll_once;
 pub(crate) mod queue;
 pub(crate) mod spans;
-pub(crate) mod sync;
 #[cfg(test)]
 pub(crate) mod test_hooks;
 pub mod text;
 pub(crate) mod threads;
 pub(crate) mod trace;
+
+pub(crate) use d_engine_core::sync;

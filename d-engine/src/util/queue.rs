@@ -5,10 +5,10 @@
 //!
 //! The queue itself is unbounded; each use says what bounds its items.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-use crate::util::sync::lock;
+use crate::util::sync::{lock, unpoisoned};
 
 /// Moves everything to the end of `into`; what is not needed of two allocations stays behind.
 pub(crate) fn move_all<T>(from: &mut Vec<T>, into: &mut Vec<T>) {
@@ -161,7 +161,7 @@ impl<T> Queue<T> {
         }
         state.sleeping = Some(Sleep::Deep);
         let rested = self.wake.wait_timeout_while(state, timeout, |state| state.sleeping.is_some());
-        rested.unwrap_or_else(PoisonError::into_inner).0.sleeping = None;
+        unpoisoned(rested).0.sleeping = None;
     }
 
     /// Moves everything that waits to the end of `into`.
@@ -213,10 +213,8 @@ impl<T> Queue<T> {
             is_abandoned
         };
         let mut state = match timeout {
-            None => self.wake.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner),
-            Some(timeout) => {
-                self.wake.wait_timeout_while(state, timeout, idle).unwrap_or_else(PoisonError::into_inner).0
-            }
+            None => unpoisoned(self.wake.wait_while(state, idle)),
+            Some(timeout) => unpoisoned(self.wake.wait_timeout_while(state, timeout, idle)).0,
         };
         state.sleeping = None;
         state.is_called = false;

@@ -154,7 +154,6 @@ impl View {
         self.hello.subscribe()
     }
 
-    // A poisoned lock is used on: the value under it is replaced whole.
     fn lock(&self) -> MutexGuard<'_, Status> {
         lock(&self.status)
     }

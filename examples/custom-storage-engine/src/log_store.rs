@@ -35,7 +35,6 @@ impl SqliteLogStore {
         Ok(Self { database, ends: RwLock::new((state.purged, state.last())) })
     }
 
-    // A poisoned lock is used on: what is under it is replaced whole.
     fn ends(&self) -> (LogId, u64) {
         *self.ends.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -18,8 +18,9 @@ mod vfs;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use d_engine_core::sync::lock;
 use inode::{Inode, NameChange};
 
 const SECTOR: usize = 512;
@@ -86,7 +87,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// The power fails during the `operations`th change from now on: that one and all after it fail.
