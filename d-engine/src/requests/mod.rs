@@ -43,9 +43,10 @@ pub(crate) use service::Service;
 #[cfg(feature = "server")]
 pub(crate) use service::take_peer_event;
 
-/// What this version understands, as peers learn in the handshake: 2 has access control and history. Unlike the cluster's own level
-/// ([`d_engine_raft::FEATURE_LEVEL`]) it changes nothing in the log, so that a node can go back to the version before.
-pub(crate) const FEATURE_LEVEL: u32 = 2;
+/// The highest [feature level](d_engine_core::KvCommand::feature_level) that this version can apply, which peers learn in the
+/// handshake. Unlike the cluster's own level ([`d_engine_raft::FEATURE_LEVEL`]), it is not written to the log, so a node can be
+/// downgraded.
+pub(crate) const FEATURE_LEVEL: u32 = 3;
 
 /// How long a call waits before it asks again, unless an election ends earlier.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
