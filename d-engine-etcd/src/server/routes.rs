@@ -53,6 +53,11 @@ impl Protocol for Routes {
         grpc_method(path).is_some_and(|place| matches!(METHODS[place].handler, Handler::Streaming(_)))
     }
 
+    fn waits(&self, path: &str) -> bool {
+        gateway::find(path)
+            .is_some_and(|place| matches!(METHODS[place].name, "Watch" | "Lock" | "Campaign" | "Observe"))
+    }
+
     fn grpc(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         let path = request.uri().path();
         let Some(place) = grpc_method(path) else {

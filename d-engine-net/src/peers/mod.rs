@@ -7,10 +7,9 @@ pub(crate) mod inbound;
 mod outbound;
 mod snapshot;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use d_engine_raft::Message;
 use tokio::runtime::Handle;
@@ -19,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::api::{SnapshotAnswer, SnapshotOffer};
 use crate::metrics::Reporter;
-use crate::sync::lock;
+use crate::sync::{Rejections, lock};
 use crate::tls::{NodeTls, Security};
 use crate::traffic::Traffic;
 use crate::wire::Hello;
@@ -102,8 +101,7 @@ pub(crate) struct PeersInner {
     addresses: Mutex<Addresses>,
     tasks: Mutex<JoinSet<()>>,
     runtime: Handle,
-    /// The causes that were logged, and when the first one was.
-    warned: Mutex<(Instant, HashSet<String>)>,
+    rejections: Rejections,
 }
 
 impl Peers {
@@ -145,7 +143,7 @@ impl Peers {
             addresses: Mutex::default(),
             tasks: Mutex::default(),
             runtime: Handle::current(),
-            warned: Mutex::new((Instant::now(), HashSet::new())),
+            rejections: Rejections::default(),
         };
         if let Some(tls) = tls {
             let mut stopped = shared.stop.clone();
@@ -239,11 +237,6 @@ impl fmt::Debug for Peers {
     }
 }
 
-/// Causes that are remembered so that each is logged once. No others are logged until they are forgotten: a stranger can
-/// make up as many as it likes.
-const WARNED_MAX: usize = 256;
-const WARNED_TIME: Duration = Duration::from_secs(600);
-
 impl PeersInner {
     /// Starts, updates and closes links so that there is one for each peer to dial.
     fn dial(self: &Arc<Self>) {
@@ -291,20 +284,6 @@ impl PeersInner {
         let is_forgotten = lock(&self.addresses).disconnected(node);
         if is_forgotten {
             self.dial();
-        }
-    }
-
-    /// Logs a cause once, not once per attempt.
-    pub(crate) fn warn_once(&self, why: &str) {
-        let (since, causes) = &mut *lock(&self.warned);
-        if causes.len() >= WARNED_MAX && since.elapsed() > WARNED_TIME {
-            causes.clear();
-        }
-        if causes.is_empty() {
-            *since = Instant::now();
-        }
-        if causes.len() < WARNED_MAX && causes.insert(why.to_owned()) {
-            tracing::warn!("rejected a connection: {why}");
         }
     }
 

@@ -9,31 +9,16 @@ mod listen;
 mod response_size;
 
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 use crate::api::NodeService;
 use crate::peers::Peers;
-use crate::sync::{OnceAMinute, Phase, Stop};
-use access::Gate;
-use grpc::{health, services};
-use http::Http;
 pub use identity::PeerIdentity;
-use limits::limited::Limits;
-use listen::accept::{self, Acceptor};
-use listen::descriptors::NodeAddresses;
-pub use listen::port;
-
-/// Time for requests in flight to be answered when the server stops.
-const ANSWER_GRACE: Duration = Duration::from_millis(500);
-/// Time for connections to end after that.
-const END_GRACE: Duration = Duration::from_secs(2);
+pub use listen::protocol as port;
+use listen::{Server, Serves};
 
 /// The server failed.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +41,22 @@ impl Listeners {
     pub fn with_http(self, http: TcpListener) -> Self {
         Self { http: Some(http), ..self }
     }
+
+    /// [`serve`], boxed so that the server is compiled in this crate and not in every crate that awaits it.
+    #[inline(never)]
+    fn serve(
+        self,
+        service: Arc<dyn NodeService>,
+        peers: &Peers,
+        shutdown: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        let mut server = Server::new(service, &peers.shared().traffic);
+        server.listen(self.node, peers.shared().tls.clone(), server.node_services(peers));
+        if let Some(http) = self.http {
+            server.listen(http, None, Serves::Http);
+        }
+        Box::pin(server.run(shutdown))
+    }
 }
 
 impl From<TcpListener> for Listeners {
@@ -77,64 +78,7 @@ pub async fn serve(
     peers: Arc<Peers>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), ServeError> {
-    boxed(listeners.into(), service, peers, Box::pin(shutdown)).await
-}
-
-/// Compiles the server in this crate. An unboxed future is compiled in every crate that awaits it.
-#[inline(never)]
-fn boxed(
-    listeners: Listeners,
-    service: Arc<dyn NodeService>,
-    peers: Arc<Peers>,
-    shutdown: BoxFuture<'static, ()>,
-) -> BoxFuture<'static, Result<(), ServeError>> {
-    Box::pin(run(listeners, service, peers, shutdown))
-}
-
-async fn run(
-    listeners: Listeners,
-    service: Arc<dyn NodeService>,
-    peers: Arc<Peers>,
-    shutdown: BoxFuture<'static, ()>,
-) -> Result<(), ServeError> {
-    let address =
-        listeners.node.local_addr().map_or_else(|_| "an unknown address".to_owned(), |address| address.to_string());
-    let (phase, stop) = Stop::channel();
-    let (accepted, connections) = mpsc::channel(accept::QUEUE_MAX);
-    let allowed = service.limits();
-    let limits = Limits::new(&allowed, &peers.shared().traffic);
-    let gate = Gate::new(Arc::clone(&service));
-    let http = Http::new(gate.clone(), Arc::clone(&limits), stop.clone(), &allowed);
-    let health = health::health(&service, &limits, &stop);
-    let routes = services::routes(&gate, &peers, &stop, &allowed, &limits, &http, &health);
-    let serving = services::serve(connections, routes, &*service, &allowed, stop.clone());
-    let acceptor = Acceptor {
-        peers: Arc::clone(peers.shared()),
-        clients: accepted,
-        http,
-        health,
-        readers: Arc::clone(&limits.readers),
-        stop,
-        nodes: NodeAddresses::default(),
-        refusals: OnceAMinute::default(),
-    };
-    let accepting = accept::accept(listeners, acceptor, &allowed);
-    let mut server = pin!(async {
-        tokio::select! {
-            _ = async { tokio::join!(serving, accepting) } => {}
-            never = limits.partials.refuse_slow_ones() => match never {},
-        }
-    });
-    tokio::select! {
-        () = &mut server => return Ok(()),
-        () = shutdown => {}
-    }
-    for (next, grace) in [(Phase::Stopping, ANSWER_GRACE), (Phase::Ending, END_GRACE)] {
-        phase.send_replace(next);
-        if timeout(grace, &mut server).await.is_ok() {
-            return Ok(());
-        }
-    }
-    tracing::warn!(%address, "dropping connections that did not close in time");
+    let serving = listeners.into().serve(service, &peers, Box::pin(shutdown));
+    serving.await;
     Ok(())
 }

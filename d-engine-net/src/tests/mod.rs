@@ -10,6 +10,7 @@ mod health;
 mod http;
 mod limits;
 mod links;
+mod listeners;
 mod sessions;
 mod snapshots;
 mod throughput;

@@ -51,6 +51,29 @@ async fn the_gateway_speaks_etcds_json() {
 }
 
 #[tokio::test]
+async fn closing_the_connection_cancels_a_waiting_lock_but_not_a_put() {
+    let etcd = Etcd::start(1).await;
+    let send = async |path: &str, body: &str| {
+        let mut socket = TcpStream::connect(etcd.server.address()).await.unwrap();
+        let request = format!("POST /v3/{path} HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        socket.write_all(request.as_bytes()).await.unwrap();
+        socket
+    };
+    let (mut put, mut response) = (send("kv/put", r#"{"key": "YQ=="}"#).await, String::new());
+    put.shutdown().await.unwrap();
+    put.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(r#""revision":"2""#), "{response}");
+
+    etcd.post("", "lock/lock", r#"{"name": "bA=="}"#).await;
+    let mut watches = etcd.watches("").await;
+    watches.create(watch_all(0)).await;
+    let waiter = send("lock/lock", r#"{"name": "bA=="}"#).await;
+    watches.next().await;
+    drop(waiter);
+    assert_eq!(watches.next().await.events[0].r#type(), d_engine_etcd::proto::mvccpb::event::EventType::Delete);
+}
+
+#[tokio::test]
 async fn probes_and_scrapers_find_etcds_pages() {
     d_engine::metrics::install().unwrap();
     let etcd = Etcd::start(1).await;

@@ -142,7 +142,7 @@ impl Inbound {
     }
 
     fn refusal(&self, Refused { why }: Refused) -> Frame {
-        self.peers.warn_once(&why);
+        self.peers.rejections.warn(&why);
         Frame::Refusal(v1::Refusal { why })
     }
 

@@ -19,9 +19,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
-use tonic::transport::server::Connected as _;
 
-use crate::server::listen::authority::ClientStream;
+use crate::server::listen::stream::ClientStream;
 use crate::sync::{Phase, Stop, lock};
 use crate::wire::credentials::metadata_of_lines;
 use crate::wire::frame::REFUSED_TIMEOUT;
@@ -44,7 +43,7 @@ pub(crate) async fn serve(mut stream: ClientStream, mut routes: Routes, header_b
     };
     // A client that does not greet as it should learns the reason by gRPC.
     let Ok(Some(metadata)) = metadata else { return };
-    let info = stream.connect_info();
+    let info = stream.info();
     let (reader, writer) = tokio::io::split(stream);
     let (keep_alive, reader) = KeepAlive::watch(reader);
     let mut requests = Requests(Arc::new(Mutex::new(Reading { reader, buffer: BytesMut::new(), len: READ_LEN_MIN })));

@@ -7,30 +7,23 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::Either;
 use hyper::http::request::Parts;
 use hyper::{Request, Response};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
-use tonic::transport::server::Connected as _;
 
 use super::cluster::ClusterService;
-use super::framed;
 use super::health::Health;
 use super::kv::KvService;
 use super::pipeline::PipelineService;
 use super::reflection::add_reflection;
 use super::snapshots::SnapshotService;
 use super::watch::WatchService;
-use crate::api::{NodeService, ServerLimits};
+use crate::api::ServerLimits;
 use crate::peers::Peers;
 use crate::server::access::Gate;
 use crate::server::http::Http;
 use crate::server::limits::limited::{Lasting, Limited, Limits};
-use crate::server::listen::authority::ClientStream;
-use crate::server::listen::http2::Http2;
 use crate::sync::Stop;
-use crate::wire::HTTP2_FRAME_LEN;
 use crate::wire::v1::access_server::AccessServer;
 use crate::wire::v1::cluster_server::ClusterServer;
 use crate::wire::v1::kv_server::KvServer;
@@ -41,15 +34,17 @@ use crate::wire::v1::snapshots_server::SnapshotsServer;
 use crate::wire::v1::watch_server::WatchServer;
 
 /// The services, and the most frequent one apart.
-#[derive(Clone)]
 pub(crate) struct Services {
-    all: Routes,
+    pub(crate) all: Routes,
     kv: Limited<KvServer<KvService>>,
 }
 
 impl Services {
     /// Calls of `Kv` bypass the router, which makes several allocations for each call.
-    fn call(&self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
+    pub(crate) fn call(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         if request.uri().path().starts_with("/d_engine.v1.Kv/") {
             Either::Left(self.kv.clone().call(request).map_ok(|response| response.map(Body::new)))
         } else {
@@ -58,39 +53,8 @@ impl Services {
     }
 }
 
-/// Serves the connections that arrive, until no more can and all have ended. Dropping the future closes them.
-pub(crate) async fn serve(
-    mut arriving: mpsc::Receiver<ClientStream>,
-    routes: Services,
-    node: &dyn NodeService,
-    allowed: &ServerLimits,
-    stop: Stop,
-) {
-    let mut connections = JoinSet::new();
-    loop {
-        let stream = tokio::select! {
-            stream = arriving.recv() => stream,
-            Some(_) = connections.join_next() => continue,
-        };
-        let Some(stream) = stream else { break };
-        if stream.is_framed() {
-            connections.spawn(framed::serve(stream, routes.all.clone(), allowed.header_bytes as usize, stop.clone()));
-            continue;
-        }
-        let (info, routes) = (stream.connect_info(), routes.clone());
-        let answer = move |mut request: Request<Body>| {
-            request.extensions_mut().insert(info.clone());
-            routes.call(request)
-        };
-        let mut http2 = Http2::new(node, allowed);
-        http2.builder.max_frame_size(HTTP2_FRAME_LEN).max_local_error_reset_streams(None);
-        connections.spawn(http2.serve(stream, stop.clone(), is_short, answer));
-    }
-    while connections.join_next().await.is_some() {}
-}
-
 /// The frequent calls that read no range of keys.
-fn is_short(path: &str) -> bool {
+pub(crate) fn is_short(path: &str) -> bool {
     let method = path.strip_prefix("/d_engine.v1.");
     matches!(method, Some("Kv/Put" | "Kv/Get" | "Kv/Delete" | "Kv/CompareAndSwap" | "Lease/Grant" | "Lease/KeepAlive"))
 }

@@ -1,51 +1,38 @@
 //! Answers HTTP on a node's ports: probes, scrapers, browsers. Read-only; the data are gRPC's business.
 //!
-//! hyper speaks HTTP/1.1 here; a request that comes by HTTP/2 arrives through the gRPC server. [`routes`] has what is answered.
+//! HTTP/1.1 requests come from the listener, and HTTP/2 requests through the gRPC router. [`routes`] lists the endpoints.
 
 mod answer;
 mod routes;
 mod ui;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_core::command::AccessError;
 use http_body_util::Full;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{HeaderMap, Method, Response, StatusCode, header};
 use tonic::{Code, Status};
 
 use super::access::Gate;
 use super::identity::{PeerIdentity, info};
-use crate::api::{ClientError, Reason, ServerLimits};
+use crate::api::{ClientError, Reason};
 use crate::server::limits::limited::Limits;
 use crate::server::limits::partial::CALL_BYTES;
 use crate::server::limits::unread::Reader;
-use crate::server::listen::authority::ClientStream;
-use crate::sync::{OnceAMinute, Phase, Stop};
+use crate::sync::OnceAMinute;
 use crate::wire::credentials::token_in;
 use answer::text;
-
-/// hyper takes no smaller buffer.
-const BUFFER_LEN_MIN: usize = 8 << 10;
 
 /// Answers HTTP requests. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Http {
     gate: Gate,
     limits: Arc<Limits>,
-    stop: Stop,
-    header_bytes: usize,
-    receive_timeout: Duration,
     refusals: Arc<OnceAMinute>,
 }
 
@@ -61,10 +48,8 @@ pub(super) enum Allowed {
 }
 
 impl Http {
-    pub(super) fn new(gate: Gate, limits: Arc<Limits>, stop: Stop, allowed: &ServerLimits) -> Self {
-        let header_bytes = allowed.header_bytes as usize;
-        let (receive_timeout, refusals) = (allowed.receive_timeout, Arc::default());
-        Self { gate, limits, stop, header_bytes, receive_timeout, refusals }
+    pub(super) fn new(gate: Gate, limits: Arc<Limits>) -> Self {
+        Self { gate, limits, refusals: Arc::default() }
     }
 
     /// Logs that a client gets no answer as long as it is set up as it is. Probes get theirs, and are not noted.
@@ -72,52 +57,6 @@ impl Http {
         if why.code() == Code::FailedPrecondition && self.refusals.is_due() {
             tracing::warn!(%from, "rejected a client: {}", why.message());
         }
-    }
-
-    /// Bytes of a request's headers, at most.
-    pub(super) fn header_bytes(&self) -> usize {
-        self.header_bytes
-    }
-
-    /// Serves HTTP/1.1 until the connection or the server ends. A client that sends or reads too slowly is cut off.
-    pub(super) async fn serve(&self, stream: ClientStream, allowed: &Allowed) {
-        let reader = Arc::clone(stream.reader());
-        let answer = service_fn(|request: Request<hyper::body::Incoming>| {
-            let (head, _body) = request.into_parts();
-            let reader = Arc::clone(&reader);
-            async move { Ok::<_, Infallible>(self.answer(&head, allowed, &reader).await) }
-        });
-        let mut server = self.http1(&stream);
-        server
-            // Scripts end their side once they have asked.
-            .half_close(true)
-            .keep_alive(!matches!(allowed, Allowed::Health(_)));
-        let mut connection = pin!(server.serve_connection(TokioIo::new(stream), answer));
-        let (mut stopping, mut ending) = (self.stop.clone(), self.stop.clone());
-        // An error: the client has gone, is too slow, or speaks something else, which hyper has told it.
-        tokio::select! {
-            _ = connection.as_mut() => return,
-            () = stopping.reached(Phase::Stopping) => connection.as_mut().graceful_shutdown(),
-        }
-        tokio::select! {
-            _ = connection => {}
-            () = ending.reached(Phase::Ending) => {}
-        }
-    }
-
-    /// A server of HTTP/1.1 for this connection, within the limits.
-    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has TCP_USER_TIMEOUT"))]
-    pub(super) fn http1(&self, stream: &ClientStream) -> http1::Builder {
-        // Responses fit in the socket's buffers, and must not stay there forever if the client does not read them.
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(stream.socket()).set_tcp_user_timeout(Some(self.receive_timeout));
-        let mut server = http1::Builder::new();
-        server
-            .timer(TokioTimer::new())
-            .header_read_timeout(self.receive_timeout)
-            .max_header_size(self.header_bytes)
-            .max_buf_size(self.header_bytes.max(BUFFER_LEN_MIN));
-        server
     }
 
     /// Answers a request that came by HTTP/2 and is for no gRPC service of this node.

@@ -5,170 +5,6 @@
 //! before this crate sees it. Nothing depends on the value. So the characters after the first address are replaced by
 //! valid ones in the bytes that arrive, at equal length.
 
-use std::io::{self, IoSlice};
-use std::net::IpAddr;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tonic::transport::server::Connected;
-
-use crate::server::identity::{PeerIdentity, PeerInfo};
-use crate::server::limits::quota::Place;
-use crate::server::limits::unread::Reader;
-use crate::tls::Stream;
-use crate::wire::pipeline_frame::is_framed;
-
-/// Bytes that one connection may read before the tasks of others get their turn: a flood of tiny frames takes much more
-/// time than its length suggests.
-const TURN_LEN: usize = 64 << 10;
-
-/// A client's connection.
-pub(crate) struct ClientStream {
-    socket: Stream,
-    /// What was read before, and is read again.
-    begun: Bytes,
-    identity: PeerIdentity,
-    /// `None`: the client names one address, or speaks HTTP/1.1.
-    scanner: Option<Box<Scanner>>,
-    reader: Arc<Reader>,
-    /// Bytes read in this turn.
-    turn: usize,
-    /// It speaks HTTP/2, and nothing has been written yet.
-    is_new_http2: bool,
-    /// Its part of the limits, until it ends.
-    _held: Option<Place<IpAddr>>,
-}
-
-impl ClientStream {
-    pub(crate) fn new(
-        socket: Stream,
-        identity: PeerIdentity,
-        reader: Arc<Reader>,
-        held: Option<Place<IpAddr>>,
-    ) -> Self {
-        Self { socket, begun: Bytes::new(), identity, reader, turn: 0, is_new_http2: false, scanner: None, _held: held }
-    }
-
-    /// Puts back what was read to tell the versions of HTTP apart.
-    pub(crate) fn begun(mut self, bytes: Vec<u8>, is_http2: bool) -> Self {
-        self.begun = bytes.into();
-        self.is_new_http2 = is_http2;
-        self.scanner = is_http2.then(Box::default);
-        self
-    }
-
-    /// Replaces the whole authority, also where it is Huffman-coded: etcd's clients in Go put a URL or a list there.
-    pub(crate) fn with_any_authority(mut self) -> Self {
-        if let Some(scanner) = &mut self.scanner {
-            (scanner.replaces_all, scanner.is_needed) = (true, true);
-        }
-        self
-    }
-
-    /// Whether it begins as a pipeline on plain frames. To be asked before anything is read.
-    pub(crate) fn is_framed(&self) -> bool {
-        is_framed(&self.begun)
-    }
-
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has TCP_USER_TIMEOUT"))]
-    pub(crate) fn socket(&self) -> &TcpStream {
-        self.socket.socket()
-    }
-
-    pub(crate) fn reader(&self) -> &Arc<Reader> {
-        &self.reader
-    }
-
-    fn written(&mut self, polled: Poll<io::Result<usize>>, context: &Context<'_>) -> Poll<io::Result<usize>> {
-        self.is_new_http2 = false;
-        match &polled {
-            Poll::Ready(Ok(written)) => self.reader.traffic().to_clients.add(*written as u64),
-            Poll::Ready(Err(_)) => {}
-            Poll::Pending => self.reader.check(context)?,
-        }
-        polled
-    }
-}
-
-impl AsyncRead for ClientStream {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if this.turn >= TURN_LEN {
-            this.turn = 0;
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let before = buffer.filled().len();
-        let polled = if this.begun.is_empty() {
-            Pin::new(&mut this.socket).poll_read(context, buffer)
-        } else {
-            buffer.put_slice(&this.begun.split_to(this.begun.len().min(buffer.remaining())));
-            Poll::Ready(Ok(()))
-        };
-        if polled.is_pending() {
-            this.turn = 0;
-            this.reader.check(context)?;
-        }
-        let read = buffer.filled().len() - before;
-        this.reader.traffic().from_clients.add(read as u64);
-        this.turn += read;
-        if let Some(scanner) = &mut this.scanner {
-            scanner.take_all(&mut buffer.filled_mut()[before..]);
-            if scanner.is_needless() {
-                this.scanner = None;
-            }
-        }
-        polled
-    }
-}
-
-impl AsyncWrite for ClientStream {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.socket).poll_write(context, bytes);
-        self.written(polled, context)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.socket).poll_write_vectored(context, parts);
-        self.written(polled, context)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        // The HTTP/2 library asks once before its first write. After a yes it makes a system call for each answer of 256 bytes or
-        // more; after a no it gathers those below 1 KiB. It asks again for each write, so longer ones still need no copy.
-        // Not for HTTP/1.1: after a no it copies each whole answer, which then no longer counts as unread.
-        !self.is_new_http2 && self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
-    }
-}
-
-impl Connected for ClientStream {
-    type ConnectInfo = PeerInfo;
-
-    fn connect_info(&self) -> PeerInfo {
-        PeerInfo {
-            address: self.socket.socket().peer_addr().ok(),
-            identity: self.identity,
-            reader: Arc::clone(&self.reader),
-        }
-    }
-}
-
 /// Bytes of the client's connection preface.
 const PREFACE_LEN: usize = 24;
 const HEADERS: u8 = 1;
@@ -180,7 +16,7 @@ const CODED_X: u8 = 0xfc;
 const NAME: &[u8] = b":authority";
 
 /// Parses frames (RFC 9113) to find header blocks, and header blocks (RFC 7541) to find strings.
-struct Scanner {
+pub(super) struct Scanner {
     /// Bytes to skip before the next frame's head.
     skipped: usize,
     head: [u8; 9],
@@ -267,13 +103,18 @@ impl Default for Scanner {
 }
 
 impl Scanner {
+    /// Replaces the whole authority, also where it is Huffman-coded: etcd's Go clients put a URL or a list there.
+    pub(super) fn replace_all(&mut self) {
+        (self.replaces_all, self.is_needed) = (true, true);
+    }
+
     /// Whether the rest of the connection can pass unread: the first request shows its authority, which does not
     /// change.
-    fn is_needless(&self) -> bool {
+    pub(super) fn is_needless(&self) -> bool {
         self.blocks > 0 && !self.is_needed
     }
 
-    fn take_all(&mut self, mut bytes: &mut [u8]) {
+    pub(super) fn take_all(&mut self, mut bytes: &mut [u8]) {
         while let Some((byte, rest)) = bytes.split_first_mut() {
             self.take(byte);
             let skipped = self.skipped.min(rest.len());

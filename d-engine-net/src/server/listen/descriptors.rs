@@ -21,7 +21,7 @@ const UNDECIDED_MAX: u64 = 1024;
 
 /// Who may still have a descriptor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(super) enum Room {
     /// Peers, storage and clients.
     Ample,
     /// Storage and other nodes.
@@ -42,7 +42,7 @@ fn reserved(limit: u64) -> u64 {
     (limit / 4).max(RESERVED_MIN).min(limit / 2)
 }
 
-pub(crate) fn room_for(socket: &TcpStream) -> Room {
+pub(super) fn room_for(socket: &TcpStream) -> Room {
     #[cfg(unix)]
     let number = u64::try_from(std::os::fd::AsRawFd::as_raw_fd(socket)).unwrap_or(0);
     #[cfg(not(unix))]
@@ -61,20 +61,20 @@ fn room(number: u64, limit: u64) -> Room {
 
 /// Connections within the reserve that are not known to be a peer's or a client's yet. Few are allowed at a time: the
 /// next one displaces the oldest.
-pub(crate) struct Undecided {
+pub(super) struct Undecided {
     places: Arc<Semaphore>,
     taken: VecDeque<oneshot::Sender<()>>,
 }
 
 /// One of these places, held until the connection is closed or known to be a peer's.
-pub(crate) struct UndecidedPlace {
+pub(super) struct UndecidedPlace {
     /// Completes when another connection needs the place.
     displaced: oneshot::Receiver<()>,
     _place: OwnedSemaphorePermit,
 }
 
 impl Undecided {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         let places = limit().map_or(UNDECIDED_MAX, |limit| reserved(limit) / UNDECIDED_SHARE);
         Self::with(places.clamp(1, UNDECIDED_MAX) as usize)
     }
@@ -85,7 +85,7 @@ impl Undecided {
 
     /// Takes a place, and waits for the oldest connection to close if none is free: a burst of connections must not
     /// take the whole reserve.
-    pub(crate) async fn admit(&mut self) -> UndecidedPlace {
+    pub(super) async fn admit(&mut self) -> UndecidedPlace {
         let (displace, displaced) = oneshot::channel();
         self.taken.retain(|other| !other.is_closed());
         while self.places.available_permits() == 0
@@ -104,7 +104,7 @@ impl Undecided {
 
 impl UndecidedPlace {
     /// Completes when another connection needs the place; never, if this one holds none.
-    pub(crate) async fn is_needed(place: &mut Option<Self>) {
+    pub(super) async fn is_needed(place: &mut Option<Self>) {
         if let Some(place) = place
             && !place.displaced.is_terminated()
             && (&mut place.displaced).await.is_ok()
@@ -119,21 +119,21 @@ impl UndecidedPlace {
 /// The IP addresses of connected nodes. These nodes also open connections that look like clients': for snapshots, and
 /// to forward requests.
 #[derive(Default)]
-pub(crate) struct NodeAddresses(Mutex<BTreeMap<IpAddr, usize>>);
+pub(super) struct NodeAddresses(Mutex<BTreeMap<IpAddr, usize>>);
 
 /// Held while a node at that address is connected.
-pub(crate) struct Connected<'a> {
+pub(super) struct Connected<'a> {
     addresses: &'a NodeAddresses,
     address: IpAddr,
 }
 
 impl NodeAddresses {
-    pub(crate) fn enter(&self, address: IpAddr) -> Connected<'_> {
+    pub(super) fn enter(&self, address: IpAddr) -> Connected<'_> {
         *lock(&self.0).entry(address).or_default() += 1;
         Connected { addresses: self, address }
     }
 
-    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
         lock(&self.0).contains_key(&address)
     }
 }

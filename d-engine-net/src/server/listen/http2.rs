@@ -1,4 +1,4 @@
-//! Serves one HTTP/2 connection of a client, on the node's port or on a side port.
+//! Serves one HTTP/2 connection of a client.
 //!
 //! Short calls run on the connection's own task, so the answers of one commit leave in one write. With a task each they contend
 //! for the connection's lock, and tokio runs the connection after every single answer.
@@ -23,87 +23,80 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authority::ClientStream;
-use crate::api::{NodeService, ServerLimits};
+use super::Shared;
+use super::stream::ClientStream;
 use crate::server::http::is_grpc;
-use crate::sync::{Phase, Stop, lock};
-use crate::wire::WINDOW_LEN;
+use crate::sync::{Phase, lock};
+use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
 /// Together the time after which a silent connection counts as broken.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Calls on a connection's task, at most; further ones get their own. Tokio lets a task make as many steps in one turn.
 const SHARED_MAX: usize = 128;
+/// The lower bound on how many calls a client may cancel before the node has seen them.
+const EARLY_RESETS_MIN: usize = 1_024;
 
-/// A connection that is not served yet.
-pub(crate) struct Http2 {
-    /// For the settings in which ports differ.
-    pub(crate) builder: Builder<Executor>,
-    executor: Executor,
-    /// False if reads may wait for a disk, which they must do side by side.
-    may_share: bool,
-}
-
-impl Http2 {
-    pub(crate) fn new(node: &dyn NodeService, allowed: &ServerLimits) -> Self {
-        let executor = Executor::default();
-        let mut builder = Builder::new(executor.clone());
-        builder
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
-            .keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .initial_stream_window_size(WINDOW_LEN)
-            .initial_connection_window_size(WINDOW_LEN)
-            .max_concurrent_streams(allowed.streams_per_connection)
-            .max_header_list_size(allowed.header_bytes);
-        Self { builder, executor, may_share: node.never_waits() }
-    }
-
-    /// Serves until the client goes, or the server stops and the open calls have ended. A call whose path is not `is_short` gets a
-    /// task of its own: it may stream or compute for long, while the connection must answer pings.
-    pub(crate) async fn serve<F, B>(
-        self,
-        stream: ClientStream,
-        mut stop: Stop,
-        is_short: impl Fn(&str) -> bool,
-        answer: impl Fn(Request<Body>) -> F,
-    ) where
-        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
-        B: http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
-    {
-        let accepted = &self.executor.0;
-        let service = service_fn(|request: Request<Incoming>| {
-            lock(accepted).is_next_short =
-                self.may_share && is_grpc(request.headers()) && is_short(request.uri().path());
-            answer(request.map(Body::new))
-        });
-        let mut connection = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
-        let mut stopping = pin!(stop.reached(Phase::Stopping).fuse());
-        let mut calls = FuturesUnordered::new();
-        poll_fn(|context| {
-            if stopping.as_mut().poll(context).is_ready() {
-                connection.as_mut().graceful_shutdown();
-            }
-            // First, so that busy calls cannot use up the task's budget. An error: the client has gone, is too slow, or speaks
-            // something else.
-            if connection.as_mut().poll(context).is_ready() {
-                return Poll::Ready(());
-            }
-            // A panic ends its call alone, as it would in a task.
-            calls.extend(lock(accepted).short.drain(..).map(|call| AssertUnwindSafe(call).catch_unwind()));
-            // An answer wakes this task, and the connection then writes it.
-            while let Poll::Ready(Some(_)) = calls.poll_next_unpin(context) {}
-            lock(accepted).running = calls.len();
-            Poll::Pending
-        })
-        .await;
-    }
+/// Serves until the client goes, or the server stops and the open calls have ended. A call whose path is not `is_short` gets a
+/// task of its own: it may stream or compute for a long time, while the connection must answer pings.
+pub(super) async fn serve<F, B>(
+    shared: &Shared,
+    stream: ClientStream,
+    is_short: impl Fn(&str) -> bool,
+    answer: impl Fn(Request<Body>) -> F,
+) where
+    F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+    B: http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
+{
+    let (executor, streams) = (Executor::default(), shared.allowed.streams_per_connection);
+    let mut builder = Builder::new(executor.clone());
+    builder
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .initial_stream_window_size(WINDOW_LEN)
+        .initial_connection_window_size(WINDOW_LEN)
+        .max_frame_size(HTTP2_FRAME_LEN)
+        .max_header_list_size(shared.allowed.header_bytes)
+        .max_concurrent_streams(streams)
+        // A client may cancel all of its calls at once, for example when their deadlines pass while the node is stalled.
+        .max_pending_accept_reset_streams(EARLY_RESETS_MIN.max(streams as usize))
+        // This count covers the whole life of the connection, and cancelled calls add to it.
+        .max_local_error_reset_streams(None);
+    // Reads that may wait for a disk must run in parallel.
+    let may_share = shared.gate.node().never_waits();
+    let accepted = &executor.0;
+    let service = service_fn(|request: Request<Incoming>| {
+        lock(accepted).is_next_short = may_share && is_grpc(request.headers()) && is_short(request.uri().path());
+        answer(request.map(Body::new))
+    });
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut stop = shared.stop.clone();
+    let mut stopping = pin!(stop.reached(Phase::Stopping).fuse());
+    let mut calls = FuturesUnordered::new();
+    poll_fn(|context| {
+        if stopping.as_mut().poll(context).is_ready() {
+            connection.as_mut().graceful_shutdown();
+        }
+        // First, so that busy calls cannot use up the task's budget. An error: the client has gone, is too slow, or speaks
+        // something else.
+        if connection.as_mut().poll(context).is_ready() {
+            return Poll::Ready(());
+        }
+        // A panic ends its call alone, as it would in a task.
+        calls.extend(lock(accepted).short.drain(..).map(|call| AssertUnwindSafe(call).catch_unwind()));
+        // An answer wakes this task, and the connection then writes it.
+        while let Poll::Ready(Some(_)) = calls.poll_next_unpin(context) {}
+        lock(accepted).running = calls.len();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Takes each call from hyper, which hands it over directly after it has called the service.
 #[derive(Clone, Default)]
-pub(crate) struct Executor(Arc<Mutex<Accepted>>);
+struct Executor(Arc<Mutex<Accepted>>);
 
 #[derive(Default)]
 struct Accepted {

@@ -1,9 +1,161 @@
-//! Accepts connections and finds out who opened them, and for which protocol.
+//! The listener that every port uses: the node's port, the HTTP port and the etcd port.
+//!
+//! A connection passes through these files in order. Add a new option to the file that it concerns, and it applies to every port.
+//! A configurable value arrives in [`ServerLimits`]; anything that differs between ports follows from [`Serves`].
+//!
+//! | File | Job |
+//! |---|---|
+//! | `accept` | The accept loop and the connection limits |
+//! | `caller` | Socket options, the TLS handshake and protocol detection |
+//! | `connection` | Passes the connection to the peer transport, the gRPC services, the HTTP endpoints or a [`Protocol`] |
+//! | `http1`, `http2` | HTTP settings: keep-alive, half-close, stream and header limits |
+//! | `refusal` | Tells an HTTP/2 client why its connection is rejected |
 
-pub(super) mod accept;
-pub(super) mod authority;
-pub(super) mod caller;
-pub(super) mod descriptors;
-pub(super) mod http2;
-pub mod port;
-pub(super) mod refusal;
+mod accept;
+mod authority;
+mod caller;
+mod connection;
+mod descriptors;
+mod http1;
+mod http2;
+pub mod protocol;
+mod refusal;
+pub(super) mod stream;
+
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use super::access::Gate;
+use super::grpc::health::{Health, health};
+use super::grpc::services::{Services, routes};
+use super::http::Http;
+use super::limits::limited::Limits;
+use super::limits::quota::Quota;
+use crate::api::{NodeService, ServerLimits};
+use crate::peers::{Peers, PeersInner};
+use crate::sync::{OnceAMinute, Phase, Rejections, Stop};
+use crate::tls::NodeTls;
+use crate::traffic::Traffic;
+use descriptors::NodeAddresses;
+use protocol::Protocol;
+
+/// Time for requests in flight to complete when the server stops.
+const ANSWER_GRACE: Duration = Duration::from_millis(500);
+/// Time for connections to close after that.
+const END_GRACE: Duration = Duration::from_secs(2);
+
+/// Listeners that share one set of limits and stop together.
+pub(super) struct Server {
+    listeners: Vec<(TcpListener, Arc<Listener>)>,
+    shared: Arc<Shared>,
+    phase: watch::Sender<Phase>,
+}
+
+/// The settings of one port.
+struct Listener {
+    serves: Serves,
+    /// `None`: connections are not encrypted.
+    tls: Option<NodeTls>,
+    shared: Arc<Shared>,
+    rejections: Rejections,
+}
+
+/// What a port serves.
+pub(super) enum Serves {
+    /// Peers, gRPC, the framed protocol and the HTTP endpoints.
+    Node { peers: Arc<PeersInner>, services: Box<Services> },
+    /// The HTTP endpoints, over HTTP/1.1 and without authentication.
+    Http,
+    /// Another API, such as etcd's.
+    Protocol(Arc<dyn Protocol>),
+}
+
+/// The state that the listeners of a server share.
+struct Shared {
+    gate: Gate,
+    allowed: ServerLimits,
+    limits: Arc<Limits>,
+    http: Http,
+    health: Health,
+    stop: Stop,
+    connections: Arc<Quota<IpAddr>>,
+    nodes: NodeAddresses,
+    limit_warnings: OnceAMinute,
+    /// Held while a large response is encoded.
+    large_response: Semaphore,
+}
+
+impl Server {
+    pub(super) fn new(node: Arc<dyn NodeService>, traffic: &Arc<Traffic>) -> Self {
+        let (phase, stop) = Stop::channel();
+        let allowed = node.limits();
+        let limits = Limits::new(&allowed, traffic);
+        let gate = Gate::new(node);
+        let shared = Shared {
+            http: Http::new(gate.clone(), Arc::clone(&limits)),
+            health: health(gate.node(), &limits, &stop),
+            connections: Quota::new(allowed.connections, allowed.connections_per_address),
+            nodes: NodeAddresses::default(),
+            limit_warnings: OnceAMinute::default(),
+            large_response: Semaphore::new(1),
+            gate,
+            allowed,
+            limits,
+            stop,
+        };
+        Self { listeners: Vec::new(), shared: Arc::new(shared), phase }
+    }
+
+    /// Builds the services of the node's port.
+    pub(super) fn node_services(&self, peers: &Peers) -> Serves {
+        let Shared { gate, allowed, limits, http, health, stop, .. } = &*self.shared;
+        let services = Box::new(routes(gate, peers, stop, allowed, limits, http, health));
+        Serves::Node { peers: Arc::clone(peers.shared()), services }
+    }
+
+    /// Adds a port.
+    pub(super) fn listen(&mut self, socket: TcpListener, tls: Option<NodeTls>, serves: Serves) {
+        let listener = Listener { serves, tls, shared: Arc::clone(&self.shared), rejections: Rejections::default() };
+        self.listeners.push((socket, Arc::new(listener)));
+    }
+
+    /// Serves until `shutdown` completes and the connections have closed. Dropping the future closes them at once.
+    pub(super) async fn run(self, shutdown: BoxFuture<'static, ()>) {
+        let Self { listeners, shared, phase } = self;
+        let accepting = listeners.into_iter().map(|(socket, listener)| accept::accept(socket, listener));
+        let mut serving = pin!(async {
+            tokio::select! {
+                _ = join_all(accepting) => {}
+                never = shared.limits.partials.refuse_slow_ones() => match never {},
+            }
+        });
+        tokio::select! {
+            () = &mut serving => return,
+            () = shutdown => {}
+        }
+        for (next, grace) in [(Phase::Stopping, ANSWER_GRACE), (Phase::Ending, END_GRACE)] {
+            phase.send_replace(next);
+            if timeout(grace, &mut serving).await.is_ok() {
+                return;
+            }
+        }
+        tracing::warn!("dropping connections that did not close in time");
+    }
+}
+
+impl Listener {
+    /// `None`: the port is not for other nodes.
+    fn peers(&self) -> Option<&Arc<PeersInner>> {
+        match &self.serves {
+            Serves::Node { peers, .. } => Some(peers),
+            Serves::Http | Serves::Protocol(_) => None,
+        }
+    }
+}

@@ -19,12 +19,12 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
-use tonic::transport::server::Connected as _;
 
-use super::authority::ClientStream;
-use crate::server::grpc::health::{Health, is_for_health};
-use crate::server::http::{Allowed, Http, is_grpc};
-use crate::sync::{Phase, Stop};
+use super::Shared;
+use super::stream::ClientStream;
+use crate::server::grpc::health::is_for_health;
+use crate::server::http::{Allowed, is_grpc};
+use crate::sync::Phase;
 
 /// Time for the first call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,8 +34,9 @@ const END_TIMEOUT: Duration = Duration::from_millis(500);
 const CALLS_MAX: u32 = 16;
 
 /// Answers the calls on a connection of HTTP/2 with `why`, until the first one is answered.
-pub(crate) async fn refuse_http2(stream: ClientStream, why: Status, http: &Http, health: &Health, mut stop: Stop) {
-    let (info, answered) = (stream.connect_info(), Arc::new(Notify::new()));
+pub(super) async fn refuse_http2(shared: &Shared, stream: ClientStream, why: Status) {
+    let (Shared { http, health, .. }, mut stop) = (shared, shared.stop.clone());
+    let (info, answered) = (stream.info(), Arc::new(Notify::new()));
     let allowed = Allowed::Health(why.clone());
     let answer = service_fn({
         let answered = Arc::clone(&answered);
@@ -59,7 +60,7 @@ pub(crate) async fn refuse_http2(stream: ClientStream, why: Status, http: &Http,
         }
     });
     let mut server = http2::Builder::new(TokioExecutor::new());
-    server.timer(TokioTimer::new()).max_concurrent_streams(CALLS_MAX).max_header_list_size(http.header_bytes() as u32);
+    server.timer(TokioTimer::new()).max_concurrent_streams(CALLS_MAX).max_header_list_size(shared.allowed.header_bytes);
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), answer));
     tokio::select! {
         // An error: the client has gone, or does not speak HTTP/2.

@@ -1,0 +1,171 @@
+//! Serves another API, such as etcd's, on a listener with the node's limits, TLS and access control.
+//!
+//! This module is for d-engine-etcd. It exposes tonic's types, and is not part of the stable interface.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Map, OptionFuture};
+use hyper::{Request, Response, StatusCode};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tonic::codegen::Service;
+
+use super::{Server, Serves, Shared};
+use crate::api::{NodeService, Result};
+pub use crate::server::access::{Door, Proof};
+use crate::server::grpc::health::is_for_health;
+use crate::server::http::is_grpc;
+use crate::server::identity::PeerInfo;
+use crate::server::limits::limited::{Incoming, Lasting, Outgoing};
+use crate::tls::NodeTls;
+pub use crate::tls::{read_certificates, read_identity};
+pub use crate::traffic::CODES;
+
+/// How often, and how long, a large response looks for room.
+const ROOM_INTERVAL: Duration = Duration::from_millis(2);
+const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves `protocol` until `shutdown` completes; requests in flight then have half a second. Dropping the future stops everything.
+// Boxed so that the server is compiled in this crate, and not again in the caller's.
+#[inline(never)]
+pub fn serve(
+    socket: TcpListener,
+    tls: Option<NodeTls>,
+    node: Arc<dyn NodeService>,
+    protocol: Box<dyn Protocol>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    let mut server = Server::new(node, &Arc::default());
+    server.listen(socket, tls.clone(), Serves::Protocol(protocol.into()));
+    Box::pin(async move {
+        tokio::select! {
+            () = server.run(shutdown) => {}
+            Some(()) = OptionFuture::from(tls.map(NodeTls::keep_current)) => {}
+        }
+    })
+}
+
+/// Answers the requests of a port.
+pub trait Protocol: Send + Sync + 'static {
+    /// Whether calls of this gRPC method last as long as the client likes. They count as watches.
+    fn is_lasting(&self, path: &str) -> bool;
+
+    /// Whether an HTTP/1.1 request for this path may wait indefinitely. It is cancelled when the client closes its side.
+    fn waits(&self, _path: &str) -> bool {
+        false
+    }
+
+    /// Answers a gRPC call.
+    fn grpc(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+
+    /// Answers any other HTTP request.
+    fn http(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+}
+
+/// The other end of one connection.
+pub struct PortClient {
+    pub(super) shared: Arc<Shared>,
+    pub(super) protocol: Arc<dyn Protocol>,
+    pub(super) info: PeerInfo,
+    pub(super) common_name: Option<Arc<str>>,
+}
+
+impl PortClient {
+    /// The node as this client may use it.
+    pub fn door(&self, proof: Proof) -> Door {
+        self.shared.gate.door_for(proof)
+    }
+
+    /// The client's address.
+    pub fn address(&self) -> SocketAddr {
+        self.info.reader.address()
+    }
+
+    /// The common name in its certificate.
+    pub fn common_name(&self) -> Option<Arc<str>> {
+        self.common_name.clone()
+    }
+
+    /// Counts one watch until the result is dropped.
+    ///
+    /// # Errors
+    /// `Unavailable` with the limit that is reached.
+    pub fn count_watch(&self) -> Result<Box<dyn Send + Sync>> {
+        Ok(Box::new(self.shared.limits.enter(self.address())?))
+    }
+
+    /// Bytes of one response, at most: at twice `limits.max_unread_bytes` connections are closed.
+    pub fn response_bytes_max(&self) -> usize {
+        self.shared.allowed.unread_bytes / 4 * 7
+    }
+
+    /// Waits until clients have read enough for a large response to fit the limit of unread answers; else fast readers would have
+    /// their connections closed. Then makes the response, which counts as unread from there on.
+    pub async fn large_response(&self, bytes: usize, encode: impl FnOnce() -> Vec<u8>) -> Bytes {
+        let limit = self.shared.allowed.unread_bytes;
+        let _turn = self.shared.large_response.acquire().await;
+        let room = async {
+            while self.shared.limits.readers.bytes() > limit.saturating_sub(bytes).max(limit / 8) {
+                sleep(ROOM_INTERVAL).await;
+            }
+        };
+        // An error: a client does not read. Exceeding the limit closes its connection.
+        let _ = timeout(ROOM_TIMEOUT, room).await;
+        self.info.reader.count(encode().into(), 0)
+    }
+
+    /// Bytes that the port has received from all clients, and sent to them.
+    pub fn port_bytes(&self) -> (u64, u64) {
+        let traffic = &self.shared.limits.traffic;
+        (traffic.from_clients.get(), traffic.to_clients.get())
+    }
+
+    /// Applies the limits to a request, and passes it to the protocol.
+    pub(super) async fn answer(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Outgoing>, Infallible> {
+        let Shared { limits, health, .. } = &*self.shared;
+        if is_grpc(request.headers()) {
+            request.extensions_mut().insert(self.info.clone());
+            if is_for_health(request.uri().path()) {
+                return health.clone().call(request).await;
+            }
+            let lasting = if self.protocol.is_lasting(request.uri().path()) { Lasting::Both } else { Lasting::Neither };
+            return limits.guard(lasting, Calls(&self)).call(request).await;
+        }
+        let response = match limits.rates.take(Some(self.address().ip())) {
+            Ok(()) => {
+                let request = request.map(|body| Body::new(Incoming::unframed(body, Arc::clone(limits))));
+                self.protocol.http(Arc::clone(&self), request).await
+            }
+            Err(why) => {
+                let mut refused = Response::new(Body::new(why));
+                *refused.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                refused
+            }
+        };
+        Ok(response.map(|body| Outgoing::unframed(body, Arc::clone(&self.info.reader))))
+    }
+}
+
+/// The protocol's gRPC methods, as a service that the limits can wrap.
+struct Calls<'a>(&'a Arc<PortClient>);
+
+impl Service<Request<Incoming>> for Calls<'_> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Map<BoxFuture<'static, Response<Body>>, fn(Response<Body>) -> Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        self.0.protocol.grpc(Arc::clone(self.0), request.map(Body::new)).map(Ok)
+    }
+}

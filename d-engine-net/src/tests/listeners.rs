@@ -1,0 +1,154 @@
+//! Behaviour that every kind of port must have.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{Request, Response};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinSet, yield_now};
+use tonic::body::Body;
+
+use super::clock::steadily;
+use super::fake::{FakeServer, VALUE_LEN_MAX};
+use crate::api::ServerLimits;
+use crate::client::Client;
+use crate::port::{self, PortClient, Protocol};
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const END_STREAM: u8 = 1;
+
+/// Answers a gRPC call for the key `k` with a large value, and other requests with `ok`.
+struct Other;
+
+impl Protocol for Other {
+    fn is_lasting(&self, _: &str) -> bool {
+        false
+    }
+
+    fn grpc(&self, _: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async {
+            let is_found = request.into_body().collect().await.is_ok_and(|body| body.to_bytes().ends_with(b"k"));
+            Response::new(Body::new(Full::new(Bytes::from(vec![7; if is_found { VALUE_LEN_MAX } else { 0 }]))))
+        })
+    }
+
+    fn http(&self, _: Arc<PortClient>, _: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        // The response is not ready before the server can see that the client has closed its side.
+        yield_now().map(|()| Response::new(Body::new("ok\n".to_owned()))).boxed()
+    }
+}
+
+struct Ports {
+    server: FakeServer,
+    other: String,
+    _task: JoinSet<()>,
+}
+
+impl Ports {
+    async fn start(limits: ServerLimits) -> Self {
+        let server = FakeServer::start_limited(limits).await;
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (other, mut task) = (socket.local_addr().unwrap().to_string(), JoinSet::new());
+        task.spawn(port::serve(socket, None, server.node.clone(), Box::new(Other), std::future::pending().boxed()));
+        Self { server, other, _task: task }
+    }
+
+    /// Starts with a large value in the key `k`.
+    async fn with_value() -> Self {
+        let ports = Self::start(ServerLimits::default()).await;
+        let client = Client::new([ports.server.address.clone()]).unwrap();
+        steadily(client.put("k", vec![7; VALUE_LEN_MAX])).await.unwrap();
+        ports
+    }
+
+    fn all(&self) -> [&str; 3] {
+        [&self.server.address, &self.server.http, &self.other]
+    }
+
+    fn grpc(&self) -> [&str; 2] {
+        [&self.server.address, &self.other]
+    }
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// A call that reads a key of one byte.
+fn get(stream: u32, key: &str) -> Vec<u8> {
+    let literal = |name: &[u8], value: &str| [name, &[value.len() as u8], value.as_bytes()].concat();
+    let (path, kind) = (literal(&[0x04], "/d_engine.v1.Kv/Get"), literal(&[0x0f, 0x10], "application/grpc"));
+    let block = [vec![0x83, 0x86], path, kind].concat();
+    [
+        frame(HEADERS, 4, stream, &block),
+        frame(DATA, END_STREAM, stream, &[b"\0\0\0\0\x03\x0a\x01", key.as_bytes()].concat()),
+    ]
+    .concat()
+}
+
+/// Opens an HTTP/2 connection with large windows, and sends `frames`. It never answers a ping.
+async fn http2(address: &str, frames: &[u8]) -> TcpStream {
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    let windows = [frame(4, 0, 0, &[0, 4, 4, 0, 0, 0]), frame(8, 0, 0, &[4, 0, 0, 0])].concat();
+    socket.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &windows[..], frames].concat()).await.unwrap();
+    socket
+}
+
+/// Reads frames until `stream` has delivered a whole value.
+async fn read_value(socket: &mut TcpStream, stream: u32) -> std::io::Result<()> {
+    let mut received = 0;
+    while received < VALUE_LEN_MAX {
+        let mut head = [0; 9];
+        socket.read_exact(&mut head).await?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        socket.read_exact(&mut payload).await?;
+        if head[3] == DATA && head[5..] == stream.to_be_bytes() {
+            received += payload.len();
+        }
+    }
+    Ok(())
+}
+
+/// Sends a request, closes the sending side as scripts do, and returns the response.
+async fn ask(address: &str, path: &str) -> String {
+    let (mut socket, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+    socket.write_all(format!("GET {path} HTTP/1.1\r\nHost: n\r\n\r\n").as_bytes()).await.unwrap();
+    socket.shutdown().await.unwrap();
+    socket.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_side_after_the_request_gets_the_response() {
+    let ports = Ports::start(ServerLimits::default()).await;
+    for address in ports.all() {
+        assert!(ask(address, "/healthz").await.ends_with("ok\n"), "{address}");
+    }
+}
+
+#[tokio::test]
+async fn the_connection_limit_rejects_everything_but_health_checks() {
+    let mut limits = ServerLimits::default();
+    limits.connections = 0;
+    let ports = Ports::start(limits).await;
+    for address in ports.all() {
+        assert!(ask(address, "/metrics").await.contains("limits.max_connections"), "{address}");
+        assert!(ask(address, "/healthz").await.ends_with("ok\n"), "{address}");
+    }
+}
+
+#[tokio::test]
+async fn cancelled_calls_do_not_close_the_connection() {
+    let ports = Ports::with_value().await;
+    let cancelled = |stream| [get(stream, "-"), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat();
+    let frames: Vec<u8> = (1..4_001).step_by(2).flat_map(cancelled).chain(get(4_001, "k")).collect();
+    for address in ports.grpc() {
+        read_value(&mut http2(address, &frames).await, 4_001).await.unwrap();
+    }
+}
