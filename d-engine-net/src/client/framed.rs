@@ -11,8 +11,9 @@ use tokio::time::timeout;
 use super::pipeline::{OPEN_TIMEOUT, Pipeline, STREAM_ENDED};
 use crate::tls::Stream;
 use crate::wire::channel::connect;
+use crate::wire::liveness::KeepAlive;
 use crate::wire::pipeline_frame::{
-    BATCH, CREDENTIALS, EMPTY_BATCH, END, KeepAlive, PREAMBLE, has_preamble, put_frame, put_header, read_frame,
+    BATCH, CREDENTIALS, EMPTY_BATCH, END, PREAMBLE, has_preamble, put_frame, put_header, read_frame,
 };
 use crate::wire::{FRAME_LEN_MAX, FRAME_LEN_TARGET, v1};
 
@@ -58,6 +59,7 @@ impl Framed {
     /// Sends requests and completes calls until the connection ends, and gives the cause.
     pub(super) async fn run(self, pipeline: &Pipeline, number: u64) -> String {
         let (reader, writer) = tokio::io::split(self.0);
+        // The node sends at every tick, also while it receives a large request, so only reads need to count.
         let (mut keep_alive, reader) = KeepAlive::watch(reader);
         let ticked = Notify::new();
         let ticks = async {

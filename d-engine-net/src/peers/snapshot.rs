@@ -25,8 +25,10 @@ use crate::wire::{Hello, v1};
 
 /// Time for the answer to an offer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Chunks in the queue to the socket.
-const CHUNKS_AHEAD: usize = 2;
+/// The receiver allows 30 s for each message and resumes after the last whole one, so this size works down to 9 kB/s.
+const MESSAGE_LEN_MAX: usize = 256 << 10;
+/// Messages in the queue to the socket.
+const MESSAGES_AHEAD: usize = 8;
 
 /// Offers a snapshot to node `to` at `address`; `hello` is this node's Hello.
 ///
@@ -50,7 +52,7 @@ pub(super) async fn offer_secured(
     offer: SnapshotOffer,
 ) -> Result<SnapshotAnswer, String> {
     let channel = dial(address, security).await?;
-    let (frames, waiting) = mpsc::channel(CHUNKS_AHEAD);
+    let (frames, waiting) = mpsc::channel(MESSAGES_AHEAD);
     let offer = offer_to_wire(&offer, hello, to);
     let outgoing = stream::unfold((Some(Frame::Offer(offer)), waiting), |(first, mut waiting)| async move {
         let frame = match first {
@@ -108,11 +110,15 @@ impl SnapshotSink for RemoteSink {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
-        tokio::select! {
-            biased;
-            why = Self::objection(&mut self.answers) => Err(why),
-            sent = self.frames.send(Frame::Chunk(chunk_to_wire(offset, chunk))) => sent.map_err(|_| "the stream was closed".to_owned()),
+        for (part, offset) in chunk.chunks(MESSAGE_LEN_MAX).zip((offset..).step_by(MESSAGE_LEN_MAX)) {
+            let frame = Frame::Chunk(chunk_to_wire(offset, chunk.slice_ref(part)));
+            tokio::select! {
+                biased;
+                why = Self::objection(&mut self.answers) => return Err(why),
+                sent = self.frames.send(frame) => sent.map_err(|_| "the stream was closed")?,
+            }
         }
+        Ok(())
     }
 
     async fn finish(mut self: Box<Self>) -> Result<Option<LogId>, String> {

@@ -306,6 +306,22 @@ async fn a_silent_client_gets_keep_alives_and_is_then_closed() {
 }
 
 #[tokio::test]
+async fn a_client_gets_time_to_read_a_large_response() {
+    let server = FakeServer::start().await;
+    steadily(client(&server.address).put("k", vec![7; VALUE_LEN_MAX])).await.unwrap();
+    let mut socket = open(&server).await;
+    for _ in 0..2 {
+        socket.write_all(&batch([get("k")])).await.unwrap();
+        responses(&mut socket, 1).await;
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(50)).await;
+        tokio::time::resume();
+    }
+    drop(socket);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_client_sends_keep_alives_and_gives_up_on_a_silent_node() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let options = ClientOptions::default().timeout(Duration::from_secs(3600)).without_session();

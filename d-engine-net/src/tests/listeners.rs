@@ -1,6 +1,7 @@
 //! Behaviour that every kind of port must have.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -10,6 +11,7 @@ use hyper::{Request, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
 use super::clock::steadily;
@@ -150,5 +152,34 @@ async fn cancelled_calls_do_not_close_the_connection() {
     let frames: Vec<u8> = (1..4_001).step_by(2).flat_map(cancelled).chain(get(4_001, "k")).collect();
     for address in ports.grpc() {
         read_value(&mut http2(address, &frames).await, 4_001).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_slow_reader_keeps_its_connection_although_it_answers_no_ping() {
+    let ports = Ports::with_value().await;
+    for address in ports.grpc() {
+        let mut socket = http2(address, &get(1, "k")).await;
+        read_value(&mut socket, 1).await.unwrap();
+        tokio::time::pause();
+        // At 20 KiB/s, the value would still be arriving.
+        sleep(Duration::from_secs(50)).await;
+        tokio::time::resume();
+        socket.write_all(&get(3, "k")).await.unwrap();
+        read_value(&mut socket, 3).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_silent_client_is_disconnected() {
+    let ports = Ports::start(ServerLimits::default()).await;
+    for address in ports.grpc() {
+        let mut socket = http2(address, &[]).await;
+        socket.read_u8().await.unwrap();
+        tokio::time::pause();
+        let since = Instant::now();
+        socket.read_to_end(&mut Vec::new()).await.unwrap();
+        assert!(since.elapsed() < Duration::from_secs(20), "{address}: {:?}", since.elapsed());
+        tokio::time::resume();
     }
 }

@@ -13,11 +13,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::tls::{Security, Stream};
 use crate::wire::dial::{Dialling, Reached};
+use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched};
 use crate::wire::names::Names;
 use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An idle node is pinged at this interval.
+const PING_INTERVAL: Duration = Duration::from_secs(3);
 /// Begins an address that must be reached by TLS.
 pub(crate) const HTTPS: &str = "https://";
 
@@ -35,8 +36,8 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
         return Err(format!("{address:?} has no port; use host:port"));
     }
     Ok(endpoint
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(NO_PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_LEN)
         .initial_connection_window_size(WINDOW_LEN)
@@ -76,7 +77,7 @@ struct Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<Watched<Stream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -88,7 +89,8 @@ impl Service<Uri> for Connector {
         let (address, security) = (self.address.clone(), self.security.clone());
         Box::pin(async move {
             let (given, socket) = connect(&address).await.map_err(io::Error::other)?;
-            security.secure(&given, socket).await.map(TokioIo::new).map_err(io::Error::other)
+            let stream = security.secure(&given, socket).await.map_err(io::Error::other)?;
+            Ok(TokioIo::new(Watched::until_silent(stream, SILENT_TICKS)))
         })
     }
 }

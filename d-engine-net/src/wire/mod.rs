@@ -8,6 +8,7 @@ pub(crate) mod credentials;
 pub(crate) mod dial;
 pub(crate) mod frame;
 mod generated;
+pub(crate) mod liveness;
 pub(crate) mod names;
 pub(crate) mod pipeline_frame;
 

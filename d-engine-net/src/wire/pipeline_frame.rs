@@ -4,20 +4,14 @@
 //! messages of the gRPC call `Pipeline/Open` as gRPC frames them.
 //!
 //! * The client sends its credentials, and waits. The node accepts with an empty batch, or refuses with [`END`].
-//! * Each side sends an empty batch at every tick of its [`KeepAlive`].
+//! * Each side sends an empty batch at every tick of its [`KeepAlive`](super::liveness::KeepAlive).
 //! * A node that does not know these frames, or does not admit the connection, answers something else or nothing. The client then
 //!   uses gRPC.
 
 use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The last byte is the version. No connection of a peer, of TLS or of HTTP begins with the first.
 pub(crate) const PREAMBLE: [u8; 8] = *b"\xddENGINE\x01";
@@ -32,11 +26,6 @@ pub(crate) const END: u8 = 3;
 const HEADER_LEN: usize = 5;
 /// A batch without requests or responses.
 pub(crate) const EMPTY_BATCH: [u8; HEADER_LEN] = [BATCH, 0, 0, 0, 0];
-
-const TICK: Duration = Duration::from_millis(2500);
-/// A connection is broken after this many ticks without a byte: 7.5 to 10 s. Ticks are counted, not time, so that a process
-/// that was stopped does not blame the other side.
-const SILENT_TICKS_MAX: u32 = 3;
 
 /// Whether a connection with these first bytes means to speak frames.
 pub(crate) fn is_framed(begun: &[u8]) -> bool {
@@ -80,62 +69,6 @@ pub(crate) async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usi
     Ok((kind, bytes.into()))
 }
 
-/// Notices that the other side has gone silent.
-pub(crate) struct KeepAlive {
-    ticks: Interval,
-    silent_ticks: u32,
-    is_alive: Arc<AtomicBool>,
-}
-
-impl KeepAlive {
-    /// Watches what `reader` reads.
-    pub(crate) fn watch<R>(reader: R) -> (Self, Watched<R>) {
-        let mut ticks = interval_at(Instant::now() + TICK, TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let is_alive = Arc::new(AtomicBool::new(true));
-        (Self { ticks, silent_ticks: 0, is_alive: Arc::clone(&is_alive) }, Watched { reader, is_alive })
-    }
-
-    /// Counts something else than a read as a sign of life.
-    pub(crate) fn note_life(&self) {
-        self.is_alive.store(true, Ordering::Relaxed);
-    }
-
-    /// Waits until it is time to send [`EMPTY_BATCH`]. Cancel safe.
-    ///
-    /// # Errors
-    /// `TimedOut`: the other side is silent.
-    pub(crate) async fn tick(&mut self) -> io::Result<()> {
-        self.ticks.tick().await;
-        self.silent_ticks = if self.is_alive.swap(false, Ordering::Relaxed) { 0 } else { self.silent_ticks + 1 };
-        if self.silent_ticks < SILENT_TICKS_MAX {
-            return Ok(());
-        }
-        Err(io::Error::new(io::ErrorKind::TimedOut, "keep-alive timed out"))
-    }
-}
-
-/// A reader whose bytes are signs of life.
-pub(crate) struct Watched<R> {
-    reader: R,
-    is_alive: Arc<AtomicBool>,
-}
-
-impl<R: AsyncRead + Unpin> AsyncRead for Watched<R> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let polled = Pin::new(&mut self.reader).poll_read(context, buffer);
-        if buffer.filled().len() > before {
-            self.is_alive.store(true, Ordering::Relaxed);
-        }
-        polled
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,17 +85,5 @@ mod tests {
         assert_eq!(read_frame(&mut from, 5).await.unwrap(), (CREDENTIALS, "a: b\n".into()));
         assert_eq!(read_frame(&mut from, 0).await.unwrap(), (BATCH, Bytes::new()));
         assert_eq!(read_frame(&mut from, 2).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn silence_ends_a_connection_within_ten_seconds_and_a_byte_prevents_it() {
-        let (mut keep_alive, mut reader) = KeepAlive::watch(&[0_u8; 100][..]);
-        for _ in 0..10 {
-            keep_alive.tick().await.unwrap();
-            reader.read_u8().await.unwrap();
-        }
-        let since = Instant::now();
-        while keep_alive.tick().await.is_ok() {}
-        assert_eq!(since.elapsed(), Duration::from_secs(10));
     }
 }

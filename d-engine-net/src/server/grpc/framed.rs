@@ -24,9 +24,8 @@ use crate::server::listen::stream::ClientStream;
 use crate::sync::{Phase, Stop, lock};
 use crate::wire::credentials::metadata_of_lines;
 use crate::wire::frame::REFUSED_TIMEOUT;
-use crate::wire::pipeline_frame::{
-    CREDENTIALS, EMPTY_BATCH, END, KeepAlive, PREAMBLE, Watched, has_preamble, put_frame, read_frame,
-};
+use crate::wire::liveness::{KeepAlive, Watched};
+use crate::wire::pipeline_frame::{CREDENTIALS, EMPTY_BATCH, END, PREAMBLE, has_preamble, put_frame, read_frame};
 
 const PATH: &str = "/d_engine.v1.Pipeline/Open";
 /// Time for the client's credentials.
@@ -44,8 +43,9 @@ pub(crate) async fn serve(mut stream: ClientStream, mut routes: Routes, header_b
     // A client that does not greet as it should learns the reason by gRPC.
     let Ok(Some(metadata)) = metadata else { return };
     let info = stream.info();
+    // Writes count too, because nothing is read while a response is being sent.
+    let (keep_alive, stream) = KeepAlive::watch(stream);
     let (reader, writer) = tokio::io::split(stream);
-    let (keep_alive, reader) = KeepAlive::watch(reader);
     let mut requests = Requests(Arc::new(Mutex::new(Reading { reader, buffer: BytesMut::new(), len: READ_LEN_MIN })));
     let mut request = Request::new(Body::new(requests.clone()));
     (*request.uri_mut(), *request.headers_mut()) = (Uri::from_static(PATH), metadata);
@@ -70,7 +70,7 @@ async fn read_greeting(stream: &mut ClientStream, header_bytes: usize) -> Option
 
 /// The writing side of the connection.
 struct Responses {
-    writer: WriteHalf<ClientStream>,
+    writer: WriteHalf<Watched<ClientStream>>,
     keep_alive: KeepAlive,
 }
 
@@ -116,7 +116,6 @@ impl Responses {
     }
 
     async fn send(&mut self, mut bytes: Bytes) -> io::Result<()> {
-        let is_keep_alive = bytes.len() <= EMPTY_BATCH.len();
         while !bytes.is_empty() {
             tokio::select! {
                 biased;
@@ -124,14 +123,7 @@ impl Responses {
                     0 => return Err(io::ErrorKind::WriteZero.into()),
                     written => bytes.advance(written),
                 },
-                tick = self.keep_alive.tick() => {
-                    tick?;
-                    continue;
-                }
-            }
-            // Nothing is read meanwhile, so a client that takes a long response shows its life by that.
-            if !is_keep_alive {
-                self.keep_alive.note_life();
+                tick = self.keep_alive.tick() => tick?,
             }
         }
         loop {
@@ -149,7 +141,7 @@ impl Responses {
 struct Requests(Arc<Mutex<Reading>>);
 
 struct Reading {
-    reader: Watched<ReadHalf<ClientStream>>,
+    reader: ReadHalf<Watched<ClientStream>>,
     buffer: BytesMut,
     /// Bytes of the next read.
     len: usize,

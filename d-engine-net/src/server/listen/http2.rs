@@ -27,11 +27,13 @@ use super::Shared;
 use super::stream::ClientStream;
 use crate::server::http::is_grpc;
 use crate::sync::{Phase, lock};
+use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched};
 use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
-/// Together the time after which a silent connection counts as broken.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An idle client is pinged at this interval.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// One more tick leaves it at least 5 s to respond.
+const SILENT_TICKS_MAX: u32 = SILENT_TICKS + 1;
 /// Calls on a connection's task, at most; further ones get their own. Tokio lets a task make as many steps in one turn.
 const SHARED_MAX: usize = 128;
 /// The lower bound on how many calls a client may cancel before the node has seen them.
@@ -53,8 +55,8 @@ pub(super) async fn serve<F, B>(
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(NO_PING_TIMEOUT)
         .initial_stream_window_size(WINDOW_LEN)
         .initial_connection_window_size(WINDOW_LEN)
         .max_frame_size(HTTP2_FRAME_LEN)
@@ -71,6 +73,7 @@ pub(super) async fn serve<F, B>(
         lock(accepted).is_next_short = may_share && is_grpc(request.headers()) && is_short(request.uri().path());
         answer(request.map(Body::new))
     });
+    let stream = Watched::until_silent(stream, SILENT_TICKS_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut stop = shared.stop.clone();
     let mut stopping = pin!(stop.reached(Phase::Stopping).fuse());
