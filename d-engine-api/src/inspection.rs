@@ -18,7 +18,7 @@ pub struct Inspection {
     pub settings: InspectedSettings,
     /// Whether clients need a token.
     pub access_control: bool,
-    /// Descriptions of current or upcoming problems with the node's certificate.
+    /// Descriptions of current or upcoming problems with the certificates on any of the node's ports.
     pub certificate_notices: Vec<String>,
     /// The error of the last snapshot attempt, if it failed.
     pub snapshot_failure: Option<String>,

@@ -14,6 +14,7 @@ mod history;
 mod inspection;
 mod key_value;
 mod limits;
+mod listeners;
 #[doc(hidden)]
 pub mod metrics;
 mod readiness;
@@ -43,6 +44,7 @@ pub use history::{History, RecordsResponse};
 pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
+pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
 #[doc(no_inline)]
 pub use renamed::*;
 pub use report::{NodeEvent, NodeReport};
@@ -64,6 +66,7 @@ pub use watcher::{Watched, Watcher};
 pub use {
     key_value::{another_answer, another_outcome, half_way_to, unless_rejected},
     limits::FRAME_LEN_MAX,
+    listeners::Listening,
     session::SessionCalls,
     watcher::revision_query,
 };

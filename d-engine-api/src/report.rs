@@ -1,6 +1,6 @@
 //! A node's status, extended with counters and recent events.
 
-use super::NodeStatus;
+use super::{ListenerStatus, NodeStatus};
 
 /// A node's status, extended with counters and recent events.
 ///
@@ -10,7 +10,7 @@ use super::NodeStatus;
 pub struct NodeReport {
     /// The node's status.
     pub status: NodeStatus,
-    /// When the node's TLS certificate expires, in seconds since the Unix epoch. `None` without TLS.
+    /// When the first certificate on any port expires, CAs included, in seconds since the Unix epoch. `None` without TLS.
     pub certificate_expires_at: Option<u64>,
     /// The number of writes that the node has applied since it started.
     pub writes_total: Option<u64>,
@@ -22,12 +22,25 @@ pub struct NodeReport {
     pub commit_micros_p99: Option<u64>,
     /// Recent events seen by this node, newest first.
     pub events: Vec<NodeEvent>,
+    /// The ports on which the node accepts connections. Empty for releases that do not report them.
+    pub listeners: Vec<ListenerStatus>,
 }
 
 impl NodeReport {
     /// Creates a report that contains only the status.
     pub fn new(status: NodeStatus) -> Self {
         Self { status, ..Self::default() }
+    }
+
+    /// Names the certificate to which `certificate_expires_at` refers, as the subject of a sentence about the node.
+    #[doc(hidden)]
+    pub fn expiring_certificate(&self) -> String {
+        let each = self.listeners.iter().filter_map(|port| Some((&*port.name, port.first_to_expire()?)));
+        match each.min_by_key(|(_, certificate)| certificate.expires_at) {
+            Some((port, found)) if found.role != "leaf" => format!("the CA {} on its {port} port", found.subject),
+            Some((port, _)) if port != ListenerStatus::NODE => format!("the certificate on its {port} port"),
+            _ => "its certificate".to_owned(),
+        }
     }
 }
 

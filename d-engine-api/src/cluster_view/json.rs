@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ClusterView, NodeView};
-use crate::NodeReport;
+use crate::{CertificateStatus, ListenerStatus, NodeReport};
 
 impl ClusterView {
     /// Returns the JSON that `d-engine status -o json` prints and `/cluster.json` serves.
@@ -44,8 +44,21 @@ impl NodeReport {
         fields["reads_total"] = self.reads_total.into();
         fields["commit_micros_p50"] = self.commit_micros_p50.into();
         fields["commit_micros_p99"] = self.commit_micros_p99.into();
+        fields["listeners"] = self.listeners.iter().map(listener).collect();
         fields
     }
+}
+
+fn listener(listener: &ListenerStatus) -> Value {
+    let certificate = |CertificateStatus { role, subject, expires_at }: &CertificateStatus| json!({ "role": role, "subject": subject, "expires_at": expires_at });
+    json!({
+        "name": listener.name,
+        "address": listener.address,
+        "tls_required": listener.tls_required,
+        "client_certificates": listener.client_certificates,
+        "connections": listener.connections,
+        "certificates": listener.certificates.iter().map(certificate).collect::<Vec<_>>(),
+    })
 }
 
 fn node(node: &NodeView) -> Value {

@@ -235,9 +235,10 @@ impl NodeView {
         notes.extend(Some(std::mem::take(&mut self.note)).filter(|note| !note.is_empty()));
         if let Some(expires_at) = report.certificate_expires_at.filter(|expires_at| *expires_at < now + EXPIRES_SOON_S)
         {
+            let certificate = report.expiring_certificate();
             notes.push(match expires_at.checked_sub(now) {
-                Some(left) => format!("its certificate expires in {} days", left / DAY_S),
-                None => "its certificate has expired".to_owned(),
+                Some(left) => format!("{certificate} expires in {} days", left / DAY_S),
+                None => format!("{certificate} has expired"),
             });
         }
         self.note = notes.join("; ");

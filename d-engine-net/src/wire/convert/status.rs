@@ -1,7 +1,9 @@
 //! The status of a node.
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire};
-use crate::api::{MemberStatus, NodeEvent, NodeReport, NodeStatus, TransferProgress};
+use crate::api::{
+    CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, TransferProgress,
+};
 use crate::wire::{filled, v1};
 
 pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
@@ -33,11 +35,12 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         commit_micros_p50: report.commit_micros_p50,
         commit_micros_p99: report.commit_micros_p99,
         events: report.events.into_iter().map(event_to_wire).collect(),
+        listeners: report.listeners.into_iter().map(listener_to_wire).collect(),
     }
 }
 
 pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport, Malformed> {
-    let events = std::mem::take(&mut report.events);
+    let (events, listeners) = (std::mem::take(&mut report.events), std::mem::take(&mut report.listeners));
     Ok(filled!(NodeReport {
         certificate_expires_at: report.certificate_expires_at,
         writes_total: report.writes_total,
@@ -45,6 +48,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         commit_micros_p50: report.commit_micros_p50,
         commit_micros_p99: report.commit_micros_p99,
         events: events.into_iter().map(event_from_wire).collect(),
+        listeners: listeners.into_iter().map(listener_from_wire).collect(),
         status: status_from_wire(report)?,
     }))
 }
@@ -86,6 +90,22 @@ fn member_from_wire(member: v1::MemberStatus) -> Result<MemberStatus, Malformed>
     let incarnation = id_or(0, &incarnation, "the incarnation of a member")?;
     let snapshot = snapshot.map(progress_from_wire);
     Ok(MemberStatus { node, address, kind, matched, silent_for_ms, incarnation, snapshot })
+}
+
+fn listener_to_wire(listener: ListenerStatus) -> v1::ListenerStatus {
+    let ListenerStatus { name, address, tls_required, client_certificates, connections, certificates, .. } = listener;
+    let certificate =
+        |CertificateStatus { role, subject, expires_at, .. }| v1::CertificateStatus { role, subject, expires_at };
+    let certificates = certificates.into_iter().map(certificate).collect();
+    v1::ListenerStatus { name, address, tls_required, client_certificates, connections, certificates }
+}
+
+fn listener_from_wire(listener: v1::ListenerStatus) -> ListenerStatus {
+    let v1::ListenerStatus { name, address, tls_required, client_certificates, connections, certificates } = listener;
+    let certificate =
+        |v1::CertificateStatus { role, subject, expires_at }| filled!(CertificateStatus { role, subject, expires_at });
+    let certificates = certificates.into_iter().map(certificate).collect();
+    filled!(ListenerStatus { name, address, tls_required, client_certificates, connections, certificates })
 }
 
 fn event_to_wire(event: NodeEvent) -> v1::NodeEvent {

@@ -2746,7 +2746,7 @@ pub struct NodeStatus {
     /// How much has arrived of a snapshot that is on its way to this node.
     #[prost(message, optional, tag = "20")]
     pub receiving: ::core::option::Option<TransferProgress>,
-    /// When the node's certificate for TLS expires, in seconds since 1970; absent without TLS.
+    /// When the first certificate on any port expires, CAs included, in seconds since 1970; absent without TLS.
     #[prost(uint64, optional, tag = "21")]
     pub certificate_expires_at: ::core::option::Option<u64>,
     /// Since the process has started: writes that this node has applied, and reads that it has answered.
@@ -2762,6 +2762,41 @@ pub struct NodeStatus {
     /// If they were asked for: what has happened lately, as this node has seen it, the newest first.
     #[prost(message, repeated, tag = "26")]
     pub events: ::prost::alloc::vec::Vec<NodeEvent>,
+    /// The ports on which the node accepts connections; empty for releases that do not report them.
+    #[prost(message, repeated, tag = "27")]
+    pub listeners: ::prost::alloc::vec::Vec<ListenerStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListenerStatus {
+    /// node, http or etcd.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `ip:port`.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Whether connections without TLS are rejected.
+    #[prost(bool, tag = "3")]
+    pub tls_required: bool,
+    /// Whether clients without a certificate are rejected.
+    #[prost(bool, tag = "4")]
+    pub client_certificates: bool,
+    /// Open client connections.
+    #[prost(uint64, tag = "5")]
+    pub connections: u64,
+    /// Everything that the port presents or trusts.
+    #[prost(message, repeated, tag = "6")]
+    pub certificates: ::prost::alloc::vec::Vec<CertificateStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateStatus {
+    /// leaf, intermediate, node_ca or client_ca.
+    #[prost(string, tag = "1")]
+    pub role: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// In seconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub expires_at: u64,
 }
 /// A new leader, a change of the members, a snapshot sent, a problem or its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
