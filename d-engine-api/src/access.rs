@@ -1,21 +1,29 @@
 //! Access control: tokens, and the methods that manage users and permissions.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
-use d_engine_core::command::{AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, check_user_name};
+use d_engine_core::command::{
+    AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, check_user_name, format_token, unix_time_ms,
+    user_of_token,
+};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 
 use super::key_value::{another_answer, another_outcome};
-use super::{ClientError, KeyValue, ReadMode, Result};
+use super::{ClientError, KeyValue, ReadMode, Reason, Result};
 
-/// Random bytes of a token's secret.
+/// The number of random bytes in a token.
 const SECRET_LEN: usize = 32;
 
-/// A user's bearer token: the user name, a dot and 256 random bits.
+/// A user's bearer token: the percent-encoded user name, a dot and 256 random bits.
 ///
 /// Anyone who has the token can act as that user. The cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq)]
-pub struct AccessToken(String);
+pub struct AccessToken {
+    user: String,
+    text: String,
+}
 
 impl AccessToken {
     /// Generates a token for `user`. The token is valid once the cluster has stored its hash.
@@ -28,8 +36,7 @@ impl AccessToken {
         getrandom::fill(&mut secret).map_err(|error| {
             ClientError::unavailable(format!("failed to get random numbers from the operating system: {error}"))
         })?;
-        let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self(format!("{user}.{digits}")))
+        Ok(Self { user: user.to_owned(), text: format_token(user, &secret) })
     }
 
     /// Parses a token as printed by `d-engine access`.
@@ -41,36 +48,63 @@ impl AccessToken {
     /// Fails if the text is not a token. The error does not include the text.
     pub fn parse(text: &str) -> Result<Self> {
         let token = text.trim_start_matches('\u{feff}').trim();
-        let parts = token.rsplit_once('.').filter(|(user, secret)| {
-            let is_digit = |c: u8| c.is_ascii_digit() || (b'a'..=b'f').contains(&c);
-            check_user_name(user).is_ok() && secret.len() == 2 * SECRET_LEN && secret.bytes().all(is_digit)
-        });
-        if parts.is_none() {
-            return Err(AccessError::WrongToken { user: String::new() }.into());
+        let is_digit = |c: u8| c.is_ascii_digit() || (b'a'..=b'f').contains(&c);
+        let has_secret = token
+            .rsplit_once('.')
+            .is_some_and(|(_, secret)| secret.len() == 2 * SECRET_LEN && secret.bytes().all(is_digit));
+        match user_of_token(token).filter(|_| has_secret) {
+            Some(user) => Ok(Self { user: user.into_owned(), text: token.to_owned() }),
+            None => Err(AccessError::WrongToken { user: String::new() }.into()),
         }
-        Ok(Self(token.to_owned()))
     }
 
     /// Returns the name of the user that the token belongs to.
     pub fn user(&self) -> &str {
-        self.0.rsplit_once('.').map_or("", |(user, _)| user)
+        &self.user
     }
 
     /// Returns the token, including its secret. Store it where only its user can read it.
     pub fn reveal(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     #[doc(hidden)]
     pub fn secrets(&self) -> Vec<AccessSecret> {
-        vec![AccessSecret::of_token(&self.0)]
+        vec![AccessSecret::of_token(&self.text)]
     }
+
+    /// Returns the change that makes this the user's token. It requires feature level 3 only if `ttl` or `overlap` is set.
+    #[doc(hidden)]
+    pub fn rotation(&self, ttl: Option<Duration>, overlap: Duration) -> AccessChange {
+        let user = self.user.clone();
+        if ttl.is_none() && overlap.is_zero() {
+            return AccessChange::SetSecrets { user, secrets: self.secrets() };
+        }
+        AccessChange::RotateSecret {
+            user,
+            secret: self.secret(ttl),
+            now_ms: unix_time_ms(),
+            overlap_ms: millis(overlap),
+        }
+    }
+
+    fn secret(&self, ttl: Option<Duration>) -> AccessSecret {
+        let secret = AccessSecret::of_token(&self.text);
+        match ttl {
+            Some(ttl) => secret.expiring_by(unix_time_ms().saturating_add(millis(ttl))),
+            None => secret,
+        }
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Omits the secret.
 impl fmt::Debug for AccessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AccessToken({}.…)", self.user())
+        write!(f, "AccessToken({}.…)", self.user.escape_debug())
     }
 }
 
@@ -82,6 +116,9 @@ pub struct AccessList {
     pub is_on: bool,
     /// All users, sorted by name.
     pub users: Vec<AccessUser>,
+    /// For each user name, the expiry times of that user's tokens and password, oldest first, in milliseconds since the Unix epoch.
+    /// `None` means that the credential never expires. A node below feature level 3 reports no times.
+    pub expiry_times_ms: BTreeMap<String, Vec<Option<u64>>>,
 }
 
 /// Access control.
@@ -114,8 +151,21 @@ impl KeyValue {
     /// later.
     pub async fn access_grant(&self, user: &str, rights: AccessRights) -> Result<Option<AccessToken>> {
         let token = AccessToken::generate(user)?;
-        let change = AccessChange::Grant { user: user.to_owned(), rights, secrets: token.secrets() };
-        Ok(self.change_access(change).await?.then_some(token))
+        Ok(self.access_grant_with(&token, rights, None).await?.then_some(token))
+    }
+
+    /// Like [`access_grant`](KeyValue::access_grant), with a token that the caller has [generated](AccessToken::generate).
+    ///
+    /// Returns whether the user was created. Only then is `token` valid, for `ttl` from now by this machine's clock, or
+    /// indefinitely if `ttl` is `None`.
+    pub async fn access_grant_with(
+        &self,
+        token: &AccessToken,
+        rights: AccessRights,
+        ttl: Option<Duration>,
+    ) -> Result<bool> {
+        self.change_access(AccessChange::Grant { user: token.user.clone(), rights, secrets: vec![token.secret(ttl)] })
+            .await
     }
 
     /// Revokes permissions from a user. Each permission must name exactly the keys that it was granted for.
@@ -136,20 +186,44 @@ impl KeyValue {
 
     /// Issues a new token for a user and invalidates the old one.
     ///
+    /// If the outcome is unknown, the old token may be invalid although no new one is returned.
+    /// [`access_rotate`](KeyValue::access_rotate) avoids that.
+    ///
     /// # Errors
     /// `Rejected` with `UserNotFound`.
     pub async fn access_token(&self, user: &str) -> Result<AccessToken> {
         let token = AccessToken::generate(user)?;
-        self.change_access(AccessChange::SetSecrets { user: user.to_owned(), secrets: token.secrets() }).await?;
+        self.access_rotate(&token, None, Duration::ZERO).await?;
         Ok(token)
+    }
+
+    /// Makes `token` its user's token. [Generate](AccessToken::generate) and store the token first, so that it cannot be lost.
+    ///
+    /// The token expires after `ttl`, or never if `ttl` is `None`. The user's existing tokens and password stay valid for at most
+    /// `overlap`. Both durations are added to this machine's system time, and each node compares the result with its own.
+    ///
+    /// # Errors
+    /// `Rejected` with `UserNotFound`, with `TooMany` if more than 8 tokens would be valid, or with `Unsupported` if `ttl` or
+    /// `overlap` is set and a member is not known to support feature level 3.
+    pub async fn access_rotate(&self, token: &AccessToken, ttl: Option<Duration>, overlap: Duration) -> Result<()> {
+        self.change_access(token.rotation(ttl, overlap)).await.map(drop)
     }
 
     /// Lists all users and their permissions, with a linearizable read.
     pub async fn access_list(&self) -> Result<AccessList> {
-        match self.ask(KvQuery::Access, ReadMode::Linearizable).await? {
-            (_, KvAnswer::Access { is_on, users, .. }) => Ok(AccessList { is_on, users }),
-            _ => Err(another_answer()),
-        }
+        let answer = match self.ask(KvQuery::AccessDetails, ReadMode::Linearizable).await {
+            // A node below feature level 3 cannot decode the query.
+            Err(ClientError::Rejected { why }) if !matches!(why, Reason::Access(_)) => {
+                self.ask(KvQuery::Access, ReadMode::Linearizable).await
+            }
+            answer => answer,
+        };
+        let (_, KvAnswer::Access { is_on, mut users, .. }) = answer? else { return Err(another_answer()) };
+        let times = |user: &mut AccessUser| {
+            (user.name.clone(), user.secrets.drain(..).map(|secret| secret.expires_at_ms()).collect())
+        };
+        let expiry_times_ms = users.iter_mut().map(times).collect();
+        Ok(AccessList { is_on, users, expiry_times_ms })
     }
 
     async fn change_access(&self, change: AccessChange) -> Result<bool> {
@@ -179,6 +253,8 @@ mod tests {
             let error = AccessToken::parse(wrong).unwrap_err().to_string();
             assert!(error.contains("64 hexadecimal digits") && !error.contains(&text[20..40]), "{error}");
         }
-        assert!(AccessToken::generate("no name").is_err());
+        assert!(AccessToken::generate("").is_err());
+        let spaced = AccessToken::generate(" etcd client\n").unwrap();
+        assert_eq!(AccessToken::parse(spaced.reveal()).unwrap().user(), " etcd client\n");
     }
 }

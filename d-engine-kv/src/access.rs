@@ -100,6 +100,12 @@ impl Access {
                 self.put(changed);
                 Ok(false)
             }
+            AccessChange::RotateSecret { user, secret, now_ms, overlap_ms } => {
+                let mut changed = self.user(&user)?;
+                changed.rotate_secret(secret, now_ms, overlap_ms)?;
+                self.put(changed);
+                Ok(false)
+            }
             AccessChange::Add { user, secrets } => self.add(user, secrets).map(|()| true),
             AccessChange::Enable { user } => self.enable(user).map(|()| false),
             AccessChange::Role { role, change } => self.change_role(role, change).map(|()| false),
@@ -182,7 +188,7 @@ impl Access {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
                 "{SUBJECT}: the record stored for user {name} contains the name {}",
-                user.name
+                user.name.escape_debug()
             )));
         }
         self.users.insert(user.name.clone(), user);

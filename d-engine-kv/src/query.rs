@@ -64,7 +64,8 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery) -> 
         KvQuery::Advertised { node } => {
             Ok(KvAnswer::Advertised { urls: view.get(&advertised_key(*node))?.unwrap_or_default() })
         }
-        KvQuery::Access => access(view, revision),
+        KvQuery::Access => access(view, revision, false),
+        KvQuery::AccessDetails => access(view, revision, true),
         _ => Err(Error::unsupported("this state machine does not implement the requested query")),
     }
 }
@@ -190,8 +191,8 @@ fn leases(view: &dyn KvView, after: u64, limit: u32, revision: u64) -> Result<Kv
     Ok(KvAnswer::Leases { ids, more, revision })
 }
 
-/// The users without their secrets, which nobody needs to see.
-fn access(view: &dyn KvView, revision: u64) -> Result<KvAnswer> {
+/// The users and roles. The response never contains the hash of a secret.
+fn access(view: &dyn KvView, revision: u64, with_details: bool) -> Result<KvAnswer> {
     let mut tables = Tables::default();
     for range in [StoreRange::access_roles(), StoreRange::access_users()] {
         let mut scan = Scan::new(view, range, Direction::Forward, usize::MAX);
@@ -203,7 +204,11 @@ fn access(view: &dyn KvView, revision: u64) -> Result<KvAnswer> {
         tables.take_in(ACCESS_KEY, &switch)?;
     }
     let mut users = tables.access.users_with_all_rights();
-    users.iter_mut().for_each(|user| user.secrets.clear());
+    for user in &mut users {
+        user.secrets = user.secrets.iter().filter(|_| with_details).map(|secret| secret.redacted()).collect();
+        user.rights.backup &= with_details;
+        user.rights.monitor &= with_details;
+    }
     Ok(KvAnswer::Access { is_on: tables.access.is_on(), users, roles: tables.access.roles(), revision })
 }
 

@@ -23,7 +23,7 @@ use crate::Result;
 pub use access::{
     ADMIN_ROLE, AccessChange, AccessControl, AccessError, AccessNeed, AccessRights, AccessRole, AccessSecret,
     AccessUser, KeyGrant, MAX_GRANTS, MAX_ROLES, MAX_USER_LEN, MAX_USER_ROLES, MAX_USERS, Permissions, RoleChange,
-    check_user_name,
+    check_user_name, format_token, shown_name, unix_time_ms, user_of_token,
 };
 use codec::codec;
 pub use lease::{KvLease, LeaseMark, LeaseTime};
@@ -252,14 +252,11 @@ impl KvCommand {
     /// Returns the feature level that a member needs to decode this command. A member with a lower level stops if it has to apply
     /// the command.
     pub fn feature_level(&self) -> u32 {
-        let is_of_level_2 = match self {
-            Self::Access(_)
-            | Self::SessionOpenAs { .. }
-            | Self::HistoryLimit { .. }
-            | Self::Compact { .. }
-            | Self::Advertise { .. } => true,
-            Self::DeleteRange(delete) => delete.may_overlap,
-            Self::Txn(txn) => txn.is_of_level_2(),
+        match self {
+            Self::Access(change) => change.feature_level(),
+            Self::SessionOpenAs { .. } | Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Advertise { .. } => 2,
+            Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
+            Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Cas { .. }
@@ -271,9 +268,8 @@ impl KvCommand {
             | Self::LeaseCheckpoint { .. }
             | Self::SessionOpen
             | Self::SessionClose { .. }
-            | Self::SessionLimit { .. } => false,
-        };
-        1 + u32::from(is_of_level_2)
+            | Self::SessionLimit { .. } => 1,
+        }
     }
 }
 

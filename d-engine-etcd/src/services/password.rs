@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine::command::{AccessSecret, MAX_USERS};
+use d_engine::command::{AccessSecret, MAX_USERS, format_token};
 use d_engine_core::sync::lock;
 use ring::pbkdf2;
 use sha2::{Digest as _, Sha256};
@@ -73,7 +73,7 @@ async fn derive(backend: &Backend, user: &str, password: String, salt: [u8; 32],
         }
         let mut key = [0; 32];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &mut key);
-        format!("{user}.{}", key.map(|byte| format!("{byte:02x}")).concat())
+        format_token(&user, &key)
     };
     timeout(WAIT_MAX, blocking(&backend.hashes, token)).await.map_err(|_| errors::BUSY)?
 }

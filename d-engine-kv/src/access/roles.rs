@@ -31,7 +31,7 @@ impl Access {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
                 "{SUBJECT}: the record stored for role {name} contains the name {}",
-                role.name
+                role.name.escape_debug()
             )));
         }
         self.roles.insert(role.name.clone(), role);

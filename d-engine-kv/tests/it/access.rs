@@ -132,6 +132,30 @@ fn users_survive_a_restart_and_a_snapshot() {
 }
 
 #[test]
+fn expiry_times_and_new_permissions_survive_a_snapshot_and_are_listed_only_on_request() {
+    let (first, other, rights) = (machine(), machine(), AccessRights::none().backup().monitor());
+    let rotate = |token, now_ms, overlap_ms| {
+        let secret = AccessSecret::of_token(token);
+        KvCommand::Access(AccessChange::RotateSecret { user: "a b".into(), secret, now_ms, overlap_ms })
+    };
+    let (expired, valid) = (rotate("a%20b.2", 1, 9), rotate("a%20b.3", 2, u64::MAX));
+    outcomes(&first, 1, &[on("root", "root.1"), grant("a b", "a%20b.1", rights.clone()), expired, valid]);
+    let dir = tempfile::tempdir().unwrap();
+    install(&other, &snapshot(&first, dir.path()), dir.path()).unwrap();
+    for machine in [&first, &other] {
+        assert_eq!(
+            ["a%20b.1", "a%20b.2", "a%20b.3"].map(|token| admitted(machine, token).is_ok()),
+            [false, true, true]
+        );
+        assert_eq!(users(machine).1[0], AccessUser::new("a b".into(), AccessRights::none(), vec![]));
+        let KvAnswer::Access { users, .. } = ask(machine, &KvQuery::AccessDetails).0 else { panic!("not a list") };
+        let blank = AccessSecret::Token { sha256: [0; 32] };
+        let secrets = vec![blank.expiring_by(10), blank.expiring_by(u64::MAX), blank];
+        assert_eq!(users[0], AccessUser::new("a b".into(), rights.clone(), secrets));
+    }
+}
+
+#[test]
 fn requests_are_checked_by_what_the_store_holds_after_a_failed_write() {
     let store = support::TestStore::with_views();
     let machine = KvStateMachine::new(store.clone()).unwrap();

@@ -1,34 +1,33 @@
-//! Who may do what: users with secrets and rights, and the changes of them that stand in the log.
+//! Users, their permissions, and the commands that change them.
 //!
-//! Secrets are stored as hashes only, and commands already carry the hash: neither log nor snapshots hold a token.
+//! Commands carry only the hashes of secrets, so neither the log nor a snapshot contains a token.
 
 mod control;
 mod error;
+mod name;
 mod needs;
 mod permissions;
 mod role;
-
-use std::fmt;
+mod secret;
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 
 use super::codec::{self, Item, codec};
 use super::{KeySpan, KvReject};
 use crate::Result;
 pub use control::AccessControl;
 pub use error::AccessError;
+pub use name::{MAX_USER_LEN, check_user_name, format_token, shown_name, user_of_token};
 pub use needs::AccessNeed;
 pub use permissions::Permissions;
 pub use role::{ADMIN_ROLE, AccessRole, MAX_ROLES, MAX_USER_ROLES, RoleChange};
+pub use secret::{AccessSecret, unix_time_ms};
 
-/// The maximum length of a user name, in bytes.
-pub const MAX_USER_LEN: usize = 128;
 /// The maximum number of grants per user.
 pub const MAX_GRANTS: usize = 1_024;
 /// The maximum number of users.
 pub const MAX_USERS: usize = 10_000;
-/// The most secrets of a user.
+/// The maximum number of secrets per user.
 const MAX_SECRETS: usize = 8;
 
 /// A change to the access control settings.
@@ -92,9 +91,21 @@ pub enum AccessChange {
         /// The change.
         change: RoleChange,
     },
+    /// Gives a user a new secret, and makes the existing ones expire after an overlap. Requires feature level 3.
+    RotateSecret {
+        /// The user.
+        user: String,
+        /// The new secret.
+        secret: AccessSecret,
+        /// The proposer's time in milliseconds since the Unix epoch. Secrets that have expired by then are removed.
+        now_ms: u64,
+        /// The maximum time for which the existing secrets stay valid, in milliseconds.
+        overlap_ms: u64,
+    },
 }
 
-codec! { enum AccessChange "{}: change of the access settings of kind" {
+// A node at feature level 2 would reject an extended name and continue with a different state. The flag makes it stop instead.
+codec! { enum AccessChange "{}: change of the access settings of kind" flag 0x80 if has_extended_name {
     1 = On { user, secrets },
     2 = Off,
     3 = Grant { user, rights, secrets },
@@ -104,46 +115,87 @@ codec! { enum AccessChange "{}: change of the access settings of kind" {
     7 = Add { user, secrets },
     8 = Enable { user },
     9 = Role { role, change },
+    10 = RotateSecret { user, secret, now_ms, overlap_ms },
 } }
 
 impl AccessChange {
     pub(super) fn check(&self) -> Result<(), KvReject> {
-        let (user, rights, secrets) = match self {
-            Self::Off => return Ok(()),
-            Self::Role { role, change } => {
-                check_user_name(role)?;
-                return change.check();
+        self.names().try_for_each(check_user_name)?;
+        match self {
+            _ if self.secrets().len() > MAX_SECRETS => {
+                Err(AccessError::TooMany { what: "secrets".into(), limit: MAX_SECRETS as u64 }.into())
             }
-            Self::On { user, secrets } | Self::Add { user, secrets } | Self::SetSecrets { user, secrets } => {
-                (user, None, &secrets[..])
+            Self::On { user, secrets } | Self::SetSecrets { user, secrets } if secrets.is_empty() => {
+                Err(KvReject::Malformed { why: format!("no secret for user {}", shown_name(user)) })
             }
-            Self::Grant { user, rights, secrets } => (user, Some(rights), &secrets[..]),
-            Self::Revoke { user, rights } => (user, Some(rights), &[][..]),
-            Self::Enable { user } | Self::Remove { user } => (user, None, &[][..]),
-        };
-        check_user_name(user)?;
-        if secrets.len() > MAX_SECRETS {
-            return Err(AccessError::TooMany { what: "secrets".into(), limit: MAX_SECRETS as u64 }.into());
+            Self::Grant { rights, .. } | Self::Revoke { rights, .. } => rights.check(),
+            Self::Role { change: RoleChange::Grant(KeyGrant { span, .. }) | RoleChange::Revoke(span), .. } => {
+                span.check()
+            }
+            _ => Ok(()),
         }
-        if matches!(self, Self::On { .. } | Self::SetSecrets { .. }) && secrets.is_empty() {
-            return Err(KvReject::Malformed { why: format!("no secret for user {user}") });
-        }
-        rights.map_or(Ok(()), AccessRights::check)
     }
-}
 
-/// Checks that `name` is a valid user name. Only ASCII letters, digits and `-_.@` are allowed, so that names need no escaping in
-/// tokens, command lines or logs.
-///
-/// # Errors
-/// Returns `InvalidName` if the name is not valid.
-pub fn check_user_name(name: &str) -> Result<(), AccessError> {
-    let is_plain = |c: u8| c.is_ascii_alphanumeric() || b"-_.@".contains(&c);
-    // One that begins with a hyphen would be taken for a flag.
-    if (1..=MAX_USER_LEN).contains(&name.len()) && name.bytes().all(is_plain) && !name.starts_with('-') {
-        return Ok(());
+    pub(super) fn feature_level(&self) -> u32 {
+        let is_of_level_3 = match self {
+            Self::RotateSecret { .. } => true,
+            Self::Grant { rights, .. } | Self::Revoke { rights, .. } => rights.backup || rights.monitor,
+            _ => false,
+        };
+        if is_of_level_3 || self.has_extended_name() || self.has_expiring_secret() { 3 } else { 2 }
     }
-    Err(AccessError::InvalidName { limit: MAX_USER_LEN as u64 })
+
+    /// Returns whether the change withdraws a credential or a permission. Such a change must be possible while a member is down.
+    pub fn is_revocation(&self) -> bool {
+        match self {
+            Self::Remove { .. } | Self::Revoke { .. } => true,
+            Self::SetSecrets { .. } => !self.has_expiring_secret(),
+            Self::Role { change, .. } => {
+                matches!(change, RoleChange::Remove | RoleChange::Revoke(_) | RoleChange::Unassign(_))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a name is valid only from feature level 3.
+    fn has_extended_name(&self) -> bool {
+        !self.names().all(name::is_plain)
+    }
+
+    fn has_expiring_secret(&self) -> bool {
+        self.secrets().iter().any(|secret| secret.expires_at_ms().is_some())
+    }
+
+    /// The names of the role and the user, if any.
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let names = match self {
+            Self::Off => [None, None],
+            Self::Role { role, change: RoleChange::Assign(user) | RoleChange::Unassign(user) } => {
+                [Some(role), Some(user)]
+            }
+            Self::Role { role, .. } => [Some(role), None],
+            Self::On { user, .. }
+            | Self::Grant { user, .. }
+            | Self::Revoke { user, .. }
+            | Self::Remove { user }
+            | Self::SetSecrets { user, .. }
+            | Self::Add { user, .. }
+            | Self::Enable { user }
+            | Self::RotateSecret { user, .. } => [None, Some(user)],
+        };
+        names.into_iter().flatten().map(String::as_str)
+    }
+
+    fn secrets(&self) -> &[AccessSecret] {
+        match self {
+            Self::On { secrets, .. }
+            | Self::Grant { secrets, .. }
+            | Self::SetSecrets { secrets, .. }
+            | Self::Add { secrets, .. } => secrets,
+            Self::RotateSecret { secret, .. } => std::slice::from_ref(secret),
+            Self::Off | Self::Revoke { .. } | Self::Remove { .. } | Self::Enable { .. } | Self::Role { .. } => &[],
+        }
+    }
 }
 
 /// The permissions granted to a user.
@@ -154,9 +206,13 @@ pub struct AccessRights {
     pub admin: bool,
     /// Permissions on key ranges.
     pub grants: Vec<KeyGrant>,
+    /// Whether the user may download snapshots, which contain all keys. Requires feature level 3.
+    pub backup: bool,
+    /// Whether the user may read the host diagnostics of nodes. Requires feature level 3.
+    pub monitor: bool,
 }
 
-codec! { struct AccessRights { grants, [admin] } }
+codec! { struct AccessRights { grants, [admin, backup, monitor] } }
 
 /// Permissions on a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,7 +242,7 @@ impl Item for KeyGrant {
 impl AccessRights {
     /// Creates an empty set of permissions. Such a user can still request the status and use leases and sessions.
     pub const fn none() -> Self {
-        Self { admin: false, grants: Vec::new() }
+        Self { admin: false, grants: Vec::new(), backup: false, monitor: false }
     }
 
     /// Adds read permission for the keys in `span`.
@@ -207,6 +263,20 @@ impl AccessRights {
     #[must_use]
     pub fn admin(mut self) -> Self {
         self.admin = true;
+        self
+    }
+
+    /// Adds permission to download snapshots.
+    #[must_use]
+    pub fn backup(mut self) -> Self {
+        self.backup = true;
+        self
+    }
+
+    /// Adds permission to read host diagnostics.
+    #[must_use]
+    pub fn monitor(mut self) -> Self {
+        self.monitor = true;
         self
     }
 
@@ -234,6 +304,8 @@ impl AccessRights {
         }
         self.grants = grants;
         self.admin |= other.admin;
+        self.backup |= other.backup;
+        self.monitor |= other.monitor;
         Ok(())
     }
 
@@ -252,61 +324,9 @@ impl AccessRights {
         grants.retain(|grant| grant.read || grant.write);
         self.grants = grants;
         self.admin &= !other.admin;
+        self.backup &= !other.backup;
+        self.monitor &= !other.monitor;
         Ok(())
-    }
-}
-
-/// A user's credential in the hashed form that replicas store. The token or password itself is never stored.
-#[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum AccessSecret {
-    /// A token of 256 random bits.
-    Token {
-        /// The SHA-256 of the whole token. Unlike a password, a random token cannot be brute-forced, so a slow hash is
-        /// unnecessary.
-        sha256: [u8; 32],
-    },
-    /// A password. The user's token is derived from it with PBKDF2-HMAC-SHA256, so logging in writes nothing to the log. Neither
-    /// the password nor the token can be recovered from the stored data.
-    Password {
-        /// The salt, chosen at random for each password.
-        salt: [u8; 32],
-        /// The number of PBKDF2 iterations.
-        rounds: u32,
-        /// SHA-256 of the derived token.
-        sha256: [u8; 32],
-    },
-}
-
-codec! { enum AccessSecret "{}: secret of kind" {
-    1 = Token { sha256 },
-    2 = Password { salt, rounds, sha256 },
-} }
-
-impl Item for AccessSecret {
-    /// Every kind takes more; see [`Item::LEN_MIN`] before changing it.
-    const LEN_MIN: usize = 2;
-}
-
-impl AccessSecret {
-    /// Returns the hash of the token that this secret accepts.
-    pub const fn sha256(&self) -> &[u8; 32] {
-        let (Self::Token { sha256 } | Self::Password { sha256, .. }) = self;
-        sha256
-    }
-
-    /// Creates the stored form of a token.
-    pub fn of_token(token: &str) -> Self {
-        Self::Token { sha256: Sha256::digest(token.as_bytes()).into() }
-    }
-}
-
-impl fmt::Debug for AccessSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Token { .. } => f.write_str("Token(…)"),
-            Self::Password { .. } => f.write_str("Password(…)"),
-        }
     }
 }
 
@@ -318,7 +338,7 @@ pub struct AccessUser {
     pub name: String,
     /// The user's permissions.
     pub rights: AccessRights,
-    /// The user's credentials. Always empty in query responses.
+    /// The user's credentials. Query responses omit or [redact](AccessSecret::redacted) them.
     pub secrets: Vec<AccessSecret>,
     /// The user's roles, sorted by name. In query responses, `rights` includes the permissions of these roles.
     pub roles: Vec<String>,
@@ -348,9 +368,26 @@ impl AccessUser {
         Self { name, rights, secrets, roles: Vec::new() }
     }
 
+    /// Applies [`AccessChange::RotateSecret`]. Applying the same change again has no effect.
+    ///
+    /// # Errors
+    /// Returns `TooMany` if the user would have too many valid secrets. Nothing is changed in that case.
+    pub fn rotate_secret(&mut self, secret: AccessSecret, now_ms: u64, overlap_ms: u64) -> Result<(), AccessError> {
+        let others = self.secrets.iter().filter(|other| other.sha256() != secret.sha256());
+        let others = others.map(|other| other.expiring_by(now_ms.saturating_add(overlap_ms)));
+        let mut secrets: Vec<_> = others.filter(|other| other.is_valid(|| now_ms)).collect();
+        if secrets.len() >= MAX_SECRETS {
+            return Err(AccessError::TooMany { what: "overlapping tokens".into(), limit: MAX_SECRETS as u64 });
+        }
+        secrets.push(secret);
+        self.secrets = secrets;
+        Ok(())
+    }
+
     /// Encodes the user for storage: the command envelope with tag 1, then `name grants options u8 secrets roles`, where option
-    /// bit 0 means admin. A grant is `start end? options u8`, where bit 0 means read and bit 1 means write. A secret is a kind
-    /// byte followed by its fields (1: token, `SHA-256`; 2: password, `salt rounds u32 SHA-256`).
+    /// bits 0 to 2 mean admin, backup and monitor. A grant is `start end? options u8`, where bit 0 means read and bit 1 means
+    /// write. A secret is a kind byte followed by its fields (1: token, `SHA-256`; 2: password, `salt rounds u32 SHA-256`; 3 and 4:
+    /// the same, followed by `expires_at_ms u64`).
     pub fn encode(&self) -> Bytes {
         codec::encode(&StoredUser::User(self.clone()))
     }
@@ -371,12 +408,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_can_stand_on_a_command_line_and_in_a_token() {
-        for name in ["a", "app-1", "ops@example.org", "x_y.z", &"n".repeat(MAX_USER_LEN)] {
-            assert_eq!(check_user_name(name), Ok(()), "{name}");
+    fn a_rotation_never_extends_a_secret_and_removes_expired_ones() {
+        let token = |number: u64| AccessSecret::of_token(&number.to_string());
+        let password = AccessSecret::Password { salt: [1; 32], rounds: 5, sha256: [2; 32] };
+        let mut user = AccessUser::new("u".into(), AccessRights::none(), vec![password.clone()]);
+        for _retry in 0..2 {
+            user.rotate_secret(token(1), 100, 50).unwrap();
+            assert_eq!(user.secrets, [password.expiring_by(150), token(1)]);
         }
-        for name in ["", "-x", "a b", "ä", "a\n", "a/b", &"n".repeat(MAX_USER_LEN + 1)] {
-            assert!(check_user_name(name).is_err(), "{name:?}");
+        assert_eq!(user.secrets[0].password_parameters(), Some(([1; 32], 5)));
+        user.rotate_secret(token(2), 120, 500).unwrap();
+        assert_eq!(user.secrets, [password.expiring_by(150), token(1).expiring_by(620), token(2)]);
+        user.rotate_secret(token(3), 150, 10).unwrap();
+        assert_eq!(user.secrets, [token(1).expiring_by(160), token(2).expiring_by(160), token(3)]);
+        (4..=8).for_each(|number| user.rotate_secret(token(number), 150, 10).unwrap());
+        assert!(matches!(user.rotate_secret(token(9), 150, 10), Err(AccessError::TooMany { .. })));
+        user.rotate_secret(token(9), 150, 0).unwrap();
+        assert_eq!(user.secrets, [token(9)]);
+    }
+
+    #[test]
+    fn only_changes_that_level_2_cannot_apply_require_level_3() {
+        let level = |user: &str, rights, secret| {
+            AccessChange::Grant { user: user.into(), rights, secrets: vec![secret] }.feature_level()
+        };
+        let (none, token) = (AccessRights::none, || AccessSecret::of_token("t"));
+        assert_eq!(level(&"n".repeat(128), none().admin(), token()), 2);
+        assert_eq!(level("u", none().backup(), token()), 3);
+        assert_eq!(level("u", none().monitor(), token()), 3);
+        assert_eq!(level("u", none(), token().expiring_by(1)), 3);
+        for name in ["a b", "-x", "ä", &"n".repeat(129)] {
+            assert_eq!(level(name, none(), token()), 3, "{name}");
+            let assign = AccessChange::Role { role: "r".into(), change: RoleChange::Assign(name.into()) };
+            assert_eq!(assign.feature_level(), 3, "{name}");
         }
     }
 
@@ -387,7 +451,7 @@ mod tests {
         rights.add(&AccessRights::none().write(a.clone()).read(b.clone())).unwrap();
         assert_eq!(rights, AccessRights::none().write(a.clone()).read(b.clone()));
         let writing = KeyGrant { span: a.clone(), read: false, write: true };
-        rights.remove(&AccessRights { admin: false, grants: vec![writing] }).unwrap();
+        rights.remove(&AccessRights { grants: vec![writing], ..AccessRights::none() }).unwrap();
         assert_eq!(rights, AccessRights::none().read(a.clone()).read(b.clone()));
         assert_eq!(rights.remove(&AccessRights::none().read(a).read(KeySpan::ALL)), Err(KeySpan::ALL));
         assert_eq!(rights.grants.len(), 2, "nothing was taken away");

@@ -41,7 +41,7 @@ pub(super) trait Tagged: Sized {
 ///
 /// `struct Name { field, …, [option, …] }`: the options are truth values that share one byte, from bit 0 on.
 /// `enum Name "what" { tag = Variant { field, … }, … }`: `what` stands in front of an unknown tag in the error, with the
-/// subject in place of `{}`.
+/// subject in place of `{}`. With `flag BIT if method` after `what`, that bit of the tag is set exactly if the method returns true.
 macro_rules! codec {
     (struct $name:ident { $($field:ident),* $(, [$($option:ident),*])? }) => {
         const _: () = {
@@ -65,7 +65,7 @@ macro_rules! codec {
             }
         };
     };
-    (enum $name:ident $what:literal {
+    (enum $name:ident $what:literal $(flag $flag:literal if $is_flagged:ident)? {
         $($tag:literal = $variant:ident $(($($inner:ident),*))? $({ $($field:ident),* })?,)*
     }) => {
         const _: () = {
@@ -73,9 +73,9 @@ macro_rules! codec {
 
             impl Tagged for $name {
                 fn tag(&self) -> u8 {
-                    match self {
+                    (match self {
                         $(Self::$variant { .. } => $tag,)*
-                    }
+                    }) $(| if self.$is_flagged() { $flag } else { 0 })?
                 }
 
                 fn fields_len(&self) -> usize {
@@ -97,14 +97,18 @@ macro_rules! codec {
                 }
 
                 fn decode_fields(tag: u8, source: &mut Source<'_>) -> $crate::Result<Self> {
-                    match tag {
+                    match tag $(& !$flag)? {
                         $($tag => {
                             $($(let $inner = Field::decode_from(source)?;)*)?
                             $($(let $field = Field::decode_from(source)?;)*)?
                             Ok(Self::$variant $(($($inner),*))? $({ $($field),* })?)
                         })*
-                        other => Err(source.unknown($what, other)),
+                        _ => Err(source.unknown($what, tag)),
                     }
+                    $(.and_then(|value: Self| match value.$is_flagged() == (tag & $flag != 0) {
+                        true => Ok(value),
+                        false => Err(source.wrong_flag($what, tag)),
+                    }))?
                 }
             }
         };
@@ -141,6 +145,12 @@ impl<'a> Source<'a> {
     pub(super) fn unknown(&self, what: &str, tag: u8) -> Error {
         let what = what.replace("{}", self.reader.subject());
         Error::unsupported(format!("unknown {what} {tag}; a newer version wrote it"))
+    }
+
+    /// The error for a tag whose flag contradicts the fields; see [`codec!`].
+    pub(super) fn wrong_flag(&self, what: &str, tag: u8) -> Error {
+        let what = what.replace("{}", self.reader.subject());
+        Error::corrupt(format!("{what} {tag} does not match its fields"))
     }
 }
 

@@ -33,7 +33,8 @@ pub enum KvQuery {
         /// The maximum number of ids per page, or 0 for the default of 1,000.
         limit: u32,
     },
-    /// Reads the access control settings.
+    /// Reads the access control settings in the form that clients at feature level 2 can decode: without secrets, and without the
+    /// backup and monitor permissions.
     Access,
     /// Reads the history retention time and the oldest readable revision.
     History,
@@ -42,6 +43,8 @@ pub enum KvQuery {
         /// The member.
         node: u64,
     },
+    /// Reads the access control settings with all permissions, and with [redacted](super::AccessSecret::redacted) secrets.
+    AccessDetails,
 }
 
 /// The response to a [`KvQuery`]. `revision` is the store's revision when the query was evaluated.
@@ -96,7 +99,7 @@ pub enum KvAnswer {
         /// The store's revision.
         revision: u64,
     },
-    /// The response to [`KvQuery::Access`].
+    /// The response to [`KvQuery::Access`] and [`KvQuery::AccessDetails`].
     Access {
         /// Whether access control is on.
         is_on: bool,
@@ -151,6 +154,7 @@ codec! { enum KvQuery "{} of kind" {
     6 = Access,
     7 = History,
     8 = Advertised { node },
+    9 = AccessDetails,
 } }
 
 codec! { enum KvAnswer "{} of kind" {

@@ -1,6 +1,5 @@
 //! The key-value calls of a node, and the checks of commands from outside.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +12,6 @@ use d_engine_api::{
 };
 use d_engine_core::command::{AccessControl, KvWatch};
 use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
-use d_engine_raft::NodeId;
 use tokio::time::Instant;
 
 use super::NodeCore;
@@ -101,24 +99,32 @@ impl NodeCore {
         self.check_members_read(command)
     }
 
-    /// Refuses a command at which a member of an older version would stop. Members that have not been met are not asked for: one
-    /// that is down must not keep an admin from revoking a token.
+    /// Rejects a command that would stop a member with a lower feature level.
+    ///
+    /// A member that has not connected since this node started has an unknown level. That blocks commands from level 3 on, except
+    /// for revocations: a member that is down must not keep an admin from revoking a token.
     pub(super) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
         let needed = command.feature_level();
-        if needed == 1 {
+        if needed == 1 || self.transport.is_in_process() {
             return Ok(());
         }
-        let members = self.view.status().membership.members;
-        let is_older = |member: &&Member, versions: &BTreeMap<NodeId, (u128, u32)>| {
-            versions.get(&member.node).is_some_and(|(of, level)| *of == member.incarnation && *level < needed)
-        };
-        let older = self.in_cluster(|cluster| members.iter().find(|member| is_older(member, &cluster.versions)));
-        let Some(older) = older else { return Ok(()) };
-        let why = format!(
-            "node {} runs an older version that cannot apply this command; upgrade every member first",
-            older.node
-        );
-        Err(Reason::Unsupported { why }.into())
+        let allows_unknown = needed == 2 || matches!(command, KvCommand::Access(change) if change.is_revocation());
+        for Member { node, incarnation, .. } in self.view.status().membership.members {
+            let known = self.in_cluster(|cluster| cluster.versions.get(&node).copied());
+            let why = match known.filter(|(of, _)| *of == incarnation) {
+                Some((_, level)) if level < needed => format!(
+                    "node {node} runs an older version that cannot apply this command; upgrade every member first"
+                ),
+                None if !allows_unknown && node != self.id() => format!(
+                    "this command requires feature level {needed} on every member, but node {node} has not connected \
+                     since node {} started, so its level is unknown; start or remove node {node} first",
+                    self.id()
+                ),
+                _ => continue,
+            };
+            return Err(Reason::Unsupported { why }.into());
+        }
+        Ok(())
     }
 
     /// Asks the built-in machine, in plain types if it can.

@@ -145,6 +145,10 @@ impl Transport for InProcess {
         self.router.write().nodes.insert(self.node, node);
     }
 
+    fn is_in_process(&self) -> bool {
+        true
+    }
+
     /// The messages to one peer arrive at once, in order: it then handles them in one turn.
     fn send(&self, messages: &mut Vec<(NodeId, Message)>) {
         let from = self.node;

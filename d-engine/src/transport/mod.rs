@@ -41,6 +41,11 @@ pub(crate) trait Transport: Send + Sync {
     /// Says who the members are and where; an empty list changes nothing.
     fn set_members(&self, _members: &[(NodeId, String)]) {}
 
+    /// Whether all peers run in this process, and therefore have this node's feature level.
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     /// Where a member answers at the moment, if that is known.
     fn reached_at(&self, _node: NodeId) -> Option<String> {
         None

@@ -9,7 +9,7 @@ use crate::sync::lock;
 
 use subtle::ConstantTimeEq as _;
 
-use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, check_user_name};
+use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, unix_time_ms, user_of_token};
 
 /// The access control settings that a replica has applied, used to authorize requests. The state machine updates them and the
 /// node's server reads them. While access control is off, a check costs one atomic load.
@@ -38,7 +38,7 @@ impl AccessControl {
     /// access control is off, every caller has full access.
     ///
     /// # Errors
-    /// Returns `NoToken` if the token is missing and `WrongToken` if it is not valid.
+    /// Returns `NoToken` if the token is missing and `WrongToken` if it is not valid or has expired.
     pub fn authenticate(&self, token: Option<&str>) -> Result<(u64, Arc<Permissions>), AccessError> {
         // The hash is made before the lock is taken.
         let secret = token.map(AccessSecret::of_token);
@@ -48,14 +48,12 @@ impl AccessControl {
             return Ok((0, everything()));
         }
         let (Some(token), Some(secret)) = (token, secret) else { return Err(AccessError::NoToken) };
-        // What is no name is not repeated: it may be a part of the secret.
-        let named = token.rsplit_once('.').filter(|(name, _)| check_user_name(name).is_ok());
-        let Some((name, _)) = named else { return Err(AccessError::WrongToken { user: String::new() }) };
-        match state.users.get(name) {
-            Some((secrets, permissions)) if secrets.iter().any(|known| is_same(known, &secret)) => {
-                Ok((version, Arc::clone(permissions)))
-            }
-            _ => Err(AccessError::WrongToken { user: name.to_owned() }),
+        // A malformed token is not quoted in the error, because any part of it may be the secret.
+        let Some(name) = user_of_token(token) else { return Err(AccessError::WrongToken { user: String::new() }) };
+        let accepts = |known: &AccessSecret| is_same(known, &secret) && known.is_valid(unix_time_ms);
+        match state.users.get(&*name) {
+            Some((secrets, permissions)) if secrets.iter().any(accepts) => Ok((version, Arc::clone(permissions))),
+            _ => Err(AccessError::WrongToken { user: name.into_owned() }),
         }
     }
 
@@ -74,10 +72,7 @@ impl AccessControl {
 
     /// Returns the salt and iteration count of a user's password, if access control is on.
     pub fn password_parameters(&self, user: &str) -> Option<([u8; 32], u32)> {
-        self.lock().users.get(user)?.0.iter().find_map(|secret| match secret {
-            AccessSecret::Password { salt, rounds, .. } => Some((*salt, *rounds)),
-            AccessSecret::Token { .. } => None,
-        })
+        self.lock().users.get(user)?.0.iter().find_map(AccessSecret::password_parameters)
     }
 
     /// Replaces the settings. Only a state machine should call this, with the settings that it has applied.
@@ -89,12 +84,35 @@ impl AccessControl {
         let users = if is_on { users.map(prepared).collect() } else { HashMap::new() };
         let mut state = self.lock();
         state.users = users;
+        self.publish(&mut state, is_on);
+    }
+
+    /// Forgets the secrets that have expired by the system clock. If there are any, the [version](AccessControl::version) changes, so
+    /// that open connections and watches are authenticated again. A node calls this periodically.
+    pub fn remove_expired(&self) {
+        if self.version() == 0 {
+            return;
+        }
+        let (now_ms, mut has_changed) = (unix_time_ms(), false);
+        let mut state = self.lock();
+        for (secrets, _) in state.users.values_mut() {
+            let before = secrets.len();
+            secrets.retain(|secret| secret.is_valid(|| now_ms));
+            has_changed |= secrets.len() != before;
+        }
+        // There are users only while access control is on.
+        if has_changed {
+            self.publish(&mut state, true);
+        }
+    }
+
+    fn publish(&self, state: &mut State, is_on: bool) {
         state.changes += 1;
         self.version.store(if is_on { state.changes } else { 0 }, Ordering::Relaxed);
         state.listeners.iter().for_each(|listener| listener());
     }
 
-    /// Registers `listener` to be called after each change. It runs on the thread that applies entries and must not block.
+    /// Registers `listener` to be called after each change. It runs on the thread that made the change and must not block.
     pub fn on_change(&self, listener: impl Fn() + Send + Sync + 'static) {
         self.lock().listeners.push(Box::new(listener));
     }
@@ -147,5 +165,19 @@ mod tests {
         assert_eq!(control.authenticate(None).err(), Some(AccessError::NoToken));
         control.set(false, [user("app.1.new")].iter());
         assert!(control.version() == 0 && control.authenticate(None).unwrap().1.is_admin());
+    }
+
+    #[test]
+    fn an_expired_token_is_rejected_and_invalidates_cached_permissions() {
+        let control = AccessControl::default();
+        let secret = |token, at_ms| AccessSecret::of_token(token).expiring_by(at_ms);
+        let secrets = vec![secret("a%20b.old", 1), secret("a%20b.new", u64::MAX)];
+        control.set(true, [AccessUser::new("a b".into(), AccessRights::none(), secrets)].iter());
+        assert_eq!(control.authenticate(Some("a%20b.old")).err(), Some(AccessError::WrongToken { user: "a b".into() }));
+        let before = control.version();
+        for _ in 0..2 {
+            control.remove_expired();
+            assert_eq!(control.authenticate(Some("a%20b.new")).unwrap().0, before + 1);
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::super::codec::codec;
 use super::super::{KeySpan, KvReject};
+use super::name::{access_command, shown_name};
 use super::permissions::shown;
 
 /// The reason why access control rejected a request or a change to its settings. It never contains a secret.
@@ -12,7 +13,7 @@ use super::permissions::shown;
 pub enum AccessError {
     /// Access control is on, and the request has no token.
     NoToken,
-    /// The token is not valid for any user, or is no longer valid.
+    /// The token is not valid for any user, or has been replaced or has expired.
     WrongToken {
         /// The user named in the token, or empty if the token is malformed.
         user: String,
@@ -49,7 +50,7 @@ pub enum AccessError {
         /// The keys.
         keys: String,
     },
-    /// The user name is not valid.
+    /// The user or role name is not valid.
     InvalidName {
         /// The maximum name length, in bytes.
         limit: u64,
@@ -132,28 +133,32 @@ impl AccessError {
                     .to_owned()
             }
             Self::WrongToken { user } => format!(
-                "the token is not valid for user {user}: the token was replaced or belongs to another cluster, or \
-                 the user was removed"
+                "the token is not valid for user {}: the token was replaced, has expired or belongs to another \
+                 cluster, or the user was removed",
+                shown_name(user)
             ),
             Self::Denied { user, needed, has, .. } => {
+                let user = shown_name(user);
                 format!("permission denied for user {user}: the request requires {needed}, but {user} has {has}")
             }
             Self::NodesOnly => "only cluster nodes may make this request, but it came from a client".to_owned(),
-            Self::AlreadyOn => "access control is already on, and this is not the token of an admin".to_owned(),
-            Self::UserExists { user } => format!("user {user} already exists"),
-            Self::RoleExists { role } => format!("role {role} already exists"),
-            Self::RoleNotFound { role } => format!("role {role} does not exist"),
-            Self::RoleNotAssigned { user, role } => format!("user {user} does not have the role {role}"),
-            Self::UserNotFound { user } => format!("user {user} does not exist"),
+            Self::AlreadyOn => "access control is already on".to_owned(),
+            Self::UserExists { user } => format!("user {} already exists", shown_name(user)),
+            Self::RoleExists { role } => format!("role {} already exists", shown_name(role)),
+            Self::RoleNotFound { role } => format!("role {} does not exist", shown_name(role)),
+            Self::RoleNotAssigned { user, role } => {
+                format!("user {} does not have the role {}", shown_name(user), shown_name(role))
+            }
+            Self::UserNotFound { user } => format!("user {} does not exist", shown_name(user)),
             Self::LastAdmin { user } => format!(
-                "{user} is the last admin, and access control requires at least one; add another admin first, or \
-                 turn access control off"
+                "{} is the last admin, and access control requires at least one; add another admin first, or turn \
+                 access control off",
+                shown_name(user)
             ),
-            Self::GrantNotFound { user, keys } => format!("user {user} has no grant that exactly matches {keys}"),
-            Self::InvalidName { limit } => format!(
-                "invalid user name: a name must consist of 1 to {limit} letters, digits or the characters -_.@ \
-                 and must not start with a hyphen"
-            ),
+            Self::GrantNotFound { user, keys } => {
+                format!("user {} has no grant that exactly matches {keys}", shown_name(user))
+            }
+            Self::InvalidName { limit } => format!("invalid user or role name: a name must be 1 to {limit} bytes long"),
             Self::TooMany { what, limit } => format!("too many {what}; the maximum is {limit}"),
         }
     }
@@ -164,7 +169,7 @@ impl AccessError {
         match self {
             Self::Denied { grant, .. } => Some(grant.clone()),
             Self::NoToken => command("token NAME"),
-            Self::WrongToken { user } if !user.is_empty() => command(&format!("token {user}")),
+            Self::WrongToken { user } if !user.is_empty() => Some(access_command("token", user, "")),
             Self::LastAdmin { .. } => command("grant NAME --admin"),
             Self::RoleExists { .. } | Self::RoleNotFound { .. } | Self::RoleNotAssigned { .. } => None,
             Self::UserExists { .. } | Self::AlreadyOn | Self::UserNotFound { .. } | Self::GrantNotFound { .. } => {

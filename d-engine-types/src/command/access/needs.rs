@@ -18,6 +18,10 @@ pub enum AccessNeed {
     Admin,
     /// The caller must be a cluster node.
     Node,
+    /// Permission to download a snapshot.
+    Backup,
+    /// Permission to read a node's host diagnostics.
+    Monitor,
 }
 
 impl KvCommand {
@@ -92,7 +96,7 @@ impl KvQuery {
             Self::Digest => vec![AccessNeed::Read(KeySpan::ALL)],
             Self::Lease { .. } => Vec::new(),
             // The ids are what a lease is kept alive with.
-            Self::Leases { .. } | Self::Access => vec![AccessNeed::Admin],
+            Self::Leases { .. } | Self::Access | Self::AccessDetails => vec![AccessNeed::Admin],
             Self::Advertised { .. } | Self::History => Vec::new(),
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::super::KeySpan;
+use super::name::access_command;
 use super::{AccessError, AccessNeed, AccessRights, KeyGrant};
 
 /// Grants that an error lists at most.
@@ -65,6 +66,8 @@ impl Permissions {
             _ if self.is_admin() => true,
             AccessNeed::Read(span) => self.read.cover(span),
             AccessNeed::Write(span) => self.write.cover(span),
+            AccessNeed::Backup => self.rights.backup,
+            AccessNeed::Monitor => self.rights.monitor,
             AccessNeed::WriteLease(_) | AccessNeed::Admin => false,
         }
     }
@@ -77,15 +80,19 @@ impl Permissions {
             AccessNeed::Write(span) => (format!("write on {}", shown(span)), flag("--write", span)),
             AccessNeed::WriteLease(id) => (format!("write on every key of lease {id}"), "--write PREFIX".to_owned()),
             AccessNeed::Admin => ("admin".to_owned(), "--admin".to_owned()),
+            AccessNeed::Backup => ("backup".to_owned(), "--backup".to_owned()),
+            AccessNeed::Monitor => ("monitor".to_owned(), "--monitor".to_owned()),
         };
         let user = self.user.clone();
-        let grant = format!("d-engine access grant {user} {flags}");
+        let grant = access_command("grant", &user, &format!(" {flags}"));
         AccessError::Denied { user, needed, has: self.summary(), grant }
     }
 
     fn summary(&self) -> String {
         let grants = &self.rights.grants;
-        let mut parts: Vec<_> = grants.iter().take(SHOWN_MAX).map(KeyGrant::to_string).collect();
+        let named = [(self.rights.backup, "backup"), (self.rights.monitor, "monitor")];
+        let mut parts: Vec<_> = named.iter().filter(|(has, _)| *has).map(|(_, name)| (*name).to_owned()).collect();
+        parts.extend(grants.iter().take(SHOWN_MAX).map(KeyGrant::to_string));
         if grants.len() > SHOWN_MAX {
             parts.push(format!("{} more grants", grants.len() - SHOWN_MAX));
         }

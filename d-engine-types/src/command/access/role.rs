@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::super::KeySpan;
 use super::super::codec::{self, Item, codec};
-use super::super::{KeySpan, KvReject};
 use super::KeyGrant;
 use crate::Result;
 
@@ -87,13 +87,3 @@ codec! { enum RoleChange "{}: change of a role of kind" {
     5 = Assign(user),
     6 = Unassign(user),
 } }
-
-impl RoleChange {
-    pub(super) fn check(&self) -> Result<(), KvReject> {
-        match self {
-            Self::Add | Self::Remove => Ok(()),
-            Self::Grant(KeyGrant { span, .. }) | Self::Revoke(span) => span.check(),
-            Self::Assign(user) | Self::Unassign(user) => Ok(super::check_user_name(user)?),
-        }
-    }
-}

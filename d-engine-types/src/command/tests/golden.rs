@@ -106,6 +106,28 @@ fn command_bytes_of_version_1_stay_readable() {
         (KvCommand::SessionLimit { limit: 3 }, "14 3u32"),
         (KvCommand::Access(AccessChange::On { user: "u".into(), secrets: secrets() }), "15 1 1u32 u 1u32 1 HASH"),
         (KvCommand::Access(AccessChange::Off), "15 2"),
+        (KvCommand::Access(AccessChange::Remove { user: "u:v".into() }), "15 133 3u32 u:v"),
+        (
+            KvCommand::Access(AccessChange::RotateSecret {
+                user: "u".into(),
+                secret: secrets()[0].expiring_by(7),
+                now_ms: 5,
+                overlap_ms: 6,
+            }),
+            "15 10 1u32 u 3 HASH 7u64 5u64 6u64",
+        ),
+        (
+            KvCommand::Access(AccessChange::Grant {
+                user: "u".into(),
+                rights: AccessRights::none().backup(),
+                secrets: vec![password().expiring_by(7)],
+            }),
+            "15 3 1u32 u 0u32 2 1u32 4 HASH 5u32 HASH 7u64",
+        ),
+        (
+            KvCommand::Access(AccessChange::Revoke { user: "u".into(), rights: AccessRights::none().monitor() }),
+            "15 4 1u32 u 0u32 4",
+        ),
         (
             KvCommand::Access(AccessChange::Add { user: "u".into(), secrets: vec![password()] }),
             "15 7 1u32 u 1u32 2 HASH 5u32 HASH",
@@ -257,6 +279,7 @@ fn query_and_answer_bytes_of_version_1_stay_readable() {
             (KvQuery::Lease { id: 5, keys: true }, "1 0 4 5u64 1"),
             (KvQuery::Leases { after: 5, limit: 6 }, "1 0 5 5u64 6u32"),
             (KvQuery::Access, "1 0 6"),
+            (KvQuery::AccessDetails, "1 0 9"),
             (KvQuery::Advertised { node: 2 }, "1 0 8 2u64"),
             (KvQuery::History, "1 0 7"),
         ],
@@ -297,6 +320,13 @@ fn query_and_answer_bytes_of_version_1_stay_readable() {
             (KvAnswer::Rejected(KvReject::NoHistory), "1 0 10 18"),
         ],
     );
+}
+
+#[test]
+fn an_extended_name_without_its_flag_is_corrupt() {
+    for parts in ["1 0 15 5 3u32 u:v", "1 0 15 133 1u32 u"] {
+        assert!(matches!(KvCommand::decode(&bytes(parts)), Err(crate::Error::Corrupt { .. })), "{parts}");
+    }
 }
 
 #[test]

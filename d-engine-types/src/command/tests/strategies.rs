@@ -111,11 +111,20 @@ pub(super) fn command() -> impl Strategy<Value = KvCommand> {
 
 fn rights() -> impl Strategy<Value = AccessRights> {
     let grant = (span(), any::<(bool, bool)>()).prop_map(|(span, (read, write))| KeyGrant { span, read, write });
-    (any::<bool>(), vec(grant, 0..4)).prop_map(|(admin, grants)| AccessRights { admin, grants })
+    (any::<[bool; 3]>(), vec(grant, 0..4)).prop_map(|([admin, backup, monitor], grants)| AccessRights {
+        admin,
+        grants,
+        backup,
+        monitor,
+    })
 }
 
 fn secrets() -> impl Strategy<Value = Vec<AccessSecret>> {
-    vec(any::<[u8; 32]>().prop_map(|sha256| AccessSecret::Token { sha256 }), 0..3)
+    let secret = any::<([u8; 32], Option<u64>)>().prop_map(|(sha256, expiry)| match expiry {
+        Some(expires_at_ms) => AccessSecret::ExpiringToken { sha256, expires_at_ms },
+        None => AccessSecret::Token { sha256 },
+    });
+    vec(secret, 0..3)
 }
 
 pub(super) fn user() -> impl Strategy<Value = AccessUser> {
