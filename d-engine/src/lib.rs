@@ -202,6 +202,7 @@ pub use d_engine_api::coordination;
 
 /// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`].
 pub mod access {
+    pub use crate::requests::recover_admin;
     pub use d_engine_api::{AccessList, AccessToken};
     pub use d_engine_types::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 }

@@ -163,6 +163,7 @@ async fn run(setup: Setup) -> Started {
     watch_shutdown(shutdown, &ending);
     node.watch_cluster(is_networked);
     node.report_regularly(is_volatile);
+    node.maintain_credentials(is_volatile);
     Ok((node, ending))
 }
 

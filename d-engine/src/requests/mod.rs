@@ -2,7 +2,9 @@
 
 mod addresses;
 mod admin;
+mod admin_recovery;
 mod cluster_watch;
+mod credentials;
 mod health;
 #[cfg(feature = "server")]
 mod inspection;
@@ -36,6 +38,7 @@ use crate::util::clock::Clock;
 use crate::util::sync::lock;
 use crate::util::{spans, trace};
 use crate::view::View;
+pub use admin_recovery::recover_admin;
 use cluster_watch::ClusterState;
 use metrics::Reporting;
 use observing::{Observed, Problems};
