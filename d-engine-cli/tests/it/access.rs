@@ -1,6 +1,8 @@
 //! Users and tokens on the command line.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 
 use crate::common::{Ran, Server, d_engine};
 
@@ -71,4 +73,71 @@ fn a_token_file_is_read_however_it_was_saved_and_never_repeated() {
     // Another user of the machine would see it among the processes.
     let flag = server.run(&["access", "list", "--token", &admin]);
     assert!(flag.code == 2 && !flag.err.contains(&admin), "{flag:?}");
+}
+
+#[test]
+fn a_token_that_cannot_be_written_changes_nothing() {
+    let server = Server::temporary();
+    let unread = |token: &str, arguments: &[&str]| {
+        let (_, writer) = std::io::pipe().unwrap();
+        let mut command = d_engine(&[arguments, &["--endpoints", &server.address]].concat());
+        Ran::from(command.env("D_ENGINE_TOKEN", token).stdout(writer).output().unwrap())
+    };
+    unread("", &["access", "on"]).failed(1, "Nothing was changed");
+    let admin = server.run(&["access", "on"]).ok();
+    let again = server.run_as(&admin, &["access", "on"]).failed(1, "access control is already on\n");
+    assert_eq!(again.out, "");
+    unread(&admin, &["access", "token", "admin"]).failed(1, "Nothing was changed");
+    unread(&admin, &["access", "grant", "app"]).failed(1, "Nothing was changed");
+    let dir = tempfile::tempdir().unwrap();
+    for path in [dir.path().to_owned(), dir.path().join("missing/token"), dir.path().join("missing/")] {
+        server
+            .run_as(&admin, &["access", "token", "admin", "--token-out", path.to_str().unwrap()])
+            .failed(1, "Nothing was changed");
+    }
+    assert_eq!(server.run_as(&admin, &["access", "list", "-o", "plain"]).ok(), "admin\teverything (admin)");
+}
+
+#[test]
+fn a_token_file_is_rotated_in_place_and_a_lost_one_is_recovered() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file) = (dir.path().join("data"), dir.path().join("admin.token"));
+    let (server, path) = (Server::alone(&data), file.to_str().unwrap());
+    let (stored, mode) = (|| fs::read_to_string(&file).unwrap(), || fs::metadata(&file).unwrap().mode() & 0o777);
+    server.run(&["access", "on", "--token-out", path]).ok();
+    let first = stored();
+    assert_eq!(mode(), 0o600);
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+    let rotate = ["access", "token", "admin", "--token-file", path, "--token-out", path];
+    server.run(&[&rotate[..], &["--overlap", "7200", "--ttl", "864000"]].concat()).ok();
+    let second = stored();
+    assert!(second != first && mode() == 0o640);
+    let listed = server.run_as(&first, &["access", "list"]).ok();
+    assert!(listed.contains("in 2 hours, in 10 days"), "{listed}");
+
+    fs::remove_file(&file).unwrap();
+    let recover = |data: &Path| {
+        let arguments = ["access", "recover", data.to_str().unwrap(), "--token-out", path, "--timeout", "120"];
+        Ran::from(d_engine(&arguments).output().unwrap())
+    };
+    recover(&dir.path().join("missing")).failed(1, "cannot recover an admin through");
+    recover(&data).ok();
+    server.run_as(&stored(), &["access", "list"]).ok();
+    server.run_as(&second, &["access", "list"]).failed(1, "the token was replaced");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file is left");
+}
+
+#[test]
+fn any_name_gets_a_working_token_and_stays_text() {
+    let server = Server::temporary();
+    let admin = server.run(&["access", "on", "--admin", "system:root"]).ok();
+    let name = "é/x y\t\n\u{1b}[2J";
+    let token = server.run_as(&admin, &["access", "grant", name, "--backup", "--monitor"]).ok();
+    let denied = server.run_as(&token, &["get", "k"]).failed(1, "has backup, monitor");
+    assert!(!denied.err.contains(['\t', '\u{1b}']) && denied.err.lines().count() == 2, "{denied:?}");
+    let plain = server.run_as(&admin, &["access", "list", "-o", "plain"]).ok();
+    assert_eq!(plain.lines().map(|line| line.split('\t').count()).collect::<Vec<_>>(), [2, 2], "{plain}");
+    let json = server.run_as(&admin, &["access", "list", "-o", "json"]).ok();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["users"][1]["name"], name);
+    assert!(!server.run_as(&admin, &["access", "revoke", name]).ok().contains('\u{1b}'));
 }
