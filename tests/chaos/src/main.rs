@@ -14,6 +14,7 @@ mod network;
 mod nodes;
 mod overlaps;
 mod report;
+mod rotation;
 mod schedule;
 mod security;
 mod upgrade;
@@ -72,7 +73,7 @@ struct Arguments {
     /// Injects no faults that wipe a directory or change the membership
     #[arg(long)]
     keep_members: bool,
-    /// With mutual TLS and access control; callers without the right must never be served
+    /// With mutual TLS, access control, leases and token rotation; unauthorized requests must never succeed
     #[arg(long, conflicts_with = "upgrade_from")]
     secure: bool,
     /// Calls the etcd API as a Kubernetes API server does, and compares its paged lists with its watches

@@ -1,4 +1,5 @@
-//! The workload on the native API: linearizable operations, watches and, with access control, forbidden calls.
+//! The workload on the native API: linearizable operations, watches and, with access control, forbidden calls, leases and
+//! token rotation.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,6 +17,7 @@ use crate::faults::Cluster;
 use crate::forbidden::ForbiddenCalls;
 use crate::load::{self, History};
 use crate::report::Report;
+use crate::rotation::Rotations;
 use crate::security::{Caller, turn_access_on};
 use crate::watching::{self, WatchLog};
 use crate::workload::Workload;
@@ -32,6 +34,7 @@ pub(crate) struct Native {
     watches: Vec<Arc<WatchLog>>,
     _watchers: JoinSet<()>,
     forbidden: Option<ForbiddenCalls>,
+    rotations: Option<Rotations>,
 }
 
 impl Native {
@@ -45,20 +48,22 @@ impl Native {
             watchers.spawn(watching::watch(client, Arc::clone(log)));
         }
         let (history, clients) = (History::new(), JoinSet::new());
-        Ok(Self { addresses, caller, history, clients, watches, _watchers: watchers, forbidden: None })
+        Ok(Self { addresses, caller, history, clients, watches, _watchers: watchers, forbidden: None, rotations: None })
     }
 
     /// Turns access control on. Clients and watches are those of a user with rights on their prefix only.
     pub(crate) async fn with_access_control(cluster: &mut Cluster, anonymous: &Caller) -> Result<Self, String> {
         let user = anonymous.with_token(turn_access_on(&mut cluster.client).await?);
         let forbidden = Some(ForbiddenCalls::start(cluster, anonymous, &user).await?);
-        Ok(Self { forbidden, ..Self::new(cluster, user)? })
+        let rotations = Some(Rotations::new(cluster.client.clone(), anonymous.clone(), cluster.nodes.addresses()));
+        Ok(Self { forbidden, rotations, ..Self::new(cluster, user)? })
     }
 }
 
 impl Workload for Native {
     fn start(&mut self) -> Result<(), String> {
         self.clients = load::start(&self.history, &self.addresses, &self.caller)?;
+        self.rotations.iter_mut().for_each(Rotations::start);
         Ok(())
     }
 
@@ -72,6 +77,9 @@ impl Workload for Native {
             ended.map_err(|error| format!("a client ended: {error}"))?;
         }
         self.history.stop(false);
+        if let Some(rotations) = &mut self.rotations {
+            rotations.stop().await;
+        }
         Ok(())
     }
 
@@ -80,10 +88,13 @@ impl Workload for Native {
         if let Some(forbidden) = &mut self.forbidden {
             forbidden.check(&cluster.client, report).await?;
         }
+        if let Some(rotations) = &mut self.rotations {
+            rotations.check(report).await?;
+        }
         let read = load::read_all(&cluster.client, &self.history, self.history.keys()).await;
         read.map_err(|error| format!("the final reads: {error}"))?;
         let revision = cluster.client.get("settled").await.map_err(|error| error.to_string())?.revision;
-        check(&self.history, &self.watches, revision, directory, report).await;
+        check(&self.history, &self.watches, self.rotations.is_some(), revision, directory, report).await;
         Ok(())
     }
 }
@@ -92,6 +103,7 @@ impl Workload for Native {
 async fn check(
     history: &Arc<History>,
     watches: &[Arc<WatchLog>],
+    has_leased_keys: bool,
     revision: u64,
     directory: &Path,
     report: &mut Report,
@@ -113,6 +125,8 @@ async fn check(
         violations.extend(wrong);
         changes.extend(events);
     }
+    // The watches also deliver the leased keys, which are not part of the history.
+    changes.retain(|change| !has_leased_keys || change.key != history::Key::MAX);
     report.compacted = watches.iter().map(|log| log.compacted.load(Ordering::Relaxed)).sum();
     report.unknown = history.unknown.load(Ordering::Relaxed);
     report.refused = history.refused.load(Ordering::Relaxed);
