@@ -12,8 +12,8 @@ use d_engine_core::command::{
 };
 use d_engine_core::{Error, Reader, Result, WriteBatch};
 
+use crate::fault::Fault;
 use crate::layout::{ACCESS_KEY, access_role_key, access_user_key};
-use crate::run::Fault;
 
 const SUBJECT: &str = "access settings of the key-value state machine";
 const VERSION: u8 = 1;

@@ -8,6 +8,8 @@
 
 mod access;
 mod evaluate;
+mod fault;
+mod files;
 mod history_clock;
 mod inspect;
 mod layout;

@@ -12,8 +12,8 @@ use d_engine_core::command::{AccessControl, EncodedPut, KvWatch, check_key};
 use d_engine_core::snapshot::SnapshotCompression;
 use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{
-    ApplyResult, Direction, Entry, Error, KeyRange, KeyValueCounts, KvAnswer, KvCommand, KvQuery, KvRequest, KvStore,
-    KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
+    ApplyResult, Direction, Entry, Error, KeyValueCounts, KvAnswer, KvCommand, KvQuery, KvRequest, KvStore, KvView,
+    LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
 };
 
 use crate::evaluate::evaluate;
@@ -22,7 +22,7 @@ use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, history_key, store
 use crate::lease_clock::LeaseClock;
 use crate::query::answer;
 use crate::record::Record;
-use crate::scan::Scan;
+use crate::scan::{Present, Scan};
 use crate::shown_book::ShownBook;
 use crate::snapshot;
 use crate::tables::Tables;
@@ -462,17 +462,4 @@ fn load_history(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
 
 fn view_not_run() -> Error {
     Error::backend("KvStore::with_view returned true without calling its closure")
-}
-
-/// A store as it is now: one point in time only while nobody writes.
-pub(crate) struct Present<'a>(pub(crate) &'a dyn KvStore);
-
-impl KvView for Present<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.0.scan(range, limit, direction)
-    }
 }

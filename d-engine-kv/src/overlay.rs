@@ -12,10 +12,9 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 
 use crate::layout::{Bookkeeping, Place, StoreKeys, StoreRange, leased_key, user_key};
 use crate::leases::Leases;
-use crate::machine::Present;
 use crate::record::Record;
 use crate::record_buffer::RecordBuffer;
-use crate::scan::Scan;
+use crate::scan::{Present, Scan};
 
 /// One change of one key, for watchers.
 #[derive(Debug, Clone)]

@@ -10,10 +10,9 @@ use d_engine_core::command::KeySpan;
 use d_engine_core::{Direction, Error, KvReject, KvStore, KvView, Reader, Result, SHORT_VALUE_MAX, WriteBatch};
 
 use crate::layout::{Bookkeeping, Place, StoreRange, VersionKey, revision_key, store_key, version_key, version_stem};
-use crate::machine::Present;
 use crate::overlay::Change;
 use crate::record::Record;
-use crate::scan::Scan;
+use crate::scan::{Present, Scan};
 use crate::tables::{Kept, Settings, Tables};
 
 const SUBJECT: &str = "history of the key-value state";
@@ -42,17 +41,6 @@ pub(crate) fn keep(changes: &[Change], kept: &Kept, batch: &mut WriteBatch) {
     }
 }
 
-/// The revisions whose changes are not kept any more.
-fn old(settings: &Settings) -> StoreRange {
-    StoreRange::revisions(0, settings.history.map_or(u64::MAX, |kept| kept.compacted.saturating_add(1)))
-}
-
-/// Whether the store holds history that is not kept any more.
-pub(crate) fn has_old(view: &dyn KvView, settings: &Settings) -> Result<bool> {
-    let old = old(settings);
-    Ok(!view.scan(old.behind(None, Direction::Forward), 1, Direction::Forward)?.is_empty())
-}
-
 /// Removes a part of the history that is not kept any more, in the batch of a chunk that makes `changes` changes. What is left of it
 /// is no part of the state: nobody reads it.
 pub(crate) fn remove_old(
@@ -67,7 +55,7 @@ pub(crate) fn remove_old(
     }
     let mut left = if has_compacted { REMOVED_AT_ONCE } else { REMOVED_BY_CHUNK.saturating_add(changes) };
     let view = Present(store);
-    let mut scan = Scan::new(&view, old(&tables.settings), Direction::Forward, usize::MAX);
+    let mut scan = Scan::new(&view, tables.settings.compacted_revisions(), Direction::Forward, usize::MAX);
     while left > 0 {
         let Some((stored, keys)) = scan.next_pair()? else {
             tables.has_old_history = false;

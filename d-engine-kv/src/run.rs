@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use d_engine_core::command::{
-    AccessError, KvCompare, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn, LeaseChoice, LeaseMark,
-    MAX_PREV_BYTES,
+    KvCompare, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn, LeaseChoice, LeaseMark, MAX_PREV_BYTES,
 };
 use d_engine_core::{Direction, Error, KvCommand, KvOutcome, KvRecord, Result};
 
+use crate::fault::Fault;
 use crate::layout::{StoreRange, user_key};
 use crate::leases::Granted;
 use crate::overlay::Overlay;
@@ -21,30 +21,6 @@ pub(crate) struct Run<'a, 'store> {
     pub(crate) index: u64,
     pub(crate) overlay: &'a mut Overlay<'store>,
     pub(crate) tables: &'a mut Tables,
-}
-
-/// Why a command did not do what it says: it is refused, or the store has failed.
-pub(crate) enum Fault {
-    Reject(KvReject),
-    Error(Error),
-}
-
-impl From<KvReject> for Fault {
-    fn from(reject: KvReject) -> Self {
-        Self::Reject(reject)
-    }
-}
-
-impl From<AccessError> for Fault {
-    fn from(why: AccessError) -> Self {
-        Self::Reject(why.into())
-    }
-}
-
-impl From<Error> for Fault {
-    fn from(error: Error) -> Self {
-        Self::Error(error)
-    }
 }
 
 type Outcome<T> = std::result::Result<T, Fault>;

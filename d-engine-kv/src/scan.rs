@@ -1,7 +1,7 @@
 //! Walking through a part of the store without holding it in memory.
 
 use bytes::Bytes;
-use d_engine_core::{Direction, KvView, Result};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};
 
 use crate::layout::{StoreRange, user_key};
 use crate::record::Record;
@@ -62,5 +62,18 @@ impl<'a> Scan<'a> {
         }
         self.pending = pairs.into_iter();
         Ok(())
+    }
+}
+
+/// A view of the live store. Reads are consistent with each other only while nothing writes to it.
+pub(crate) struct Present<'a>(pub(crate) &'a dyn KvStore);
+
+impl KvView for Present<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.0.scan(range, limit, direction)
     }
 }

@@ -21,6 +21,7 @@ use d_engine_core::{
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
+use crate::files::{create, sync_dir};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key};
 use crate::past;
 use crate::record::Record;
@@ -65,20 +66,6 @@ pub(crate) fn write(
     fs::rename(&unfinished, &path).map_err(|source| Error::io(doing("renaming"), source))?;
     sync_dir(dir).map_err(|source| Error::io(doing("syncing the directory of"), source))?;
     Ok(checksum)
-}
-
-/// Makes an empty file that nobody but its owner may read.
-pub(crate) fn create(path: &Path) -> std::io::Result<File> {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.open(path)
-}
-
-/// Only Unix can, and needs to, sync a directory.
-fn sync_dir(dir: &Path) -> std::io::Result<()> {
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
 /// A snapshot file that has been read and checked to its end.

@@ -8,7 +8,6 @@ use d_engine_core::{Direction, Error, KvView, Reader, Result, WriteBatch};
 use crate::access::Access;
 use crate::layout::{BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
 use crate::leases::Leases;
-use crate::past;
 use crate::scan::Scan;
 use crate::sessions::Sessions;
 
@@ -53,6 +52,11 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The store keys of the revisions whose changes are no longer kept.
+    pub(crate) fn compacted_revisions(&self) -> StoreRange {
+        StoreRange::revisions(0, self.history.map_or(u64::MAX, |kept| kept.compacted.saturating_add(1)))
+    }
+
     /// `version u8 = 1 | limit of sessions u32 | next lease u64`, little-endian. With history the version is 2, and `keep u64 |
     /// compacted u64` follow.
     fn encode(self) -> Bytes {
@@ -118,7 +122,9 @@ impl Tables {
             }
         }
         tables.loaded()?;
-        tables.has_old_history = past::has_old(view, &tables.settings)?;
+        let compacted = tables.settings.compacted_revisions();
+        tables.has_old_history =
+            !view.scan(compacted.behind(None, Direction::Forward), 1, Direction::Forward)?.is_empty();
         Ok(tables)
     }
 

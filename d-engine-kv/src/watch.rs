@@ -23,9 +23,9 @@ use d_engine_core::sync::lock;
 use d_engine_core::{Error, KvStore, LogId, Result, WatchSink};
 
 use crate::layout::{Bookkeeping, with_store_key};
-use crate::machine::Present;
 use crate::overlay::Change;
 use crate::record::Record;
+use crate::scan::Present;
 use crate::tables::Settings;
 pub(crate) use history::History;
 

@@ -6,7 +6,7 @@ use d_engine_core::command::{
 use d_engine_core::{Error, Result};
 
 use super::{Access, SUBJECT, is_admin};
-use crate::run::Fault;
+use crate::fault::Fault;
 
 impl Access {
     pub(crate) fn roles(&self) -> Vec<AccessRole> {

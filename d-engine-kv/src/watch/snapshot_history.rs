@@ -9,8 +9,8 @@ use std::path::Path;
 use bytes::Bytes;
 use d_engine_core::{LogId, Reader, checksum};
 
-use super::History;
-use crate::snapshot::create;
+use super::history::History;
+use crate::files::create;
 
 /// The engine keeps files with such names to the node.
 const NAME: &str = "local-watches";
