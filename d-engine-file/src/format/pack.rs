@@ -7,6 +7,8 @@ use crate::format::segment::Seed;
 
 /// Data shorter than this is never compressed.
 pub(crate) const RAW_LEN_MIN: u64 = 4 << 10;
+/// The largest write or compression buffer that is kept for reuse.
+pub(crate) const BUFFER_BYTES_MAX: usize = 8 << 20;
 const CHECKSUM_LEN: usize = 4;
 
 /// Lengths of compressed data.
@@ -40,7 +42,7 @@ impl Packer {
         out.resize(packed_at + lz4_flex::block::get_maximum_output_size(self.raw.len()), 0);
         let written = lz4_flex::block::compress_into(&self.raw, &mut out[packed_at..]).unwrap_or(usize::MAX);
         let raw_len = self.raw.len();
-        self.raw.shrink_to(crate::log::BUFFER_BYTES_MAX);
+        self.raw.shrink_to(BUFFER_BYTES_MAX);
         if written >= raw_len - CHECKSUM_LEN {
             out.truncate(start);
             return None;

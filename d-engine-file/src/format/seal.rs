@@ -14,14 +14,13 @@
 //!     entries: count u32, each a varint of the distance from the end of the one before, zigzag, and one of its length
 //! ```
 //!
-//! Offsets are those of `log/index.rs`: in the segment, or, in a compressed batch, in its data before compression.
+//! The offset of an entry is relative to the segment or, in a compressed batch, to its uncompressed data.
 
 use bytes::Bytes;
 use d_engine_core::{Error, LogId, Reader, Result};
 
 use crate::format::pack::Packed;
 use crate::format::segment::FIRST_BATCH;
-use crate::log::index::{Pack, Span};
 
 const VERSION: u8 = 1;
 
@@ -35,6 +34,32 @@ pub(crate) struct Seal {
     pub(crate) memberships: Vec<u64>,
     pub(crate) packs: Vec<Pack>,
     pub(crate) spans: Vec<Span>,
+}
+
+/// The location of an entry: in its segment, or in the uncompressed data of a compressed batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) offset: u32,
+    pub(crate) len: u32,
+}
+
+/// A compressed batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Pack {
+    /// Index of its first entry.
+    pub(crate) first: u64,
+    pub(crate) entries: u32,
+    /// Offset of its data in the segment.
+    pub(crate) offset: u32,
+    pub(crate) packed: Packed,
+}
+
+impl Pack {
+    /// The one of `packs`, in order of their indexes, that holds the entry at `index`.
+    pub(crate) fn of(packs: &[Self], index: u64) -> Option<&Self> {
+        let pack = &packs[packs.partition_point(|pack| pack.first <= index).checked_sub(1)?];
+        (index - pack.first < u64::from(pack.entries)).then_some(pack)
+    }
 }
 
 impl Seal {

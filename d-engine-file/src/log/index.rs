@@ -10,17 +10,9 @@ use std::sync::Arc;
 use d_engine_core::{Entry, EntryKind, LogId, LogSummary, Membership, Result};
 
 use crate::format::batch::{Body, Change};
-use crate::format::pack::Packed;
-use crate::format::seal::Seal;
+use crate::format::seal::{Pack, Seal, Span};
 use crate::log::cache::{Cached, EntryCache};
 use crate::vfs::VfsFile;
-
-/// Where an entry's bytes lie: in their segment, or in the data of a compressed batch before compression.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
-    pub(crate) offset: u32,
-    pub(crate) len: u32,
-}
 
 /// A segment and the entries that live in it.
 #[derive(Debug)]
@@ -43,25 +35,6 @@ impl Segment {
 
     fn next(&self) -> u64 {
         self.first + self.spans.len() as u64
-    }
-}
-
-/// A compressed batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Pack {
-    /// Index of its first entry.
-    pub(crate) first: u64,
-    pub(crate) entries: u32,
-    /// Of its data in the segment.
-    pub(crate) offset: u32,
-    pub(crate) packed: Packed,
-}
-
-impl Pack {
-    /// The one of `packs`, in order of their indexes, that holds the entry at `index`.
-    pub(crate) fn of(packs: &[Self], index: u64) -> Option<&Self> {
-        let pack = &packs[packs.partition_point(|pack| pack.first <= index).checked_sub(1)?];
-        (index - pack.first < u64::from(pack.entries)).then_some(pack)
     }
 }
 

@@ -25,7 +25,7 @@ use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, LogSummary, Result, Severity};
 
 use crate::format::batch::{self, Change, Place};
-use crate::format::pack::Packer;
+use crate::format::pack::{BUFFER_BYTES_MAX, Packer};
 use crate::format::segment::page_up;
 use crate::log::active::Active;
 use crate::log::background::Background;
@@ -36,9 +36,6 @@ use crate::log::recover::Opened;
 use crate::log::verify::{LogCheck, SegmentFile};
 use crate::vfs::{VfsLock, write_whole};
 use crate::{Compression, FileStorageOptions};
-
-/// A write buffer longer than this is given back after use.
-pub(crate) const BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// The Raft log of one data directory.
 ///

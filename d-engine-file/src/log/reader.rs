@@ -11,7 +11,8 @@ use bytes::Bytes;
 use d_engine_core::{ENTRY_HEADER_LEN, Entry, Error, LogId, Result};
 
 use crate::format::pack;
-use crate::log::index::{LogIndex, Pack, Span, Stored};
+use crate::format::seal::{Pack, Span};
+use crate::log::index::{LogIndex, Stored};
 use crate::log::wal::WalDir;
 use crate::vfs::VfsFile;
 
