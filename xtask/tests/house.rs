@@ -67,6 +67,9 @@ const GRPC: &[&str] = &["d-engine-net", "d-engine-etcd"];
 /// Crates whose folders import each other in one direction only.
 const LAYERED: &[&str] = &["d-engine-net", "d-engine", "d-engine-etcd"];
 
+/// Crates in which the same holds for the files inside each folder.
+const LAYERED_FILES: &[&str] = &["d-engine-kv", "d-engine-file"];
+
 /// One member of the workspace.
 struct Member {
     /// Its directory, relative to the root.
@@ -233,6 +236,13 @@ fn crates_depend_only_in_the_allowed_directions() {
 fn folders_import_each_other_in_one_direction() {
     let circles = |name: &&str| folders::folder_circles(&root().join(name).join("src"));
     let found: Vec<String> = LAYERED.iter().flat_map(circles).collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn files_import_each_other_in_one_direction() {
+    let circles = |name: &&str| folders::file_circles(&root().join(name).join("src"));
+    let found: Vec<String> = LAYERED_FILES.iter().flat_map(circles).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 

@@ -1,7 +1,7 @@
-//! Folders inside a crate import each other in one direction only.
+//! Modules inside a crate import each other in one direction only.
 //!
-//! A folder is `src/NAME/` together with `src/NAME.rs`. Imports are the paths that begin with `crate::` or lead there by
-//! `super::`, in `use` and elsewhere; those in tests do not count, nor does `lib.rs`, which knows every folder.
+//! A folder is `src/NAME/` together with `src/NAME.rs`. An import is a path that starts with `crate::` or `super::`, in a
+//! `use` or elsewhere. Imports in tests do not count, nor do those between a module and its own submodules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,10 +14,20 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 /// From a folder to one that it imports, and the imports: `FILE uses PATH`.
 type Imports = BTreeMap<(String, String), BTreeSet<String>>;
 
-/// Circles among the folders below `crate_src`, one text each. It names the imports to turn around: the fewest that, once
-/// gone, leave one direction.
+/// Describes each cycle among the top-level folders of `crate_src`.
 pub(crate) fn folder_circles(crate_src: &Path) -> Vec<String> {
-    let imports = imports(crate_src);
+    let mut imports = imports(crate_src);
+    imports.retain(|(from, _), _| !from.contains('/'));
+    circles(imports)
+}
+
+/// Describes each cycle among sibling modules, at any depth.
+pub(crate) fn file_circles(crate_src: &Path) -> Vec<String> {
+    circles(imports(crate_src))
+}
+
+/// Each description names the fewest imports whose removal breaks the cycle.
+fn circles(imports: Imports) -> Vec<String> {
     let reachable: BTreeMap<&String, BTreeSet<&String>> =
         imports.keys().map(|(from, _)| (from, reachable(&imports, from))).collect();
     let mut circles: BTreeSet<Vec<&String>> = BTreeSet::new();
@@ -93,13 +103,16 @@ fn imports(crate_src: &Path) -> Imports {
         .collect();
     let mut imports = Imports::new();
     for (module, file, text) in &files {
-        let Some(from) = module.first() else { continue };
         for path in paths(text, module, false) {
-            let Some(first) = path.segments.first() else { continue };
-            let Some(to) = folders.get(first).or_else(|| renamed.get(first)) else { continue };
-            if to != from {
+            let reexported =
+                path.segments.first().and_then(|first| renamed.get(first).filter(|_| !folders.contains(first)));
+            let target = reexported.map_or(&path.segments[..], std::slice::from_ref);
+            // The import is an edge between the two siblings at which the paths diverge.
+            let Some(depth) = module.iter().zip(target).position(|(from, to)| from != to) else { continue };
+            let (from, to) = (&module[..=depth], &target[..=depth]);
+            if files.iter().any(|(module, ..)| module.starts_with(to)) {
                 let line = format!("{file} uses crate::{}", path.segments.join("::"));
-                imports.entry((from.clone(), to.clone())).or_default().insert(line);
+                imports.entry((from.join("/"), to.join("/"))).or_default().insert(line);
             }
         }
     }
@@ -233,7 +246,7 @@ fn circles_of(test: &str, files: &[(&str, &str)]) -> Vec<String> {
         fs::create_dir_all(src.join(file).parent().unwrap()).unwrap();
         fs::write(src.join(file), text).unwrap();
     }
-    let circles = folder_circles(&src);
+    let circles = file_circles(&src);
     fs::remove_dir_all(&src).unwrap();
     circles
 }
@@ -273,4 +286,11 @@ fn one_direction_comments_and_tests_are_no_circle() {
         ("b/tests.rs", "use crate::a::A;"),
     ];
     assert_eq!(circles_of("none", &files), [""; 0]);
+}
+
+#[test]
+fn files_of_one_folder_can_form_a_circle() {
+    let files =
+        [("log/mod.rs", "mod a; mod b;"), ("log/a.rs", "use super::b::B;"), ("log/b.rs", "use crate::log::a::A;")];
+    assert!(circles_of("files", &files).concat().contains("each other: log/a, log/b;"));
 }
