@@ -34,6 +34,7 @@ const METHODS: &[&str] = &[
     "Access/Remove",
     "Access/RenewToken",
     "Access/Revoke",
+    "Access/RotateToken",
     "Access/TurnOff",
     "Access/TurnOn",
     "Cluster/Inspect",

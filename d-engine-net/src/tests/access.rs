@@ -122,6 +122,11 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
     check!("tt---yy", "", AccessClient.revoke(v1::AccessRevokeRequest { user: user(), rights: None }));
     check!("tt---yy", "", AccessClient.remove(v1::AccessRemoveRequest { user: user() }));
     check!("tt---yy", "", AccessClient.renew_token(v1::AccessRenewTokenRequest { user: user() }));
+    check!(
+        "tt---yy",
+        "",
+        AccessClient.rotate_token(v1::AccessRotateTokenRequest { user: user(), ttl_ms: 9, overlap_ms: 5 })
+    );
     check!("tt---yy", "", AccessClient.list(v1::AccessListRequest {}));
     println!("{table}\nt: a valid token is needed, -: the right is needed, y: let in");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

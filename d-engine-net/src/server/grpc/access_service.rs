@@ -1,5 +1,7 @@
 //! The service Access: who may do what, for clients in every language. The node makes the tokens for them.
 
+use std::time::Duration;
+
 use d_engine_core::command::{AccessChange, AccessSecret};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 use tonic::{Request, Response, Status};
@@ -83,10 +85,22 @@ impl v1::access_server::Access for KvService {
         this.change_access(AccessChange::SetSecrets { user, secrets }, |_| v1::AccessTokenResponse { token }).await
     }
 
+    async fn rotate_token(
+        &self,
+        request: Request<v1::AccessRotateTokenRequest>,
+    ) -> Result<Response<v1::AccessTokenResponse>, Status> {
+        let this = self.seen_by(&request);
+        let v1::AccessRotateTokenRequest { user, ttl_ms, overlap_ms } = request.into_inner();
+        let token = AccessToken::generate(&user).map_err(error_to_status)?;
+        let change =
+            token.rotation((ttl_ms > 0).then(|| Duration::from_millis(ttl_ms)), Duration::from_millis(overlap_ms));
+        this.change_access(change, |_| v1::AccessTokenResponse { token: token.reveal().to_owned() }).await
+    }
+
     async fn list(&self, request: Request<v1::AccessListRequest>) -> Result<Response<v1::AccessListResponse>, Status> {
         let this = self.seen_by(&request);
         let mode = v1::ReadMode::Linearizable.into();
-        this.read(KvQuery::Access, mode, |_, answer| match answer {
+        this.read(KvQuery::AccessDetails, mode, |_, answer| match answer {
             KvAnswer::Access { is_on, users, .. } => {
                 Ok(v1::AccessListResponse { is_on, users: users.into_iter().map(user_to_wire).collect() })
             }

@@ -52,9 +52,9 @@ pub(super) fn access_from_wire(refusal: v1::AccessRefusal, why: String) -> Reaso
 }
 
 pub(crate) fn rights_from_wire(rights: Option<v1::AccessRights>) -> AccessRights {
-    let v1::AccessRights { admin, grants } = rights.unwrap_or_default();
+    let v1::AccessRights { admin, grants, backup, monitor } = rights.unwrap_or_default();
     let mut rights = AccessRights::none();
-    rights.admin = admin;
+    (rights.admin, rights.backup, rights.monitor) = (admin, backup, monitor);
     rights.grants = grants
         .into_iter()
         .map(|v1::KeyGrant { span, read, write }| {
@@ -66,14 +66,15 @@ pub(crate) fn rights_from_wire(rights: Option<v1::AccessRights>) -> AccessRights
 }
 
 pub(crate) fn user_to_wire(user: AccessUser) -> v1::AccessUser {
-    let AccessUser { name, rights, .. } = user;
+    let AccessUser { name, rights: AccessRights { admin, grants, backup, monitor, .. }, secrets, .. } = user;
     let grant = |grant: KeyGrant| v1::KeyGrant {
         span: Some(v1::KeySpan { start: grant.span.start, end: grant.span.end }),
         read: grant.read,
         write: grant.write,
     };
-    let rights = v1::AccessRights { admin: rights.admin, grants: rights.grants.into_iter().map(grant).collect() };
-    v1::AccessUser { name, rights: Some(rights) }
+    let rights = v1::AccessRights { admin, grants: grants.into_iter().map(grant).collect(), backup, monitor };
+    let expiry_times_ms = secrets.iter().map(|secret| secret.expires_at_ms().unwrap_or(0)).collect();
+    v1::AccessUser { name, rights: Some(rights), expiry_times_ms }
 }
 
 #[cfg(test)]

@@ -1775,6 +1775,12 @@ pub struct AccessRights {
     pub admin: bool,
     #[prost(message, repeated, tag = "2")]
     pub grants: ::prost::alloc::vec::Vec<KeyGrant>,
+    /// May download snapshots, which contain all keys. Requires feature level 3.
+    #[prost(bool, tag = "3")]
+    pub backup: bool,
+    /// May read the host diagnostics of nodes. Requires feature level 3.
+    #[prost(bool, tag = "4")]
+    pub monitor: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyGrant {
@@ -1789,7 +1795,7 @@ pub struct KeyGrant {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessTurnOnRequest {
-    /// The name of the admin: 1 to 128 letters, digits, or `-_.@`.
+    /// The name of the admin: 1 to 1,024 bytes.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
@@ -1819,6 +1825,17 @@ pub struct AccessRenewTokenRequest {
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRotateTokenRequest {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The lifetime of the new token in milliseconds, or 0 if it never expires.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    /// The maximum time for which the user's existing tokens and password stay valid, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub overlap_ms: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessListRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1844,6 +1861,9 @@ pub struct AccessUser {
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub rights: ::core::option::Option<AccessRights>,
+    /// The expiry time of each token or password, oldest first, in milliseconds since the Unix epoch. 0 means that it never expires.
+    #[prost(uint64, repeated, tag = "3")]
+    pub expiry_times_ms: ::prost::alloc::vec::Vec<u64>,
 }
 /// Generated client implementations.
 pub mod access_client {
@@ -2064,6 +2084,32 @@ pub mod access_client {
                 .insert(GrpcMethod::new("d_engine.v1.Access", "RenewToken"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives a user a new token, and keeps the existing ones valid for an overlap. With an overlap, a lost response cannot lock the
+        /// user out. Requires feature level 3 on every member.
+        pub async fn rotate_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AccessRotateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AccessTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::wire::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/d_engine.v1.Access/RotateToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("d_engine.v1.Access", "RotateToken"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Shows who may do what.
         pub async fn list(
             &mut self,
@@ -2136,6 +2182,15 @@ pub mod access_server {
         async fn renew_token(
             &self,
             request: tonic::Request<super::AccessRenewTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AccessTokenResponse>,
+            tonic::Status,
+        >;
+        /// Gives a user a new token, and keeps the existing ones valid for an overlap. With an overlap, a lost response cannot lock the
+        /// user out. Requires feature level 3 on every member.
+        async fn rotate_token(
+            &self,
+            request: tonic::Request<super::AccessRotateTokenRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AccessTokenResponse>,
             tonic::Status,
@@ -2484,6 +2539,51 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewTokenSvc(inner);
+                        let codec = crate::wire::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.Access/RotateToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct RotateTokenSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::AccessRotateTokenRequest>
+                    for RotateTokenSvc<T> {
+                        type Response = super::AccessTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AccessRotateTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::rotate_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RotateTokenSvc(inner);
                         let codec = crate::wire::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
