@@ -69,7 +69,7 @@ enum Command {
     Demo(local::demo::Demo),
     Up(local::up::Up),
     /// Runs one node until it receives SIGINT (Ctrl-C) or SIGTERM
-    Serve(serve::Serve),
+    Serve(Box<serve::Serve>),
     #[command(flatten)]
     KeyValue(KeyValue),
     /// Consul-style aliases: kv get, kv put, kv export and the other key-value commands
@@ -118,6 +118,10 @@ enum Command {
 #[doc(hidden)]
 pub fn main() -> ExitCode {
     common::names::use_built_in_lookup();
+    if let Err(failure) = common::inline_pem::check() {
+        failure.report(Format::Table);
+        return failure.exit.into();
+    }
     let matches = Arguments::command()
         .try_get_matches()
         .unwrap_or_else(|error| mistyped::with_suggestion(error, std::env::args_os(), &Arguments::command()).exit());
@@ -159,7 +163,7 @@ fn reporting(mut matches: &ArgMatches) -> (Format, Option<ClientArguments>) {
 
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Serve(arguments) => serve::serve(arguments).await,
+        Command::Serve(arguments) => serve::serve(*arguments).await,
         Command::KeyValue(command) | Command::Kv(command) => key_value::key_value(command).await,
         Command::Lease(command) => key_value::lease::lease(command).await,
         Command::Lock(arguments) => coordination::lock::lock(arguments).await,

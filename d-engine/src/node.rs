@@ -80,6 +80,13 @@ impl Node {
         Arc::new(Service(Arc::downgrade(&self.core)))
     }
 
+    /// The certificates of the node's main port, if it uses TLS.
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub fn tls(&self) -> Option<&d_engine_net::NodeTls> {
+        self.core.transport.tls()
+    }
+
     /// Asks the leader's key-value machine, which alone counts the time of leases.
     #[doc(hidden)]
     pub async fn ask_leader(&self, query: KvQuery) -> Result<(LogId, KvAnswer)> {

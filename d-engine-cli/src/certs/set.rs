@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_net::ClientTls;
+use d_engine_net::port::read_key;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -114,10 +115,7 @@ impl CertificateSet {
         let (certificate_path, key_path) = (self.path(name, "pem"), self.path(name, "key"));
         let is_there = self.pair_exists(name)?;
         let key = match is_there {
-            true => {
-                let text = fs::read_to_string(&key_path).map_err(|error| failed(&key_path, error))?;
-                KeyPair::from_pem(&text).map_err(|error| failed(&key_path, error))?
-            }
+            true => KeyPair::try_from(&read_key(&key_path)?).map_err(|error| failed(&key_path, error))?,
             false => KeyPair::generate().map_err(|error| error.to_string())?,
         };
         // Two authorities never have the same name, so that messages tell them apart.

@@ -45,6 +45,9 @@ pub(crate) struct ClientArguments {
     /// Private key for the client certificate
     #[arg(long, env = "D_ENGINE_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
+    /// Certificate revocation lists; a node with a revoked certificate is refused
+    #[arg(long, env = "D_ENGINE_TLS_CRL", value_name = "FILE", requires = "tls_ca")]
+    pub(crate) tls_crl: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: Format,
@@ -91,6 +94,9 @@ impl ClientArguments {
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
             tls = tls.certificate(certificate, key);
         }
+        if let Some(crl) = &self.tls_crl {
+            tls = tls.crl(crl);
+        }
         let next = "d-engine status --endpoints HOST:PORT --tls-ca FILE";
         tls.check().map_err(|error| Failure::usage(error).next(next))?;
         Client::with_tls(&self.endpoints, options, tls).map_err(|error| Failure::usage(error).next(next))
@@ -121,7 +127,12 @@ impl ClientArguments {
         }
         let is_named = command.contains(" --endpoints ");
         let endpoints = (!is_named && endpoints != without).then(|| format!(" --endpoints {endpoints}"));
-        let tls = [("tls-ca", &self.tls_ca), ("tls-cert", &self.tls_cert), ("tls-key", &self.tls_key)];
+        let tls = [
+            ("tls-ca", &self.tls_ca),
+            ("tls-cert", &self.tls_cert),
+            ("tls-key", &self.tls_key),
+            ("tls-crl", &self.tls_crl),
+        ];
         let tls = tls.into_iter().filter_map(|(flag, path)| {
             let path = path.as_ref()?;
             let variable = format!("D_ENGINE_{}", flag.replace('-', "_").to_uppercase());
@@ -153,6 +164,7 @@ mod tests {
             tls_ca: None,
             tls_cert: None,
             tls_key: None,
+            tls_crl: None,
             output: Format::Table,
         };
         let suggested = |command: &str| client.with_endpoints(command.to_owned());

@@ -4,6 +4,7 @@ pub(crate) mod child;
 pub(crate) mod client;
 pub(crate) mod engine;
 pub(crate) mod failure;
+pub(crate) mod inline_pem;
 pub(crate) mod input;
 pub(crate) mod names;
 pub(crate) mod output;

@@ -50,12 +50,15 @@ pub(crate) const FLAGS: &[(&str, &str)] = &[
     ("tls-key", "tls.key"),
     ("tls-ca", "tls.ca"),
     ("tls-client-ca", "tls.client_ca"),
+    ("tls-node-names", "tls.node_names"),
+    ("tls-crl", "tls.crl"),
     ("tls-mode", "tls.mode"),
     ("etcd-listen", "etcd.listen"),
     ("etcd-advertise", "etcd.advertise"),
     ("etcd-cert-file", "etcd.cert_file"),
     ("etcd-key-file", "etcd.key_file"),
     ("etcd-trusted-ca-file", "etcd.trusted_ca_file"),
+    ("etcd-client-crl-file", "etcd.client_crl_file"),
     ("etcd-client-cert-auth", "etcd.client_cert_auth"),
     ("engine", "storage.engine"),
     ("allow-unsafe-voters", "cluster.allow_unsafe_voters"),
@@ -90,6 +93,10 @@ pub(crate) struct Serve {
     tls_ca: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = about("tls-client-ca"))]
     tls_client_ca: Option<PathBuf>,
+    #[arg(long, value_name = "HOST,…", help = about("tls-node-names"))]
+    tls_node_names: Option<String>,
+    #[arg(long, value_name = "FILE", help = about("tls-crl"))]
+    tls_crl: Option<PathBuf>,
     #[arg(long, value_name = "MODE", help = about("tls-mode"))]
     tls_mode: Option<String>,
     #[arg(long, value_name = "IP:PORT", help = about("etcd-listen"))]
@@ -102,6 +109,8 @@ pub(crate) struct Serve {
     etcd_key_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = about("etcd-trusted-ca-file"))]
     etcd_trusted_ca_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = about("etcd-client-crl-file"))]
+    etcd_client_crl_file: Option<PathBuf>,
     #[arg(long, help = about("etcd-client-cert-auth"))]
     etcd_client_cert_auth: bool,
     #[arg(long, value_parser = engine(), help = about("engine"))]
@@ -208,12 +217,15 @@ impl Serve {
         flags.extend(text("tls.key", path_text(&self.tls_key)));
         flags.extend(text("tls.ca", path_text(&self.tls_ca)));
         flags.extend(text("tls.client_ca", path_text(&self.tls_client_ca)));
+        flags.extend(text("tls.node_names", self.tls_node_names.clone()));
+        flags.extend(text("tls.crl", path_text(&self.tls_crl)));
         flags.extend(text("tls.mode", self.tls_mode.clone()));
         flags.extend(text("etcd.listen", self.etcd_listen.clone()));
         flags.extend(text("etcd.advertise", self.etcd_advertise.clone()));
         flags.extend(text("etcd.cert_file", path_text(&self.etcd_cert_file)));
         flags.extend(text("etcd.key_file", path_text(&self.etcd_key_file)));
         flags.extend(text("etcd.trusted_ca_file", path_text(&self.etcd_trusted_ca_file)));
+        flags.extend(text("etcd.client_crl_file", path_text(&self.etcd_client_crl_file)));
         flags.extend(text("etcd.client_cert_auth", self.etcd_client_cert_auth.then(|| "true".to_owned())));
         flags.extend(text("storage.engine", self.engine.map(|engine| engine.to_string())));
         // Without --peers, a node would found a cluster of one.

@@ -33,6 +33,83 @@ fn strs(texts: &[String]) -> Vec<&str> {
 }
 
 #[test]
+fn a_private_key_in_place_of_its_path_is_not_printed() {
+    let directory = tempfile::tempdir().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let config = directory.path().join("node.toml");
+    std::fs::write(&config, format!("[tls]\nkey = '''\n{key}'''\n")).unwrap();
+    let mut with_variable = d_engine(&["status", "--help"]);
+    with_variable.env("D_ENGINE_TLS_KEY", &key);
+    for ran in [
+        run(&["serve", "--check", "--tls-key", &key]),
+        run(&["serve", "--check", &format!("--etcd-key-file={key}")]),
+        run(&["serve", "--check", "--set", &format!("tls.key={key}")]),
+        run(&["serve", "--check", "--config", config.to_str().unwrap()]),
+        with_variable.output().unwrap().into(),
+    ] {
+        let ran = ran.failed(2, "PEM text");
+        assert!(!format!("{ran:?}").contains(key.lines().nth(2).unwrap()), "{ran:?}");
+    }
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn one_ca_needs_node_names_and_its_revocation_list_applies_to_both_ports() {
+    use rcgen::{CertificateParams, CertificateRevocationListParams, KeyPair, RevokedCertParams, date_time_ymd};
+
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let file = |flag: &str, name: &str| format!("--{flag}={}", path(name).display());
+    let (ca_key, mut ca) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let ca = ca.self_signed(&ca_key).unwrap();
+    std::fs::write(path("ca"), ca.pem()).unwrap();
+    for (serial, name) in [(1, "node"), (2, "app")] {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([name, "127.0.0.1"].map(String::from)).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.serial_number = Some(serial.into());
+        std::fs::write(path(name), params.signed_by(&key, &ca, &ca_key).unwrap().pem() + &key.serialize_pem()).unwrap();
+    }
+    let revoke = |serial: u64| {
+        let (this_update, next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2090, 1, 1));
+        let serial_number = serial.into();
+        let revoked =
+            RevokedCertParams { serial_number, revocation_time: this_update, reason_code: None, invalidity_date: None };
+        let list = CertificateRevocationListParams {
+            this_update,
+            next_update,
+            crl_number: serial.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        std::fs::write(path("crl"), list.signed_by(&ca, &ca_key).unwrap().pem().unwrap()).unwrap();
+    };
+    revoke(99);
+    let (address, etcd) = (free_address(), free_address());
+    let mut flags = vec![format!("--etcd-listen={etcd}")];
+    flags.extend(["tls-cert", "tls-key", "etcd-cert-file", "etcd-key-file"].map(|flag| file(flag, "node")));
+    flags.extend([file("tls-ca", "ca"), file("etcd-trusted-ca-file", "ca")]);
+    run(&[&["serve", "--check", "--listen", &address, &file("data", "data")], &strs(&flags)[..]].concat())
+        .failed(1, "any client could impersonate a node");
+
+    flags.extend([file("tls-client-ca", "ca"), file("tls-crl", "crl"), file("etcd-client-crl-file", "crl")]);
+    flags.push("--tls-node-names=node, other".to_owned());
+    let server = Server::start(&path("data"), 1, &address, &strs(&flags));
+    server.wait_for_line("leads");
+    let app = [file("tls-ca", "ca"), file("tls-cert", "app"), file("tls-key", "app")];
+    let put = || server.run(&[&["put", "k", "v"], &strs(&app)[..]].concat());
+    let (target, of_etcd) = (Server::temporary(), [file("cacert", "ca"), file("cert", "app"), file("key", "app")]);
+    let import = || target.run(&[&["import", "etcd", "--dry-run", "--from", &etcd], &strs(&of_etcd)[..]].concat());
+    put().ok();
+    import().ok();
+    revoke(2);
+    eventually("the main port refuses the certificate", || put().err.contains("has been revoked"));
+    eventually("the etcd port refuses the certificate", || import().code != 0);
+}
+
+#[test]
 fn the_commands_that_certs_dev_prints_work_as_printed() {
     let directory = tempfile::tempdir().unwrap();
     let set = directory.path().join("certs");

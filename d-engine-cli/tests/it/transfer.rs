@@ -137,7 +137,7 @@ fn a_running_etcd_is_imported_over_tls_only_if_its_certificate_is_trusted() {
     let (target, cert, key) = (Server::temporary(), file("cert", "client.pem"), file("key", "client.key"));
     let import =
         |options: &[&str]| target.run(&[&["import", "etcd", "--from", &address, &cert, &key], options].concat());
-    import(&[&file("cacert", "clients-ca.pem")]).failed(1, "invalid peer certificate");
+    import(&[&file("cacert", "clients-ca.pem")]).failed(1, "which is not a CA in");
     import(&["--insecure-skip-tls-verify", "--dry-run"]).ok();
     import(&[&file("cacert", "nodes-ca.pem")]).ok();
     assert_eq!(target.run(&["get", "colour"]).ok(), "blue");

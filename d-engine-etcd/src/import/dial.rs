@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d_engine_net::port::{read_certificates, read_identity};
+use d_engine_net::port::{read_identity, read_server_verifier};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -57,9 +57,7 @@ fn tls_config(source: &Source) -> Result<ClientConfig, String> {
             .ca
             .as_ref()
             .ok_or("connecting to etcd over TLS requires the CA that signed etcd's certificates (--cacert)")?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(read_certificates(ca)?);
-        builder.with_root_certificates(roots)
+        builder.dangerous().with_custom_certificate_verifier(read_server_verifier(ca)?)
     };
     let mut config = match &source.certificate {
         None => builder.with_no_client_auth(),
@@ -92,7 +90,11 @@ impl Service<Uri> for Connector {
         Box::pin(async move {
             let socket = TcpStream::connect(address).await?;
             socket.set_nodelay(true)?;
-            tls.connect(name, socket).await.map(TokioIo::new)
+            let explained = |error: io::Error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(rustls::Error::Other(why)) => io::Error::other(why.to_string()),
+                _ => error,
+            };
+            tls.connect(name, socket).await.map(TokioIo::new).map_err(explained)
         })
     }
 }

@@ -49,9 +49,7 @@ impl EtcdPort {
         }
         let unset = || ServeError::Setting { key: "etcd.listen".to_owned(), why: "is not set".to_owned() };
         let listen = settings.listen.as_ref().ok_or_else(unset)?;
-        let files = settings.cert_file.clone().zip(settings.key_file.clone());
-        let tls =
-            files.map(|(cert, key)| NodeTls::for_clients(cert, key, settings.trusted_ca_file.clone())).transpose()?;
+        let tls = settings.load_tls()?;
         let failed = |source| ServeError::Listen { address: listen.clone(), source };
         let listener = TcpListener::bind(listen).await.map_err(failed)?;
         Ok(Self { settings: settings.clone(), address: listener.local_addr().map_err(failed)?, listener, tls })
@@ -60,9 +58,12 @@ impl EtcdPort {
     /// Serves `node` on the present tokio runtime. Once the cluster has a leader, history is turned on if it is off.
     ///
     /// # Errors
-    /// The node has ended, or has another state machine than the key-value one.
+    /// The node has stopped or does not use the key-value state machine, or the port's clients could impersonate nodes.
     pub fn serve(self, node: &Node) -> Result<EtcdServer, ServeError> {
         node.service().check_key_value()?;
+        if let (Some(main), Some(own)) = (node.tls(), &self.tls) {
+            main.keep_apart(own)?;
+        }
         let urls = self.settings.advertise.clone().unwrap_or_else(|| self.url(node));
         let (keep_alives, renewer) = KeepAlives::new();
         let backend = Arc::new(Backend::new(node, keep_alives));

@@ -6,8 +6,11 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpStream;
 
 use super::authority::Authorities;
-use super::files::{PemFile, read};
-use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, buffered, identity};
+use super::files::Contents;
+use super::identity::Identity;
+use super::revocation::Revocations;
+use super::trust::Trust;
+use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, now};
 use crate::sync::lock;
 
 /// The TLS settings of a client: the CAs that it trusts and an optional client certificate.
@@ -17,19 +20,27 @@ use crate::sync::lock;
 pub struct ClientTls {
     ca: PathBuf,
     certificate: Option<(PathBuf, PathBuf)>,
+    crl: Option<PathBuf>,
     server_name: Option<String>,
 }
 
 impl ClientTls {
     /// Creates settings that trust node certificates signed by a CA in the file `ca`.
     pub fn new(ca: impl Into<PathBuf>) -> Self {
-        Self { ca: ca.into(), certificate: None, server_name: None }
+        Self { ca: ca.into(), certificate: None, crl: None, server_name: None }
     }
 
     /// Sets the client certificate and its private key, for nodes that require one.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.certificate = Some((certificate.into(), key.into()));
+        self
+    }
+
+    /// Sets a file of certificate revocation lists. New connections to a node with a revoked certificate fail.
+    #[must_use]
+    pub fn crl(mut self, crl: impl Into<PathBuf>) -> Self {
+        self.crl = Some(crl.into());
         self
     }
 
@@ -51,7 +62,7 @@ impl ClientTls {
 
     fn paths(&self) -> impl Iterator<Item = &Path> {
         let own = self.certificate.iter().flat_map(|(certificate, key)| [certificate.as_path(), key.as_path()]);
-        std::iter::once(self.ca.as_path()).chain(own)
+        std::iter::once(self.ca.as_path()).chain(own).chain(self.crl.as_deref())
     }
 }
 
@@ -64,25 +75,36 @@ pub(crate) enum Security {
     Node(NodeTls),
 }
 
-/// The files of a [`ClientTls`], and what they held when they were last read.
+/// The files of a [`ClientTls`], and their contents when they were last loaded.
 pub(crate) struct Credentials {
     files: ClientTls,
-    loaded: Mutex<(Vec<Vec<u8>>, Dialler)>,
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    contents: Contents,
+    dialler: Dialler,
+    /// See [`Identity::selected_until`].
+    selected_until: u64,
 }
 
 impl Credentials {
-    fn load(files: &ClientTls, contents: &[Vec<u8>]) -> Result<Dialler, String> {
-        let file = |place: usize, path| PemFile { path, content: contents.get(place).map_or(&[], Vec::as_slice) };
-        let own = match &files.certificate {
-            Some((certificate, key)) => {
-                let own = identity::read(&file(1, certificate), &file(2, key))?;
-                identity::check_time(certificate, &own)?;
-                Some(own)
-            }
-            None => None,
-        };
-        let authorities = Arc::new(Authorities::read(&file(0, &files.ca))?);
-        Ok(Dialler { authorities, identity: own, server_name: files.server_name.clone() })
+    fn load(files: &ClientTls, contents: Contents) -> Result<Loaded, String> {
+        let authorities = Authorities::read(&contents.file(&files.ca))?;
+        let (mut identity, mut selected_until, now) = (None, u64::MAX, now());
+        if let Some((certificate, key)) = &files.certificate {
+            let own = Identity::read(&contents.file(certificate), &contents.file(key), &authorities.certificates, now)?;
+            own.check_for_client(certificate, now)?;
+            (identity, selected_until) = (Some(own.certified), own.selected_until);
+        }
+        let known: Vec<_> = authorities.certificates.iter().collect();
+        let revocations = files.crl.as_ref().map(|path| Revocations::read(&contents.file(path), &known)).transpose()?;
+        let trust = Trust::of_server(authorities, revocations.unwrap_or_default());
+        Ok(Loaded {
+            contents,
+            dialler: Dialler { trust, identity, server_name: files.server_name.clone() },
+            selected_until,
+        })
     }
 
     /// [`refresh`](Credentials::refresh), on a thread that may wait for the disk.
@@ -93,12 +115,13 @@ impl Credentials {
 
     /// The present files, or the last ones that could be used.
     fn refresh(&self) -> Dialler {
-        let contents: Result<Vec<_>, _> = self.files.paths().map(read).collect();
+        let contents = Contents::read(self.files.paths());
         let mut loaded = lock(&self.loaded);
-        let renewed = contents.and_then(|contents| match contents == loaded.0 {
-            true => Ok(None),
-            false => Self::load(&self.files, &contents).map(|dialler| Some((contents, dialler))),
-        });
+        let renewed =
+            contents.and_then(|contents| match contents == loaded.contents && now() < loaded.selected_until {
+                true => Ok(None),
+                false => Self::load(&self.files, contents).map(Some),
+            });
         match renewed {
             Ok(Some(renewed)) => *loaded = renewed,
             Ok(None) => {}
@@ -106,16 +129,15 @@ impl Credentials {
                 tracing::warn!("failed to reload the TLS files, so the previous files remain in use: {why}")
             }
         }
-        loaded.1.clone()
+        loaded.dialler.clone()
     }
 }
 
 impl Security {
     /// Reads the files.
     pub(crate) fn of_client(files: ClientTls) -> Result<Self, TlsError> {
-        let contents = files.paths().map(read).collect::<Result<Vec<_>, _>>()?;
-        let dialler = Credentials::load(&files, &contents)?;
-        Ok(Self::Client(Arc::new(Credentials { files, loaded: Mutex::new((contents, dialler)) })))
+        let loaded = Mutex::new(Credentials::load(&files, Contents::read(files.paths())?)?);
+        Ok(Self::Client(Arc::new(Credentials { files, loaded })))
     }
 
     /// Opens a connection for something else than gRPC of a client, which servers must refuse.
@@ -123,8 +145,8 @@ impl Security {
     pub(crate) async fn open_as(&self, purpose: Purpose, address: &str) -> Result<Stream, String> {
         let Self::Client(credentials) = self else { panic!("not a client") };
         let socket = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        let stream = credentials.refresh().connect(address, purpose, buffered(socket)).await?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        let stream = credentials.refresh().connect(address, &[purpose.protocol()], socket).await?;
+        Ok(Stream::Tls(Box::new(stream)))
     }
 
     /// Secures a connection to `address` for gRPC.
@@ -132,11 +154,11 @@ impl Security {
         let stream = match self {
             Self::Plain => return Ok(Stream::Plain(socket)),
             Self::Client(credentials) => {
-                credentials.dialler().await?.connect(address, Purpose::Client, buffered(socket)).await?
+                credentials.dialler().await?.connect(address, &[Purpose::Client.protocol()], socket).await?
             }
             Self::Node(tls) => return tls.call(address, socket).await,
         };
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(Stream::Tls(Box::new(stream)))
     }
 
     /// [`secure`](Security::secure) for a pipeline on plain frames; `None`: the server has said in the handshake that it takes
@@ -145,8 +167,8 @@ impl Security {
         let Self::Client(credentials) = self else { return self.secure(address, socket).await.map(Some) };
         // Without `h2`, a server that knows no frames would end the handshake with an alert, and log it.
         let offered = [CLIENT_FRAMES, Purpose::Client.protocol()];
-        let stream = credentials.dialler().await?.connect_offering(address, &offered, buffered(socket)).await?;
+        let stream = credentials.dialler().await?.connect(address, &offered, socket).await?;
         let takes_frames = stream.get_ref().1.alpn_protocol() == Some(CLIENT_FRAMES);
-        Ok(takes_frames.then(|| Stream::Tls(Box::new(stream.into()))))
+        Ok(takes_frames.then(|| Stream::Tls(Box::new(stream))))
     }
 }

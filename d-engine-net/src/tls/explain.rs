@@ -1,73 +1,128 @@
-//! Why a handshake failed, in words: what was found, what was expected, and how to mend it.
+//! Explains why a handshake failed: what was found, what was expected, and how to fix it.
 
 use std::io;
+use std::path::Path;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-use super::certificate::{Details, date};
+use super::authority::Authorities;
+use super::certificate::{Certificate, date};
+use super::signed::name_text;
+use super::trust::Refused;
+use super::unsupported;
 
-/// Why a certificate is refused. `whose` begins the sentence, as in "the certificate of a:1"; `authorities` says which
-/// ones were expected.
-pub(super) fn refused(whose: &str, certificate: &CertificateDer<'_>, error: &Error, authorities: &str) -> String {
-    let Error::InvalidCertificate(error) = error else { return format!("{whose} was rejected: {error}") };
-    let Some(Details { subject, issuer, names, is_authority, .. }) = Details::of(certificate) else {
-        return format!("{whose} cannot be parsed: it is corrupt or not an X.509 certificate");
+/// Explains why webpki found no path for a chain. `whose` begins the sentence, as in "the certificate in a.pem".
+pub(super) fn refused(
+    whose: &str,
+    leaf: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    error: &webpki::Error,
+    authorities: &Authorities,
+    now: u64,
+) -> Refused {
+    use webpki::Error as Cause;
+    /// Bounds the work that a stranger's chain can cause.
+    const EXAMINED_MAX: usize = 8;
+    let Some(leaf) = Certificate::parse(leaf) else {
+        let why = format!("{whose} cannot be parsed: it is corrupt or not an X.509 certificate");
+        return Refused { why, error: CertificateError::BadEncoding };
     };
-    let who = if subject.is_empty() { whose.to_owned() } else { format!("{whose} ({subject})") };
-    match error {
-        CertificateError::ExpiredContext { time, not_after } => {
-            format!("{who} expired on {} (the current time is {}); renew it", at(*not_after), at(*time))
+    let others: Vec<_> = others.iter().take(EXAMINED_MAX).filter_map(|other| Certificate::parse(other)).collect();
+    let (who, issuer, about) = (who(whose, &leaf), name_text(&leaf.issuer), authorities.about());
+    let in_chain = |of_leaf: Option<String>, of_issuer: &dyn Fn(&Certificate) -> Option<String>| {
+        let of_issuer = |ca| Some(format!("{} {}", via(whose, &leaf, ca), of_issuer(ca)?));
+        of_leaf.map(|why| format!("{who} {why}")).or_else(|| others.iter().find_map(of_issuer))
+    };
+    let not_supported = || {
+        let is_issuer = |ca: &&Certificate| others.iter().chain([&leaf]).any(|child| child.issuer == ca.subject);
+        let mut issuers = others.iter().chain(&authorities.certificates).filter(is_issuer);
+        let of_key = issuers.find_map(|ca| Some(format!("{} {}", via(whose, &leaf, ca), unsupported::key(ca)?)));
+        of_key.or_else(|| in_chain(unsupported::leaf(&leaf), &unsupported::intermediate))
+    };
+    let (alert, why) = match error {
+        Cause::CertExpired { .. } | Cause::CertNotValidYet { .. } => {
+            (CertificateError::Expired, in_chain(validity(&leaf, now), &|ca| validity(ca, now)))
         }
-        CertificateError::NotValidYetContext { time, not_before } => format!(
-            "{who} is not valid before {} (the current time is {}); check the clocks of both machines, or wait until \
-             it becomes valid",
-            at(*not_before),
-            at(*time)
-        ),
-        CertificateError::UnknownIssuer => format!(
-            "{who} was signed by \"{issuer}\", which is not a CA in {authorities}; use a certificate signed by a \
-             trusted CA, or add the issuer's certificate to that file"
-        ),
-        CertificateError::BadSignature => format!(
-            "{who} was signed by a CA named \"{issuer}\", but the signature does not match the CA with that name in \
-             {authorities}; use the CA file that matches the certificate"
-        ),
-        error if is_about_name(error) => {
-            let CertificateError::NotValidForNameContext { expected, .. } = error else {
-                return format!("{who} is valid only for other hosts: {}", list(&names));
+        Cause::UnknownIssuer => {
+            let why = format!(
+                "{who} was signed by \"{issuer}\", which is not a CA in {about}; use a certificate signed by a \
+                 trusted CA, append any missing intermediates to the certificate file, or add the issuer's \
+                 certificate to the CA file"
+            );
+            (CertificateError::UnknownIssuer, Some(why))
+        }
+        Cause::InvalidSignatureForPublicKey => {
+            let why = format!(
+                "{who} was signed by a CA named \"{issuer}\", but the signature does not match the CA with that name \
+                 in {about}; use the CA file that matches the certificate"
+            );
+            (CertificateError::BadSignature, not_supported().or(Some(why)))
+        }
+        Cause::CertNotValidForName(context) => {
+            let (names, expected) = (leaf.hosts(), context.expected.to_str());
+            let why = match names.iter().find(|name| unsupported::is_bad_wildcard(name)) {
+                Some(name) => format!("{who} is not valid for {expected}: it {}", unsupported::wildcard(name)),
+                None => format!(
+                    "{who} is valid for {}, not {expected}; issue a certificate for {expected}, or connect using a \
+                     name listed in the certificate",
+                    list(&names)
+                ),
             };
-            let expected = expected.to_str();
-            format!(
-                "{who} is valid for {}, not {expected}; issue a certificate for {expected}, or connect using a name \
-                 listed in the certificate",
-                list(&names)
-            )
+            (CertificateError::NotValidForName, Some(why))
         }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => format!(
-            "{who} is not valid for this purpose: {error}. A node certificate must either include both the serverAuth \
-             and clientAuth extended key usages or omit the extension"
+        Cause::RequiredEkuNotFoundContext(_) | Cause::EmptyEkuExtension => {
+            let why = format!(
+                "{who} is not valid for this purpose, or one of its intermediates is not. A node certificate must \
+                 either include both the serverAuth and clientAuth extended key usages or omit the extension; a \
+                 client certificate needs clientAuth"
+            );
+            (CertificateError::InvalidPurpose, Some(why))
+        }
+        _ => (CertificateError::BadEncoding, not_supported()),
+    };
+    let other = || match error {
+        Cause::EndEntityUsedAsCa => {
+            format!("has an issuer that is not marked as a CA; reissue the issuer with: {}", unsupported::issue(true))
+        }
+        Cause::PathLenConstraintViolated => "has more intermediates than the path length of a CA allows".to_owned(),
+        Cause::NameConstraintViolation => "has a name that the name constraints of its CA do not allow".to_owned(),
+        error => format!("was rejected ({error}); reissue it with: {}", unsupported::issue(false)),
+    };
+    Refused { why: why.unwrap_or_else(|| format!("{who} {}", other())), error: alert }
+}
+
+/// Begins a sentence about a certificate.
+pub(super) fn who(whose: &str, certificate: &Certificate) -> String {
+    let name = certificate.name();
+    if name.is_empty() { whose.to_owned() } else { format!("{whose} ({name})") }
+}
+
+/// Begins a sentence about a CA in the chain of `leaf`.
+pub(super) fn via(whose: &str, leaf: &Certificate, ca: &Certificate) -> String {
+    format!("{} depends on the CA certificate {}, which", who(whose, leaf), ca.name())
+}
+
+/// Ends a sentence about a certificate that is outside its validity period.
+pub(super) fn validity(certificate: &Certificate, now: u64) -> Option<String> {
+    let (from, until, current) = (date(certificate.not_before), date(certificate.not_after), date(now));
+    (!certificate.is_valid_at(now)).then(|| match now > certificate.not_after {
+        true => format!("expired on {until} (the current time is {current}); renew it"),
+        false => format!(
+            "is not valid before {from} (the current time is {current}); check the system clocks, or wait until it \
+             becomes valid"
         ),
-        _ if is_authority => {
-            format!(
-                "{who} is a CA certificate and cannot be used as a node or client certificate; use a certificate \
-                 signed by this CA"
-            )
-        }
-        error => format!("{who} was rejected: {error}"),
-    }
+    })
 }
 
-/// Whether a certificate is refused only for the name that was dialled.
-pub(super) fn is_about_name(error: &CertificateError) -> bool {
-    matches!(error, CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })
+/// Explains that `revoked`, which is `leaf` or one of its CAs, is in the revocation list at `path`.
+pub(super) fn revoked(whose: &str, leaf: &Certificate, revoked: &Certificate, path: &Path) -> String {
+    let who = if revoked == leaf { who(whose, leaf) } else { via(whose, leaf, revoked) };
+    let serial: String = revoked.serial.iter().map(|byte| format!("{byte:02X}")).collect();
+    format!("{who} is revoked in {} (serial number {serial}); issue a new certificate", path.display())
 }
 
-fn at(time: UnixTime) -> String {
-    date(time.as_secs())
-}
-
-fn list(names: &[String]) -> String {
+pub(super) fn list(names: &[String]) -> String {
     if names.is_empty() { "no host".to_owned() } else { names.join(", ") }
 }
 
@@ -135,6 +190,14 @@ fn reason(alert: AlertDescription) -> String {
         }
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
             "the local certificate was not accepted; see the remote node's log for the reason".to_owned()
+        }
+        AlertDescription::CertificateRevoked => {
+            "the local certificate has been revoked; issue a new certificate".to_owned()
+        }
+        AlertDescription::AccessDenied => {
+            "the local certificate has the wrong role: a client certificate cannot be used by a node, or a node \
+             certificate by a client; see the remote node's log for details"
+                .to_owned()
         }
         AlertDescription::UnsupportedCertificate => "the local certificate is not valid for this purpose".to_owned(),
         other => format!("{other:?}"),

@@ -1,26 +1,44 @@
-//! Reads certificates and keys from files as people save them.
+//! Reads certificates, private keys and revocation lists from PEM and DER files.
 //!
-//! PEM with any line ends, a byte order mark, indentation and other text around it, or DER. Errors name the file and the
-//! command that mends it.
+//! Errors name the file and, where possible, a command that fixes it.
 
-use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::{PemObject as _, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 
-/// Bytes of a file, at most; the authorities of a whole system have about 200 KB.
+use super::certificate::Certificate;
+use super::pem::{self, Block, Kind};
+use super::signed::{SEQUENCE, elements, fields};
+
+/// Maximum size of a file. An operating system's CA bundle is about 200 KB.
 const FILE_LEN_MAX: u64 = 16 << 20;
 
-/// A file and its content.
-pub(super) struct PemFile<'a> {
-    pub(super) path: &'a Path,
-    pub(super) content: &'a [u8],
+/// The contents of a set of files. It has no `Debug` implementation, because it includes a private key.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Contents(BTreeMap<PathBuf, Vec<u8>>);
+
+impl Contents {
+    pub(super) fn read<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Result<Self, String> {
+        paths.into_iter().map(|path| Ok((path.to_owned(), read(path)?))).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// One of the files that were read.
+    pub(super) fn file<'a>(&'a self, path: &'a Path) -> PemFile<'a> {
+        PemFile { path, content: self.0.get(path).map_or(&[], Vec::as_slice) }
+    }
 }
 
-/// Reads a file that holds certificates or keys.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let name = path.to_string_lossy();
+    if name.contains("-----BEGIN") || name.starts_with(pem::ENCODED_BEGIN) {
+        return Err(
+            "a TLS setting contains PEM text instead of a file name; save the text in a file, and specify the \
+                    path of that file"
+                .to_owned(),
+        );
+    }
     let read = || {
         let len = std::fs::metadata(path)?.len();
         if len > FILE_LEN_MAX {
@@ -30,120 +48,146 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
         }
         std::fs::read(path)
     };
-    read().map_err(|error| format!("cannot read {}: {error}", path.display()))
+    read().map_err(|error| format!("cannot read {name}: {error}"))
+}
+
+/// A file and its content.
+pub(super) struct PemFile<'a> {
+    pub(super) path: &'a Path,
+    pub(super) content: &'a [u8],
 }
 
 impl PemFile<'_> {
-    fn error(&self, why: impl Display) -> String {
+    /// Returns all certificates, in the order of the file. There is at least one.
+    pub(super) fn certificates(&self) -> Result<Vec<Certificate>, String> {
+        if let Some(elements) = self.der()? {
+            let found: Option<Vec<_>> = elements.into_iter().map(Certificate::parse).collect();
+            return found.ok_or_else(|| self.error("is in DER format but is not a certificate"));
+        }
+        let blocks = self.blocks()?;
+        if has(&blocks, Kind::Pkcs7) {
+            return Err(self.convert("is in PKCS#7 format", "pkcs7 -print_certs"));
+        }
+        let wanted = blocks.iter().filter(|block| matches!(block.kind, Kind::Certificate | Kind::TrustedCertificate));
+        let found = wanted.map(|block| self.certificate(block)).collect::<Result<Vec<_>, _>>()?;
+        let why = match () {
+            () if !found.is_empty() => return Ok(found),
+            () if has(&blocks, Kind::Request) => {
+                "contains a certificate signing request, not a certificate; use the certificate issued by the CA"
+            }
+            () if has(&blocks, Kind::Key) || has(&blocks, Kind::EncryptedKey) => {
+                "contains a private key but no certificate; the certificate and key files may be swapped"
+            }
+            () => "contains no certificate; expected a -----BEGIN CERTIFICATE----- line",
+        };
+        Err(self.error(why))
+    }
+
+    fn certificate(&self, block: &Block) -> Result<Certificate, String> {
+        /// The tag of the list of rejected uses in OpenSSL's trust settings.
+        const REJECTED: u8 = 0xa0;
+        let der = block.decode().map_err(|why| self.invalid(why))?;
+        let line = block.line;
+        let parsed = match (block.kind, elements(&der).as_deref()) {
+            (_, Some([certificate])) => Certificate::parse(certificate),
+            (Kind::TrustedCertificate, Some([certificate, settings])) => {
+                if fields(settings).unwrap_or_default().iter().any(|field| field.starts_with(&[REJECTED])) {
+                    return Err(self.error(format_args!(
+                        "marks the certificate on line {line} as distrusted; remove that certificate from the file"
+                    )));
+                }
+                Certificate::parse(certificate)
+            }
+            _ => None,
+        };
+        parsed.ok_or_else(|| self.invalid(format_args!("the certificate that begins on line {line} is damaged")))
+    }
+
+    /// Returns all private keys, in the order of the file. There is at least one.
+    pub(super) fn keys(&self) -> Result<Vec<PrivateKeyDer<'static>>, String> {
+        if let Some(elements) = self.der()? {
+            let found: Result<_, _> = elements.into_iter().map(|der| PrivateKeyDer::try_from(der.to_vec())).collect();
+            return found.map_err(|_| self.error("is in DER format but is not an unencrypted private key"));
+        }
+        let blocks = self.blocks()?;
+        if has(&blocks, Kind::EncryptedKey) {
+            let (from, to) = (self.argument(""), self.argument(".plain"));
+            return Err(self.error(format_args!(
+                "is encrypted, and encrypted keys are not supported; decrypt it with: openssl pkey -in {from} -out {to}"
+            )));
+        }
+        // The content determines the format, because some tools write the wrong label.
+        let key = |block: &Block| {
+            let der = block.decode().map_err(|why| self.invalid(why))?;
+            PrivateKeyDer::try_from(der)
+                .map_err(|_| self.invalid(format_args!("the key that begins on line {} is damaged", block.line)))
+        };
+        let found = blocks.iter().filter(|block| block.kind == Kind::Key).map(key).collect::<Result<Vec<_>, _>>()?;
+        let why = match () {
+            () if !found.is_empty() => return Ok(found),
+            () if has(&blocks, Kind::SshKey) => "contains an SSH key; use the private key of the TLS certificate",
+            () if has(&blocks, Kind::Certificate) => {
+                "contains a certificate but no private key; the certificate and key files may be swapped"
+            }
+            () => "contains no private key; expected a -----BEGIN PRIVATE KEY----- line",
+        };
+        Err(self.error(why))
+    }
+
+    /// Returns all revocation lists, in DER. There may be none.
+    pub(super) fn revocation_lists(&self) -> Result<Vec<Vec<u8>>, String> {
+        if let Some(elements) = self.der()? {
+            let lists = elements.into_iter().filter(|der| Certificate::parse(der).is_none());
+            return Ok(lists.map(<[u8]>::to_vec).collect());
+        }
+        let lists = self.blocks()?.into_iter().filter(|block| block.kind == Kind::RevocationList);
+        lists.map(|block| block.decode().map_err(|why| self.invalid(why))).collect()
+    }
+
+    fn blocks(&self) -> Result<Vec<Block>, String> {
+        pem::blocks(self.content).map_err(|why| self.invalid(why))
+    }
+
+    /// Returns the elements of a DER file, or `None` if the file is text.
+    fn der(&self) -> Result<Option<Vec<&[u8]>>, String> {
+        let body = match self.content {
+            // The low bits of a long length give the number of length bytes.
+            [SEQUENCE, len @ 0x80..=0x84, rest @ ..] => rest.get(usize::from(len & 0x7f)..).unwrap_or_default(),
+            [SEQUENCE, len, rest @ ..] if usize::from(*len) == rest.len() => rest,
+            _ => return Ok(None),
+        };
+        match body {
+            // PKCS#12 begins with its version, 3, and PKCS#7 with an object identifier.
+            [2, 1, 3, ..] => Err(self.convert("is in PKCS#12 format", "pkcs12 -nodes")),
+            [6, ..] => Err(self.convert("is in PKCS#7 format", "pkcs7 -inform DER -print_certs")),
+            _ => {
+                let found = elements(self.content).or_else(|| elements(self.content.trim_ascii_end()));
+                found.map(Some).ok_or_else(|| self.error("is not valid DER; check that the file was copied correctly"))
+            }
+        }
+    }
+
+    pub(super) fn error(&self, why: impl Display) -> String {
         format!("{} {why}", self.path.display())
     }
 
-    /// All certificates of the file, in its order.
-    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
-        if is_der(self.content) {
-            self.check_der()?;
-            return Ok(vec![CertificateDer::from(self.content.to_vec())]);
-        }
-        let text = self.text();
-        let sections = self.sections(&text)?;
-        let found: Vec<_> = sections
-            .into_iter()
-            .filter(|(kind, _)| *kind == SectionKind::Certificate)
-            .map(|(_, der)| der.into())
-            .collect();
-        if !found.is_empty() {
-            return Ok(found);
-        }
-        Err(self.error(match () {
-            () if text.contains("PRIVATE KEY-----") => {
-                "contains a private key but no certificate; the certificate and key files may be swapped".to_owned()
-            }
-            () if text.contains("-----BEGIN CERTIFICATE REQUEST-----") => {
-                "contains a certificate signing request, not a certificate; use the certificate issued by the CA"
-                    .to_owned()
-            }
-            () if text.contains("-----BEGIN PKCS7-----") => {
-                let path = self.path.display();
-                format!("is in PKCS#7 format; convert it with: openssl pkcs7 -in {path} -print_certs -out {path}.pem")
-            }
-            () => "contains no certificate; expected a -----BEGIN CERTIFICATE----- line".to_owned(),
-        }))
+    fn invalid(&self, why: impl Display) -> String {
+        self.error(format_args!("is not valid PEM: {why}; check that the file was copied correctly"))
     }
 
-    /// All private keys of the file, in its order.
-    pub(super) fn keys(&self) -> Result<Vec<PrivateKeyDer<'static>>, String> {
-        if is_der(self.content) {
-            self.check_der()?;
-            let key = PrivateKeyDer::try_from(self.content.to_vec());
-            return key.map(|key| vec![key]).map_err(|_| self.error("is in DER format but is not a private key"));
-        }
-        let text = self.text();
-        if text.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || text.contains("Proc-Type: 4,ENCRYPTED") {
-            let path = self.path.display();
-            return Err(self.error(format_args!(
-                "is encrypted, and encrypted keys are not supported; decrypt it with: openssl pkey -in {path} -out \
-                 {path}.plain"
-            )));
-        }
-        let sections = self.sections(&text)?;
-        let found: Vec<_> = sections.into_iter().filter_map(|(kind, der)| PrivateKeyDer::from_pem(kind, der)).collect();
-        if !found.is_empty() {
-            return Ok(found);
-        }
-        Err(self.error(match text.contains("-----BEGIN CERTIFICATE-----") {
-            true => "contains a certificate but no private key; the certificate and key files may be swapped",
-            false => "contains no private key; expected a -----BEGIN PRIVATE KEY----- line",
-        }))
+    fn convert(&self, why: &str, command: &str) -> String {
+        let (from, to) = (self.argument(""), self.argument(".pem"));
+        self.error(format_args!("{why}; convert it with: openssl {command} -in {from} -out {to}"))
     }
 
-    /// The PEM sections of `text`, but for those of no interest here.
-    fn sections(&self, text: &str) -> Result<Vec<(SectionKind, Vec<u8>)>, String> {
-        let sections: Result<Vec<_>, _> = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()).collect();
-        sections.map_err(|error| {
-            self.error(format_args!("is not valid PEM: {error}; check that the file was copied correctly"))
-        })
-    }
-
-    /// The text with plain line ends and nothing around the lines.
-    fn text(&self) -> String {
-        let text = decode(self.content);
-        // `openssl x509` and some older tools write the longer name.
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-        lines.map(|line| line.replace("X509 CERTIFICATE-----", "CERTIFICATE-----") + "\n").collect()
-    }
-
-    /// Names the formats that begin like a certificate in DER and are none.
-    fn check_der(&self) -> Result<(), String> {
-        // PKCS#12 is a sequence that begins with the number 3.
-        let is_pkcs12 = self.content.get(4..7) == Some(&[2, 1, 3][..]);
-        let path = self.path.display();
-        match is_pkcs12 {
-            true => Err(self.error(format_args!(
-                "is in PKCS#12 format; convert it with: openssl pkcs12 -in {path} -nodes -out {path}.pem"
-            ))),
-            false => Ok(()),
-        }
+    /// The path followed by `suffix`, quoted for a shell if necessary.
+    fn argument(&self, suffix: &str) -> String {
+        let text = format!("{}{suffix}", self.path.display());
+        let is_plain = text.chars().all(|char| char.is_alphanumeric() || "/._-+".contains(char));
+        if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
     }
 }
 
-/// Whether the bytes are a sequence in DER, as certificates and keys are.
-fn is_der(content: &[u8]) -> bool {
-    match content {
-        // The length takes further bytes, or it is this one.
-        [0x30, len, rest @ ..] => *len >= 0x80 || usize::from(*len) == rest.len(),
-        _ => false,
-    }
-}
-
-/// UTF-8, or UTF-16 as PowerShell writes it.
-fn decode(content: &[u8]) -> Cow<'_, str> {
-    let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    match content {
-        [0xff, 0xfe, rest @ ..] => wide(u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => wide(u16::from_be_bytes, rest),
-        _ => String::from_utf8_lossy(content),
-    }
+fn has(blocks: &[Block], kind: Kind) -> bool {
+    blocks.iter().any(|block| block.kind == kind)
 }

@@ -1,85 +1,130 @@
-//! The certificate and key with which this side proves who it is.
+//! Selects the certificate, key and chain that this side presents.
 
+use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 
-use super::certificate::{Details, chain, date};
-use super::files::{self, PemFile};
-use super::provider;
+use super::certificate::Certificate;
+use super::files::PemFile;
+use super::signed::PublicKey;
+use super::{explain, provider, unsupported};
 
-/// The certificates of a file, in every form that a node reads.
-///
-/// # Errors
-/// Why the file cannot be used, and how to mend it.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    PemFile { path, content: &files::read(path)? }.certificates()
+/// A certificate, its private key and its intermediates.
+#[derive(Debug, Clone)]
+pub(super) struct Identity {
+    pub(super) certified: Arc<CertifiedKey>,
+    pub(super) leaf: Certificate,
+    pub(super) intermediates: Vec<Certificate>,
+    /// The next time at which a certificate in the file expires or becomes valid, which can change the selection.
+    pub(super) selected_until: u64,
 }
 
-/// A certificate with its chain and key, in every form that a node reads.
-///
-/// # Errors
-/// Why a file cannot be used, and how to mend it.
-pub fn read_identity(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
-    read(&PemFile { path: cert, content: &files::read(cert)? }, &PemFile { path: key, content: &files::read(key)? })
-}
-
-/// Finds the key and the certificate that belong together, among all that the files hold, and the chain above it.
-pub(super) fn read(certificates: &PemFile<'_>, keys: &PemFile<'_>) -> Result<Arc<CertifiedKey>, String> {
-    let found = certificates.certificates()?;
-    let mut unusable = None;
-    for key in keys.keys()? {
-        let key = match provider().key_provider.load_private_key(key) {
-            Ok(key) => key,
-            Err(error) => {
-                unusable = Some(error);
-                continue;
+impl Identity {
+    /// Selects the best certificate that matches a key. `trusted` contains the CAs that the other side probably trusts.
+    pub(super) fn read(
+        certificates: &PemFile<'_>,
+        keys: &PemFile<'_>,
+        trusted: &[Certificate],
+        now: u64,
+    ) -> Result<Self, String> {
+        let found = certificates.certificates()?;
+        let loaded: Vec<_> =
+            keys.keys()?.into_iter().map(|key| provider().key_provider.load_private_key(key).ok()).collect();
+        let mut candidates = Vec::new();
+        for (index, key) in loaded.iter().flatten().enumerate() {
+            let public = key.public_key().and_then(|public| PublicKey::parse(&public));
+            for leaf in found.iter().filter(|leaf| Some(&leaf.key) == public.as_ref()) {
+                let mut chain = vec![leaf];
+                extend_chain(&mut chain, leaf, &found, trusted, now);
+                let rank = (
+                    chain.iter().all(|certificate| certificate.is_valid_at(now)),
+                    chain.iter().any(|certificate| trusted.iter().any(|ca| certificate.is_issued_by(ca))),
+                    unsupported::leaf(leaf).is_none(),
+                    Reverse(index),
+                    leaf.not_after,
+                );
+                candidates.push((Reverse(rank), chain, key));
             }
+        }
+        let Some((_, chain, key)) = candidates.into_iter().min_by_key(|(rank, ..)| *rank) else {
+            return Err(mismatch(certificates, keys, &found, loaded.iter().any(Option::is_none)));
         };
-        let fits = |certificate: &&CertificateDer<'static>| {
-            CertifiedKey::new(vec![(*certificate).clone()], Arc::clone(&key)).keys_match().is_ok()
-        };
-        if let Some(first) = found.iter().find(fits).cloned() {
-            return Ok(Arc::new(CertifiedKey::new(chain(first, &found), key)));
+        let changes = found.iter().flat_map(|found| [found.not_before, found.not_after.saturating_add(1)]);
+        Ok(Self::new(&chain, key, changes.filter(|time| *time > now).min().unwrap_or(u64::MAX)))
+    }
+
+    fn new(chain: &[&Certificate], key: &Arc<dyn SigningKey>, selected_until: u64) -> Self {
+        let encoded = chain.iter().map(|certificate| certificate.der.clone()).collect();
+        Self {
+            certified: Arc::new(CertifiedKey::new(encoded, Arc::clone(key))),
+            leaf: chain[0].clone(),
+            intermediates: chain[1..].iter().copied().cloned().collect(),
+            selected_until,
         }
     }
-    let keys = keys.path.display();
-    if let Some(error) = unusable {
-        return Err(format!("{keys} contains an unsupported key: {error}; use ECDSA (P-256, P-384), Ed25519 or RSA"));
+
+    /// Rejects a client certificate that no node would accept.
+    pub(super) fn check_for_client(&self, path: &Path, now: u64) -> Result<(), String> {
+        let whose = format!("the certificate in {}", path.display());
+        let expired = |certificate: &Certificate| explain::validity(certificate, now);
+        let why = match unsupported::leaf(&self.leaf).or_else(|| expired(&self.leaf)) {
+            Some(why) => Some(format!("{} {why}", explain::who(&whose, &self.leaf))),
+            None => self
+                .intermediates
+                .iter()
+                .find_map(|issuer| Some(format!("{} {}", explain::via(&whose, &self.leaf, issuer), expired(issuer)?))),
+        };
+        why.map_or(Ok(()), Err)
     }
-    let subject = found.first().and_then(Details::of).map(|details| details.subject).unwrap_or_default();
-    Err(format!(
-        "key mismatch: the key in {keys} does not fit the certificate in {} ({subject}); use the private key that \
-         matches this certificate",
-        certificates.path.display()
-    ))
 }
 
-/// Seconds since 1970 at which the first certificate of the chain expires.
-pub(super) fn expiry(identity: &CertifiedKey) -> u64 {
-    identity.cert.iter().filter_map(Details::of).map(|details| details.not_after).min().unwrap_or(u64::MAX)
-}
-
-/// Refuses a certificate that nobody accepts at this time.
-pub(super) fn check_time(path: &Path, identity: &CertifiedKey) -> Result<(), String> {
-    let (path, now) = (path.display(), UnixTime::now().as_secs());
-    for Details { subject, not_before, not_after, .. } in identity.cert.iter().filter_map(Details::of) {
-        if now > not_after {
-            return Err(format!(
-                "{path} ({subject}) expired on {} (the current time is {}); renew it",
-                date(not_after),
-                date(now)
-            ));
-        }
-        if now < not_before {
-            let (begins, now) = (date(not_before), date(now));
-            return Err(format!(
-                "{path} ({subject}) is not valid before {begins} (the current time is {now}); check the system clock, \
-                 or wait until the certificate becomes valid"
-            ));
+/// Appends the issuers of `child` from `found`, and then theirs.
+///
+/// A CA that several CAs have signed appears once for each of them, because the other side may trust only one. Roots
+/// are omitted. An issuer outside its validity period is included only if there is no alternative, so that errors name
+/// it.
+fn extend_chain<'a>(
+    chain: &mut Vec<&'a Certificate>,
+    child: &Certificate,
+    found: &'a [Certificate],
+    trusted: &[Certificate],
+    now: u64,
+) {
+    let mut issuers: Vec<_> = found.iter().filter(|issuer| child.is_issued_by(issuer)).collect();
+    issuers.sort_by_key(|issuer| Reverse(issuer.not_after));
+    if issuers.iter().any(|issuer| issuer.is_valid_at(now)) || trusted.iter().any(|ca| child.is_issued_by(ca)) {
+        issuers.retain(|issuer| issuer.is_valid_at(now));
+    }
+    for issuer in issuers {
+        // Two CAs can have the same name, so a renewal must also have the same signer.
+        let is_renewal = |other: &&Certificate| {
+            (&other.subject, &other.key, &other.issuer) == (&issuer.subject, &issuer.key, &issuer.issuer)
+                && found.iter().chain(trusted).all(|ca| other.is_issued_by(ca) == issuer.is_issued_by(ca))
+        };
+        if !issuer.is_issued_by(issuer) && !chain.iter().any(is_renewal) {
+            chain.push(issuer);
+            extend_chain(chain, issuer, found, trusted, now);
         }
     }
-    Ok(())
+}
+
+/// Explains why no key matches a certificate.
+fn mismatch(certificates: &PemFile<'_>, keys: &PemFile<'_>, found: &[Certificate], has_unusable_key: bool) -> String {
+    let leaf = found.iter().find(|certificate| !certificate.is_authority()).unwrap_or(&found[0]);
+    let who = explain::who(&format!("the certificate in {}", certificates.path.display()), leaf);
+    match unsupported::key(leaf) {
+        Some(why) => format!("{who} {why}"),
+        None if has_unusable_key => keys.error(format_args!(
+            "contains a key that is damaged or not supported; use {}. Issue a new certificate for a key generated \
+             with: {}",
+            unsupported::KEY_TYPES,
+            unsupported::NEW_KEY
+        )),
+        None => format!(
+            "key mismatch: the key in {} does not fit {who}; use the private key that matches this certificate",
+            keys.path.display()
+        ),
+    }
 }

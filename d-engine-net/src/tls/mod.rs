@@ -1,10 +1,10 @@
 //! TLS between nodes and for clients.
 //!
-//! What a connection is for is said in its first message (ALPN): frames of a peer, gRPC of a node, or gRPC of a client.
-//! The first two take a certificate of the nodes' authority at both ends; a client shows one of the clients' authority, if
-//! the node names such an authority. So no certificate of a client ever opens a connection between nodes.
+//! The first message of a connection states its purpose (ALPN): a peer's frames, a node's calls, or a client's calls.
+//! The first two require a node certificate at both ends. A client needs a client certificate if the port has a client
+//! CA. `trust.rs` decides which of the two a certificate is.
 //!
-//! rustls does the work, with the provider given at each call: the program around this crate may have another one.
+//! The rustls provider is passed explicitly, because the application may have installed a different default.
 
 mod authority;
 mod certificate;
@@ -12,44 +12,57 @@ mod client;
 mod explain;
 mod files;
 mod identity;
+mod in_use;
 mod node;
+mod pem;
+mod read;
+mod revocation;
+mod setup;
+mod signed;
 mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod trust;
+mod unsupported;
+mod verdict;
+mod verifier;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream, client as tls_client};
 
-use crate::sync::lock;
-use authority::{Authorities, Verifier};
 pub use client::ClientTls;
 pub(crate) use client::Security;
-pub use identity::{read_certificates, read_identity};
-pub use node::{NodeTls, TlsFiles};
+pub use in_use::{CertificateInUse, CertificateRole};
+pub use node::NodeTls;
 pub(crate) use node::{Secured, Unsecured};
+pub use read::{read_certificates, read_identity, read_key, read_server_verifier};
+pub use setup::TlsFiles;
 pub(crate) use socket::{TlsReader, TlsSocket};
 pub(crate) use stream::Stream;
+use trust::Trust;
+use verdict::{Revocable, Verdict};
+use verifier::Verifier;
 
 /// The first byte of a connection that begins with a handshake.
 pub(crate) const HANDSHAKE: u8 = 0x16;
 /// What a node without certificates answers to one: an alert, `protocol_version`.
 pub(crate) const NO_TLS_HERE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
 
-/// An encrypted connection. rustls takes 4 KiB from the socket at a time; the buffer saves most of these system calls.
-pub(crate) type Encrypted = TlsStream<BufReader<TcpStream>>;
-/// Bytes of this buffer for gRPC: a node may have thousands of clients.
+/// An encrypted connection.
+pub(crate) type Encrypted = TlsStream<Revocable>;
+/// Size of the read buffer for calls. A node may have thousands of clients.
 const CALLS_BUFFER_LEN: usize = 16 << 10;
-/// The same for frames of peers, of which there are few.
+/// Size of the read buffer for peers, of which there are few.
 const PEER_BUFFER_LEN: usize = 64 << 10;
 
 /// What a client offers besides `h2` if it would like a pipeline on plain frames.
@@ -57,8 +70,9 @@ const CLIENT_FRAMES: &[u8] = b"d-engine-client/1";
 
 /// Time for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const DAY_S: u64 = 24 * 60 * 60;
 
-/// The files cannot be used for TLS: which one, why, and how to mend it.
+/// The files cannot be used for TLS: which one, why, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct TlsError {
@@ -113,35 +127,34 @@ fn provider() -> Arc<CryptoProvider> {
 /// What a handshake needs at the side that dials.
 #[derive(Debug, Clone)]
 struct Dialler {
-    authorities: Arc<Authorities>,
+    trust: Trust,
     identity: Option<Arc<CertifiedKey>>,
     /// The name in the server's certificate; `None`: the one that is dialled.
     server_name: Option<String>,
 }
 
 impl Dialler {
-    /// Encrypts a connection to `address`, which must name the host in the server's certificate.
-    async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        address: &str,
-        purpose: Purpose,
-        socket: S,
-    ) -> Result<tls_client::TlsStream<S>, String> {
-        self.connect_offering(address, &[purpose.protocol()], socket).await
+    /// Encrypts a connection for calls to `address`, and lets the server choose among `protocols`.
+    async fn connect(&self, address: &str, protocols: &[&[u8]], socket: TcpStream) -> Result<Encrypted, String> {
+        let verdict = Arc::<Verdict>::default();
+        let socket = Revocable::new(socket, CALLS_BUFFER_LEN, Arc::clone(&verdict));
+        self.handshake(address, protocols, socket, &verdict).await.map(Into::into)
     }
 
-    /// [`connect`](Dialler::connect) that lets the server choose among `protocols`.
-    async fn connect_offering<S: AsyncRead + AsyncWrite + Unpin>(
+    /// Performs the client's side of a handshake. The server's certificate must list the host in `address`.
+    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         address: &str,
         protocols: &[&[u8]],
         socket: S,
+        verdict: &Arc<Verdict>,
     ) -> Result<tls_client::TlsStream<S>, String> {
         let host = self.server_name.as_deref().unwrap_or_else(|| host_of(address)).to_owned();
         let name = ServerName::try_from(host).map_err(|_| {
             format!("cannot verify the server's certificate: {address} does not contain a valid host name")
         })?;
-        let (verifier, refusal) = Verifier::new(&self.authorities, format!("the certificate presented by {address}"));
+        let whose = format!("the certificate presented by {address}");
+        let verifier = Arc::new(Verifier { trust: self.trust.clone(), whose, verdict: Some(Arc::clone(verdict)) });
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -152,20 +165,20 @@ impl Dialler {
             None => config.with_no_client_auth(),
         };
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        // A resumed session would skip the look at certificates that have expired or were replaced.
+        // A resumed session would skip the check for expired, revoked and replaced certificates.
         config.resumption = rustls::client::Resumption::disabled();
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, socket);
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(error)) => Err(lock(&refusal).take().unwrap_or_else(|| explain::dialling(&error))),
+            Ok(Err(error)) => Err(verdict.refusal().unwrap_or_else(|| explain::dialling(&error))),
             Err(_) => Err(format!("the TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
         }
     }
 }
 
-/// A socket for gRPC.
-fn buffered(socket: TcpStream) -> BufReader<TcpStream> {
-    BufReader::with_capacity(CALLS_BUFFER_LEN, socket)
+/// The current time in seconds since the Unix epoch.
+fn now() -> u64 {
+    UnixTime::now().as_secs()
 }
 
 /// The host of `host:port`; an IPv6 address without its brackets.

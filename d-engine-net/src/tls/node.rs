@@ -1,188 +1,54 @@
-//! TLS of a node: both ends of connections between nodes, the server's end of those from clients, and files that change
-//! while it runs.
+//! TLS on one port of a node: handshakes in both directions, and reloading the files while the node runs.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rustls::ServerConfig;
-use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, ClientHello, NoServerSessionStorage};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
-use super::authority::{Authorities, Refusal, Verifier};
-use super::certificate::{Details, common_name, date};
-use super::files::{PemFile, read};
+use super::certificate::{Certificate, date};
+use super::setup::{PortFiles, Setup};
 use super::{
-    CALLS_BUFFER_LEN, Dialler, Encrypted, HANDSHAKE_TIMEOUT, PEER_BUFFER_LEN, Purpose, Stream, TlsError, TlsSocket,
-    buffered, explain, host_of, identity, provider,
+    CALLS_BUFFER_LEN, CertificateInUse, DAY_S, Dialler, Encrypted, HANDSHAKE_TIMEOUT, PEER_BUFFER_LEN, Purpose,
+    Revocable, Stream, TlsError, TlsFiles, TlsSocket, Verdict, Verifier, explain, host_of, now, provider,
 };
 use crate::sync::lock;
 
-/// Between two looks at the files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-const DAY_S: u64 = 24 * 60 * 60;
-/// Certificates that expire within this time are logged once a day.
-const NOTICE_S: u64 = 30 * DAY_S;
-/// Causes that are remembered so that each is logged once.
+/// Interval between checks for changed files.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of warnings that are remembered so that each is logged only once.
 const LOGGED_MAX: usize = 64;
 
-/// The files of a node for TLS: PEM or DER.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TlsFiles {
-    /// The node's certificate, with those between it and the authority.
-    pub cert: PathBuf,
-    /// Its private key.
-    pub key: PathBuf,
-    /// The authorities that sign nodes' certificates.
-    pub ca: PathBuf,
-    /// The authorities that sign clients' certificates; `None`: clients need none.
-    pub client_ca: Option<PathBuf>,
-}
-
-impl TlsFiles {
-    /// Clients need no certificate.
-    pub fn new(cert: impl Into<PathBuf>, key: impl Into<PathBuf>, ca: impl Into<PathBuf>) -> Self {
-        Self { cert: cert.into(), key: key.into(), ca: ca.into(), client_ca: None }
-    }
-}
-
-/// The files of one port.
-#[derive(Debug)]
-struct PortFiles {
-    cert: PathBuf,
-    key: PathBuf,
-    /// `None`: the port is for clients alone.
-    ca: Option<PathBuf>,
-    client_ca: Option<PathBuf>,
-}
-
-impl PortFiles {
-    /// In the order of the fields; empty for a file that is not named.
-    fn contents(&self) -> Result<Vec<Vec<u8>>, String> {
-        let paths = [Some(&self.cert), Some(&self.key), self.ca.as_ref(), self.client_ca.as_ref()];
-        paths.into_iter().map(|path| path.map_or(Ok(Vec::new()), |path| read(path))).collect()
-    }
-}
-
-/// The certificates of a running node. Cheap to clone; clones share them.
+/// The certificates of one port of a running node. Clones are cheap and share them.
 #[derive(Clone)]
 pub struct NodeTls {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    files: PortFiles,
     is_required: bool,
     setup: Mutex<Arc<Setup>>,
-    /// Changed files that cannot be used.
-    rejected: Mutex<Option<Rejected>>,
+    /// Held while a new setup is derived from the current one.
+    reloading: Mutex<()>,
+    /// Why the last reload failed.
+    failure: Mutex<Option<Failure>>,
+    /// The open connections that a new revocation list may close.
+    connections: Mutex<Vec<Weak<Verdict>>>,
     logged: Mutex<HashSet<String>>,
 }
 
-struct Rejected {
-    /// `None`: one cannot be read.
-    contents: Option<Vec<Vec<u8>>>,
-    is_logged: bool,
-}
-
-/// What the files hold.
-struct Setup {
-    contents: Vec<Vec<u8>>,
-    identity: Arc<CertifiedKey>,
-    nodes: Option<Arc<Authorities>>,
-    clients: Option<Arc<Authorities>>,
-}
-
-impl Setup {
-    fn load(files: &PortFiles, contents: Vec<Vec<u8>>) -> Result<Self, String> {
-        let file = |place: usize, path| PemFile { path, content: contents.get(place).map_or(&[], Vec::as_slice) };
-        let own = identity::read(&file(0, &files.cert), &file(1, &files.key))?;
-        let authorities = |place, path| Authorities::read(&file(place, path)).map(Arc::new);
-        let nodes = files.ca.as_deref().map(|path| authorities(2, path)).transpose()?;
-        if let Some(nodes) = &nodes {
-            nodes.check_own(&files.cert, &own.cert)?;
-        }
-        let clients = files.client_ca.as_deref().map(|path| authorities(3, path)).transpose()?;
-        if let (Some(nodes), Some(clients)) = (&nodes, &clients) {
-            check_apart(nodes, clients)?;
-        }
-        Ok(Self { identity: own, nodes, clients, contents })
-    }
-
-    /// Who must have signed the certificate at the other end; `None`: it needs none.
-    fn authorities(&self, purpose: Purpose) -> Option<&Arc<Authorities>> {
-        match purpose {
-            Purpose::Peer | Purpose::NodeCall => self.nodes.as_ref(),
-            Purpose::Client => self.clients.as_ref(),
-        }
-    }
-
-    /// What the server's part of a handshake takes.
-    fn config(&self, purpose: Purpose) -> Result<(ServerConfig, Refusal), rustls::Error> {
-        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let verifier = if purpose == Purpose::Client { Verifier::lenient } else { Verifier::new };
-        let (builder, refusal) = match self.authorities(purpose) {
-            Some(authorities) => {
-                let (verifier, refusal) = verifier(authorities, "its certificate".to_owned());
-                (builder.with_client_cert_verifier(verifier), refusal)
-            }
-            None => (builder.with_no_client_auth(), Refusal::default()),
-        };
-        let identity = SingleCertAndKey::from(Arc::clone(&self.identity));
-        let mut config = builder.with_cert_resolver(Arc::new(identity));
-        config.alpn_protocols = purpose.accepted();
-        // A resumed session would skip the look at certificates that have expired or were replaced.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        Ok((config, refusal))
-    }
-
-    /// What expires within [`NOTICE_S`].
-    fn notices(&self, files: &PortFiles, now: u64) -> Vec<String> {
-        let soon = |expiry: u64| expiry < now.saturating_add(NOTICE_S);
-        let last = |authorities: &Authorities| authorities.details.iter().map(|details| details.not_after).max();
-        let own = (format!("the certificate in {}", files.cert.display()), Some(identity::expiry(&self.identity)));
-        let authorities = self.nodes.iter().chain(&self.clients);
-        let all =
-            [own].into_iter().chain(authorities.map(|found| (format!("every CA in {}", found.about), last(found))));
-        all.filter_map(|(what, expiry)| Some((what, expiry.filter(|expiry| soon(*expiry))?)))
-            .map(|(what, expiry)| match expiry.checked_sub(now) {
-                Some(left) => format!(
-                    "{what} expires on {}, in {} days; replace the file before then (the node reloads it \
-                     automatically)",
-                    date(expiry),
-                    left / DAY_S
-                ),
-                None => {
-                    format!("{what} expired on {}; new connections will fail until the file is replaced", date(expiry))
-                }
-            })
-            .collect()
-    }
-}
-
-/// One authority for both would let clients' certificates open connections between nodes.
-fn check_apart(nodes: &Authorities, clients: &Authorities) -> Result<(), String> {
-    let overlaps = |client: &&Details| {
-        let is_below = |node: &Details| !client.is_self_signed() && node.subject == client.issuer;
-        nodes.details.iter().any(|node| node.public_key == client.public_key || is_below(node))
-    };
-    match clients.details.iter().find(overlaps) {
-        None => Ok(()),
-        Some(common) => Err(format!(
-            "the client CA certificate {} in {} is also trusted for nodes in {}, so any client could impersonate a \
-             node; use separate certificate authorities, or unset tls.client_ca",
-            common.subject, clients.about, nodes.about
-        )),
-    }
+struct Failure {
+    why: String,
+    /// The number of consecutive failures. The first is not reported, because files are often replaced one by one.
+    count: u64,
 }
 
 /// A connection whose handshake is done.
@@ -197,7 +63,7 @@ pub(crate) struct Secured {
 impl Secured {
     /// The common name in the other end's certificate, which the handshake has verified.
     pub(crate) fn common_name(&self) -> Option<String> {
-        common_name(self.stream.get_ref().1.peer_certificates()?.first()?)
+        Certificate::parse(self.stream.get_ref().1.peer_certificates()?.first()?)?.common_name()
     }
 }
 
@@ -221,8 +87,7 @@ impl NodeTls {
     /// # Errors
     /// The first file that cannot be used, and why.
     pub fn load(files: TlsFiles, required: bool) -> Result<Self, TlsError> {
-        let TlsFiles { cert, key, ca, client_ca } = files;
-        Self::of(PortFiles { cert, key, ca: Some(ca), client_ca }, required)
+        Self::of(&files.into(), required)
     }
 
     /// Reads the files of a port that no other node uses. With `client_ca`, clients need a certificate.
@@ -230,80 +95,131 @@ impl NodeTls {
     /// # Errors
     /// The first file that cannot be used, and why.
     pub fn for_clients(cert: PathBuf, key: PathBuf, client_ca: Option<PathBuf>) -> Result<Self, TlsError> {
-        Self::of(PortFiles { cert, key, ca: None, client_ca }, true)
+        Self::for_clients_with_crl(cert, key, client_ca, None)
     }
 
-    fn of(files: PortFiles, required: bool) -> Result<Self, TlsError> {
-        let setup = Setup::load(&files, files.contents()?)?;
+    /// Like [`for_clients`](NodeTls::for_clients), with a file of revocation lists for client certificates.
+    ///
+    /// # Errors
+    /// The first file that cannot be used, and why.
+    pub fn for_clients_with_crl(
+        cert: PathBuf,
+        key: PathBuf,
+        client_ca: Option<PathBuf>,
+        crl: Option<PathBuf>,
+    ) -> Result<Self, TlsError> {
+        Self::of(&PortFiles { cert, key, client_ca, crl, ..PortFiles::default() }, true)
+    }
+
+    fn of(files: &PortFiles, required: bool) -> Result<Self, TlsError> {
+        let setup = Setup::load(files, files.read()?, now())?;
+        if let Some(why) = setup.own_revocation() {
+            return Err(why.into());
+        }
         let shared = Shared {
-            files,
             is_required: required,
             setup: Mutex::new(Arc::new(setup)),
-            rejected: Mutex::default(),
+            reloading: Mutex::default(),
+            failure: Mutex::default(),
+            connections: Mutex::default(),
             logged: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// When the node's certificate expires, in seconds since 1970.
+    /// Keeps the clients of `port`, another port of this node, apart from nodes. From now on, this port does not accept
+    /// their certificates as node certificates, and `port` does not accept node certificates as theirs.
+    ///
+    /// # Errors
+    /// The two cannot be told apart, or a file has become unusable.
+    pub fn keep_apart(&self, port: &Self) -> Result<(), TlsError> {
+        let (own, other) = (self.setup(), port.setup());
+        let Some(client_ca) = &other.files.client_ca else { return Ok(()) };
+        port.change_files(|files| (files.ca, files.node_names) = (own.files.ca.clone(), own.files.node_names.clone()))?;
+        if own.files.other_client_cas.contains(client_ca) {
+            return Ok(());
+        }
+        self.change_files(|files| files.other_client_cas.push(client_ca.clone()))
+    }
+
+    fn change_files(&self, change: impl FnOnce(&mut PortFiles)) -> Result<(), TlsError> {
+        let _reloading = lock(&self.shared.reloading);
+        let mut files = self.setup().files.clone();
+        change(&mut files);
+        self.install(Setup::load(&files, files.read()?, now())?);
+        Ok(())
+    }
+
+    /// Lists the certificates that the port presents or trusts, as last loaded.
+    ///
+    /// A certificate is omitted if the same file contains its renewal, so each subject appears once per role.
+    pub fn certificates(&self) -> Vec<CertificateInUse> {
+        self.setup().certificates()
+    }
+
+    /// When the port's certificate or one of its intermediates expires, in seconds since the Unix epoch.
     pub fn expires_at(&self) -> u64 {
-        identity::expiry(&self.setup().identity)
+        self.setup().expires_at()
     }
 
-    /// Why other nodes and clients will not accept this certificate at `address`, if they will not.
+    /// Why other nodes and clients will refuse this certificate at `address`, if they will.
     pub fn objection_at(&self, address: &str) -> Option<String> {
-        let host = host_of(address);
-        let names = self.setup().identity.cert.first().and_then(Details::of)?.names;
-        let covers = |name: &String| {
-            let wildcard = name
-                .strip_prefix("*.")
-                .zip(host.split_once('.'))
-                .is_some_and(|(name, (_, host))| name.eq_ignore_ascii_case(host));
-            wildcard || name.eq_ignore_ascii_case(host)
-        };
-        let found = names.join(", ");
-        (!names.iter().any(covers)).then(|| {
-            format!(
-                "the certificate in {} is valid for {found}, but this node advertises {host}. Other nodes and clients \
-                 will refuse to connect; issue a certificate for {host}, or advertise a name listed in the certificate",
-                self.shared.files.cert.display()
-            )
-        })
+        self.setup().objection_at(host_of(address))
     }
 
-    /// What is wrong with the files of a node that is reached at `address`, or will be within 30 days.
+    /// Returns warnings about the files, such as a failed reload, an outdated revocation list, or a certificate that
+    /// expires within 30 days.
+    pub fn notices(&self) -> Vec<String> {
+        let mut notices = self.setup().notices(now());
+        let failure = lock(&self.shared.failure);
+        notices.extend(failure.as_ref().filter(|failure| failure.count > 1).map(|failure| self.not_reloaded(failure)));
+        notices
+    }
+
+    /// Like [`notices`](NodeTls::notices), and also checks that the certificate is valid for `address`.
     pub fn notices_at(&self, address: &str) -> Vec<String> {
-        let mut notices = self.setup().notices(&self.shared.files, UnixTime::now().as_secs());
+        let mut notices = self.notices();
         notices.extend(self.objection_at(address));
         notices
+    }
+
+    /// Whether clients must present a certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        self.setup().clients.is_some()
     }
 
     pub(crate) fn is_required(&self) -> bool {
         self.shared.is_required
     }
 
-    fn setup(&self) -> Arc<Setup> {
+    pub(super) fn setup(&self) -> Arc<Setup> {
         Arc::clone(&lock(&self.shared.setup))
     }
 
     fn dialler(&self) -> Result<Dialler, String> {
         let setup = self.setup();
-        let authorities =
-            setup.nodes.clone().ok_or("these certificates are for a client port and cannot be used between nodes")?;
-        Ok(Dialler { authorities, identity: Some(Arc::clone(&setup.identity)), server_name: None })
+        let trust = setup
+            .trust(Purpose::Peer)
+            .ok_or("these certificates are for a client port and cannot be used between nodes")?;
+        Ok(Dialler { trust, identity: Some(Arc::clone(&setup.identity.certified)), server_name: None })
     }
 
     /// Secures a connection for frames to the peer at `address`.
     pub(crate) async fn peer(&self, address: &str, socket: TcpStream) -> Result<TlsSocket, String> {
-        let (socket, session) = self.dialler()?.connect(address, Purpose::Peer, socket).await?.into_inner();
-        Ok(TlsSocket::new(socket, session))
+        let (verdict, protocols) = (Arc::default(), [Purpose::Peer.protocol()]);
+        let (socket, session) = self.dialler()?.handshake(address, &protocols, socket, &verdict).await?.into_inner();
+        self.track(&verdict);
+        Ok(TlsSocket::new(socket, session, verdict))
     }
 
     /// Secures a connection for gRPC to the node at `address`.
     pub(super) async fn call(&self, address: &str, socket: TcpStream) -> Result<Stream, String> {
         let at = socket.peer_addr();
-        match self.dialler()?.connect(address, Purpose::NodeCall, buffered(socket)).await {
-            Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+        match self.dialler()?.connect(address, &[Purpose::NodeCall.protocol()], socket).await {
+            Ok(stream) => {
+                self.track(&stream.get_ref().0.verdict);
+                Ok(Stream::Tls(Box::new(stream)))
+            }
             Err(why) => self.fall_back(address, at, why).await.map(Stream::Plain),
         }
     }
@@ -347,74 +263,134 @@ impl NodeTls {
         let begun = timeout_at(deadline, LazyConfigAcceptor::new(Acceptor::default(), socket)).await.map_err(late)?;
         let begun = begun.map_err(|error| explain::accepting(&error))?;
         let setup = self.setup();
-        let purpose = if setup.nodes.is_some() { wanted(&begun.client_hello()) } else { Purpose::Client };
-        let (config, refusal) = setup.config(purpose).map_err(|error| error.to_string())?;
+        let purpose = if setup.files.is_for_nodes { wanted(&begun.client_hello()) } else { Purpose::Client };
+        let verdict = Arc::<Verdict>::default();
+        let config = server_config(&setup, purpose, &verdict).map_err(|error| error.to_string())?;
         let buffer_len = if purpose == Purpose::Peer { PEER_BUFFER_LEN } else { CALLS_BUFFER_LEN };
         let StartHandshake { accepted, io, .. } = begun;
-        let begun = StartHandshake::from_parts(accepted, BufReader::with_capacity(buffer_len, io));
+        let begun = StartHandshake::from_parts(accepted, Revocable::new(io, buffer_len, Arc::clone(&verdict)));
         let handshake = begun.into_stream(Arc::new(config)).into_fallible();
         match timeout_at(deadline, handshake).await.map_err(late)? {
             Ok(stream) => {
+                self.track(&verdict);
                 let has_certificate = stream.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty());
-                let lacks_certificate = !has_certificate && setup.authorities(purpose).is_some();
+                let lacks_certificate = !has_certificate && setup.clients.is_some();
                 Ok(Secured { purpose, stream: stream.into(), lacks_certificate })
             }
             Err((error, socket)) => {
-                let why = lock(&refusal).take().unwrap_or_else(|| explain::accepting(&error));
-                Err(Unsecured { why, socket: Some(socket) })
+                let why = verdict.refusal().unwrap_or_else(|| explain::accepting(&error));
+                Err(Unsecured { why, socket: Some(socket.into_inner()) })
             }
         }
     }
 
-    /// Looks at the files regularly, and logs what expires; never completes.
+    /// Remembers an established connection, so that revoking its certificate closes it.
+    fn track(&self, verdict: &Arc<Verdict>) {
+        if !verdict.is_revocable() {
+            return;
+        }
+        let mut connections = lock(&self.shared.connections);
+        if connections.len() == connections.capacity() {
+            connections.retain(|connection| connection.strong_count() > 0);
+            let open = connections.len();
+            connections.reserve(open);
+        }
+        connections.push(Arc::downgrade(verdict));
+        drop(connections);
+        // The lists may have been replaced during the handshake.
+        verdict.review(&self.setup().revocations);
+    }
+
+    /// Reloads changed files and logs the notices once a day. Never completes.
     pub(crate) async fn keep_current(self) {
         let mut noticed = None;
         loop {
-            let day = UnixTime::now().as_secs() / DAY_S;
+            let day = now() / DAY_S;
             if noticed != Some(day) {
                 noticed = Some(day);
-                let notices = self.setup().notices(&self.shared.files, UnixTime::now().as_secs());
-                notices.iter().for_each(|notice| tracing::warn!("{notice}"));
+                self.notices().iter().for_each(|notice| tracing::warn!("{notice}"));
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(RELOAD_INTERVAL).await;
             let this = self.clone();
-            // An error: the runtime is shutting down.
+            // This fails only while the runtime is shutting down.
             let _ = tokio::task::spawn_blocking(move || this.refresh()).await;
         }
     }
 
-    /// Takes the files into use if they have changed. Open connections stay as they are.
+    /// Reloads the files if they have changed.
     pub(crate) fn refresh(&self) {
-        let shared = &self.shared;
-        let contents = shared.files.contents();
-        if contents.as_ref().is_ok_and(|contents| *contents == self.setup().contents) {
-            *lock(&shared.rejected) = None;
-            return;
-        }
-        let found = contents.as_ref().ok().cloned();
-        match contents.and_then(|contents| Setup::load(&shared.files, contents)) {
+        self.refresh_at(now());
+    }
+
+    pub(super) fn refresh_at(&self, now: u64) {
+        let _reloading = lock(&self.shared.reloading);
+        let old = self.setup();
+        let reloaded = old.files.read().and_then(|contents| {
+            let is_current = contents == old.contents && now < old.identity.selected_until;
+            (!is_current).then(|| Setup::load(&old.files, contents, now)).transpose()
+        });
+        let why = match reloaded {
             Ok(setup) => {
-                let until = date(identity::expiry(&setup.identity));
-                *lock(&shared.setup) = Arc::new(setup);
-                *lock(&shared.rejected) = None;
-                tracing::info!("reloaded the TLS files; the certificate expires on {until}");
-            }
-            Err(why) => {
-                // While files are replaced one by one, they do not fit for a moment: only the second look is logged.
-                let mut rejected = lock(&shared.rejected);
-                let known = rejected.as_ref().filter(|rejected| rejected.contents == found);
-                let is_known = known.is_some();
-                if known.is_some_and(|known| !known.is_logged) {
-                    let until = date(self.expires_at());
-                    tracing::warn!(
-                        "failed to reload the TLS files: {why}. The previous files remain in use; the current \
-                         certificate expires on {until}"
-                    );
+                if let Some(setup) = setup {
+                    tracing::info!("reloaded the TLS files; the certificate expires on {}", date(setup.expires_at()));
+                    self.install(setup);
                 }
-                *rejected = Some(Rejected { contents: found, is_logged: is_known });
+                *lock(&self.shared.failure) = None;
+                return;
             }
+            Err(why) => why,
+        };
+        if let Some(setup) = old.with_current_revocations() {
+            tracing::info!("reloaded the revocation lists");
+            self.install(setup);
+        }
+        let mut failure = lock(&self.shared.failure);
+        let count = failure.as_ref().map_or(1, |failure| failure.count + 1);
+        let failure = failure.insert(Failure { why, count });
+        // The second failure, and then one an hour.
+        if count % (3_600 / RELOAD_INTERVAL.as_secs()) == 2 {
+            tracing::warn!("{}", self.not_reloaded(failure));
         }
     }
+
+    fn not_reloaded(&self, failure: &Failure) -> String {
+        format!(
+            "failed to reload the TLS files: {}. The previous files remain in use; the current certificate expires on {}",
+            failure.why,
+            date(self.expires_at())
+        )
+    }
+
+    /// Uses `setup` for new connections, and closes the open connections whose certificates it revokes.
+    fn install(&self, setup: Setup) {
+        let revocations = Arc::clone(&setup.revocations);
+        if let Some(why) = setup.own_revocation() {
+            tracing::warn!("{why}");
+        }
+        *lock(&self.shared.setup) = Arc::new(setup);
+        let open: Vec<_> = lock(&self.shared.connections).iter().filter_map(Weak::upgrade).collect();
+        for why in open.iter().filter(|open| open.is_revocable()).filter_map(|open| open.review(&revocations)) {
+            self.log_once(format!("closing connections: {why}"));
+        }
+    }
+}
+
+fn server_config(setup: &Setup, purpose: Purpose, verdict: &Arc<Verdict>) -> Result<ServerConfig, rustls::Error> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let builder = match setup.trust(purpose) {
+        Some(trust) => {
+            let verifier = Verifier { trust, whose: "its certificate".to_owned(), verdict: Some(Arc::clone(verdict)) };
+            builder.with_client_cert_verifier(Arc::new(verifier))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    let identity = SingleCertAndKey::from(Arc::clone(&setup.identity.certified));
+    let mut config = builder.with_cert_resolver(Arc::new(identity));
+    config.alpn_protocols = purpose.accepted();
+    // A resumed session would skip the check for expired, revoked and replaced certificates.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
 }
 
 fn wanted(hello: &ClientHello<'_>) -> Purpose {
@@ -427,6 +403,6 @@ fn wanted(hello: &ClientHello<'_>) -> Purpose {
 
 impl std::fmt::Debug for NodeTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeTls").field("files", &self.shared.files).finish_non_exhaustive()
+        f.debug_struct("NodeTls").field("files", &self.setup().files).finish_non_exhaustive()
     }
 }

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::explain;
+use super::verdict::Verdict;
 use crate::sync::lock;
 
 /// Bytes that are encrypted before the socket takes them, at most.
@@ -18,13 +19,14 @@ const ENCRYPTED_LEN_MAX: usize = 256 << 10;
 pub(crate) struct TlsSocket {
     socket: TcpStream,
     session: Mutex<ClientConnection>,
+    verdict: Arc<Verdict>,
 }
 
 impl TlsSocket {
     /// After the handshake.
-    pub(super) fn new(socket: TcpStream, mut session: ClientConnection) -> Self {
+    pub(super) fn new(socket: TcpStream, mut session: ClientConnection, verdict: Arc<Verdict>) -> Self {
         session.set_buffer_limit(Some(ENCRYPTED_LEN_MAX));
-        Self { socket, session: Mutex::new(session) }
+        Self { socket, session: Mutex::new(session), verdict }
     }
 
     /// Encrypts bytes and writes what the socket has room for; [`try_flush`](TlsSocket::try_flush) writes the rest.
@@ -32,6 +34,7 @@ impl TlsSocket {
     /// # Errors
     /// `WouldBlock`: nothing was taken, because the socket has no room for what was encrypted before.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.verdict.check()?;
         let mut session = lock(&self.session);
         self.flush(&mut session)?;
         let taken = session.writer().write(bytes)?;
@@ -65,6 +68,7 @@ impl TlsSocket {
     }
 
     fn poll_read(&self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.verdict.watch(context)?;
         loop {
             let mut session = lock(&self.session);
             match session.reader().read(buffer.initialize_unfilled()) {

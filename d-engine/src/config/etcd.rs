@@ -23,7 +23,8 @@ impl EtcdSection {
         let (cert, key) = (("cert_file", self.cert_file.is_some()), ("key_file", self.key_file.is_some()));
         let (ca, auth) =
             (("trusted_ca_file", self.trusted_ca_file.is_some()), ("client_cert_auth", self.client_cert_auth));
-        for ((given, is_given), (needed, is_there)) in [(cert, key), (key, cert), (ca, cert), (auth, ca)] {
+        let crl = ("client_crl_file", self.client_crl_file.is_some());
+        for ((given, is_given), (needed, is_there)) in [(cert, key), (key, cert), (ca, cert), (auth, ca), (crl, ca)] {
             if is_given && !is_there {
                 add(needed, format!("is required because etcd.{given} is set"));
             }

@@ -209,6 +209,15 @@ sections! {
         ca: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/nodes-ca.pem").with(&["tls.cert"]);
         /// The CAs that sign client certificates; if unset, clients do not need a certificate.
         client_ca: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["tls.cert"]);
+        /// Host names or IP addresses, one of which every node certificate must list.
+        ///
+        /// A leading `*.` matches one label. If unset, any certificate from `tls.ca` can act as a node. This key is required if one CA
+        /// signs both node and client certificates.
+        node_names: Vec<String> = Vec::new(), PLAIN.like("node1.example,node2.example,node3.example").with(&["tls.cert"]);
+        /// Certificate revocation lists for node and client certificates.
+        ///
+        /// Connections that use a revoked certificate are refused, or closed if they are already open.
+        crl: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/crl.pem").with(&["tls.cert"]);
     }
 
     /// HTTP endpoints for probes, metrics scrapers and browsers. The node's main port also serves them.
@@ -237,6 +246,8 @@ sections! {
         key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["etcd.cert_file"]);
         /// The CAs that sign etcd client certificates; if set, every client must present a certificate.
         trusted_ca_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/clients-ca.pem").with(&["etcd.cert_file"]);
+        /// Certificate revocation lists for etcd client certificates.
+        client_crl_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/crl.pem").with(&["etcd.trusted_ca_file"]);
         /// Use the common name in the client certificate as the user name if an etcd client sends no token.
         client_cert_auth: bool = false, PLAIN.with(&["etcd.trusted_ca_file"]);
     }

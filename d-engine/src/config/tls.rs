@@ -1,8 +1,11 @@
 //! The section `tls`.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
+#[cfg(feature = "server")]
+use d_engine_net::{NodeTls, TlsError, TlsFiles};
 use serde::{Deserialize, Serialize};
 
 use super::TlsSection;
@@ -51,18 +54,31 @@ impl TlsSection {
         self.mode.unwrap_or(if self.cert.is_some() { TlsMode::Required } else { TlsMode::Off })
     }
 
-    /// What is missing, as key and reason.
+    /// Adds each missing or invalid setting as a `(key, reason)` pair.
     pub(super) fn check(&self, problems: &mut Vec<(String, String)>) {
+        for name in self.node_names.iter().filter(|name| !is_host_pattern(name)) {
+            let why = format!(
+                "contains \"{name}\", which is not a host name or IP address; use names without a port, such as \
+                 node1.example, *.nodes.example or 10.0.0.1"
+            );
+            problems.push(("tls.node_names".to_owned(), why));
+        }
+        let options = [
+            ("tls.client_ca", self.client_ca.is_some()),
+            ("tls.node_names", !self.node_names.is_empty()),
+            ("tls.crl", self.crl.is_some()),
+        ];
+        let option = options.into_iter().find_map(|(key, is_set)| is_set.then_some(key));
         let files = [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca)];
         let named: Vec<_> = files.iter().filter(|(_, file)| file.is_some()).map(|(key, _)| *key).collect();
-        let is_wanted = self.effective_mode() != TlsMode::Off || self.client_ca.is_some();
+        let is_wanted = self.effective_mode() != TlsMode::Off || option.is_some();
         if named.len() == files.len() || (named.is_empty() && !is_wanted) {
             return;
         }
         let because = match (self.mode, named.first()) {
             (_, Some(first)) => format!("{first} is set"),
             (Some(mode), None) => format!("tls.mode is \"{mode}\""),
-            (None, None) => "tls.client_ca is set".to_owned(),
+            (None, None) => format!("{} is set", option.unwrap_or_default()),
         };
         for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {
             let why = format!(
@@ -72,6 +88,39 @@ impl TlsSection {
             );
             problems.push(((*key).to_owned(), why));
         }
+    }
+}
+
+fn is_host_pattern(name: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(|char| char.is_ascii_alphanumeric() || "-_".contains(char))
+    };
+    let host = name.strip_prefix("*.").unwrap_or(name).trim_end_matches('.');
+    host.split('.').all(is_label) || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+#[cfg(feature = "server")]
+impl super::NodeConfig {
+    /// Loads the TLS files of the node's main port. Returns `None` if TLS is off.
+    #[doc(hidden)]
+    pub fn load_tls(&self) -> Result<Option<NodeTls>, TlsError> {
+        let TlsSection { cert, key, ca, client_ca, node_names, crl, .. } = &self.tls;
+        let mode = self.tls.effective_mode();
+        let (Some(cert), Some(key), Some(ca), false) = (cert, key, ca, mode == TlsMode::Off) else { return Ok(None) };
+        let mut files = TlsFiles::new(cert, key, ca);
+        (files.client_ca, files.node_names, files.crl) = (client_ca.clone(), node_names.clone(), crl.clone());
+        files.other_client_cas.extend(self.etcd.trusted_ca_file.clone().filter(|_| self.etcd.listen.is_some()));
+        NodeTls::load(files, mode == TlsMode::Required).map(Some)
+    }
+}
+
+#[cfg(feature = "server")]
+impl super::EtcdSection {
+    /// Loads the TLS files of the etcd port. Returns `None` if it has no certificate.
+    #[doc(hidden)]
+    pub fn load_tls(&self) -> Result<Option<NodeTls>, TlsError> {
+        let (Some(cert), Some(key)) = (self.cert_file.clone(), self.key_file.clone()) else { return Ok(None) };
+        NodeTls::for_clients_with_crl(cert, key, self.trusted_ca_file.clone(), self.client_crl_file.clone()).map(Some)
     }
 }
 
@@ -89,6 +138,21 @@ mod tests {
         config.check().unwrap();
         assert_eq!(config.tls.effective_mode(), TlsMode::Required);
         assert_eq!(config.tls_mode(TlsMode::Optional).tls.effective_mode(), TlsMode::Optional);
+    }
+
+    #[test]
+    fn node_names_are_host_names_or_addresses() {
+        let mut config = NodeConfig::for_dir("x");
+        config.tls.node_names = ["node1", "*.nodes.example.", "10.0.0.1", "[::1]"].map(String::from).into();
+        let text = config.check().unwrap_err().to_string();
+        assert!(text.contains("tls.cert is required because tls.node_names is set"), "{text}");
+        let mut config = config.tls("n.pem", "n.key", "ca.pem");
+        config.check().unwrap();
+        for name in ["node1:9081", "https://node1", "*", "node*.example", "1=node1", ""] {
+            config.tls.node_names = vec![name.to_owned()];
+            let text = config.check().unwrap_err().to_string();
+            assert!(text.contains(&format!("tls.node_names contains \"{name}\", which is not a host name")), "{text}");
+        }
     }
 
     #[test]

@@ -156,7 +156,11 @@ impl SettingValue for PathBuf {
     }
 
     fn read(value: &Value) -> Result<Self, String> {
-        value.string().map(Self::from)
+        match value.string()? {
+            // Paths appear in messages, and this text may be a private key.
+            text if text.contains("-----BEGIN") => Err("must be the path of a file, found PEM text".to_owned()),
+            text => Ok(text.into()),
+        }
     }
 
     fn shown(&self) -> String {
@@ -207,6 +211,34 @@ impl<T: SettingValue> SettingValue for Option<T> {
 
     fn is_unset(&self) -> bool {
         self.is_none()
+    }
+}
+
+/// Names: a list, or one text in which commas or spaces separate them.
+impl SettingValue for Vec<String> {
+    fn form() -> &'static str {
+        "a list of strings"
+    }
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let text = match value {
+            Value::List(items) => items.iter().map(Value::string).collect::<Result<Vec<_>, _>>()?.join(","),
+            Value::Text(text) | Value::String(text) => text.clone(),
+            other => return Err(format!("must be a list of quoted strings, found {}", other.describe())),
+        };
+        Ok(text.split(',').flat_map(str::split_whitespace).map(str::to_owned).collect())
+    }
+
+    fn shown(&self) -> String {
+        self.join(",")
+    }
+
+    fn in_file(&self) -> String {
+        format!("[{}]", self.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", "))
+    }
+
+    fn is_unset(&self) -> bool {
+        self.is_empty()
     }
 }
 

@@ -51,6 +51,12 @@ pub(crate) trait Transport: Send + Sync {
         None
     }
 
+    /// The certificates of the node's main port.
+    #[cfg(feature = "server")]
+    fn tls(&self) -> Option<&d_engine_net::NodeTls> {
+        None
+    }
+
     /// When this node's certificate expires, in seconds since 1970.
     fn certificate_expires_at(&self) -> Option<u64> {
         None

@@ -13,16 +13,13 @@ use d_engine_api::{
 };
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
-use d_engine_net::{
-    Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, TlsFiles, serve,
-};
+use d_engine_net::{Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, serve};
 use d_engine_raft::{Message, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{Attempt, Transport, attempt};
-use crate::config::{TlsMode, TlsSection};
 use crate::event_loop::EventLoop;
 use crate::util::sync::lock;
 use crate::util::trace;
@@ -49,13 +46,8 @@ pub(crate) struct Tcp {
 
 /// Reads the files that the configuration names; `None`: connections are not encrypted.
 pub(crate) fn certificates(config: &NodeConfig) -> Result<Option<NodeTls>, StartupError> {
-    let TlsSection { cert, key, ca, client_ca, .. } = &config.tls;
-    let mode = config.tls.effective_mode();
-    let (Some(cert), Some(key), Some(ca), false) = (cert, key, ca, mode == TlsMode::Off) else { return Ok(None) };
-    let mut files = TlsFiles::new(cert, key, ca);
-    files.client_ca.clone_from(client_ca);
-    let tls = NodeTls::load(files, mode == TlsMode::Required);
-    let tls = tls.map_err(|error| StartupError::Tls { why: error.to_string() })?;
+    let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
+    let Some(tls) = tls else { return Ok(None) };
     if let Some(why) = tls.objection_at(&config.advertised()) {
         tracing::warn!("{why}");
     }
@@ -155,6 +147,10 @@ impl Transport for Tcp {
 
     fn reached_at(&self, node: NodeId) -> Option<String> {
         self.peers.reached_at(node)
+    }
+
+    fn tls(&self) -> Option<&NodeTls> {
+        self.tls.as_ref()
     }
 
     fn certificate_expires_at(&self) -> Option<u64> {

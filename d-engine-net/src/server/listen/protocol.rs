@@ -25,7 +25,7 @@ use crate::server::http::is_grpc;
 use crate::server::identity::PeerInfo;
 use crate::server::limits::limited::{Incoming, Lasting, Outgoing};
 use crate::tls::NodeTls;
-pub use crate::tls::{read_certificates, read_identity};
+pub use crate::tls::{read_certificates, read_identity, read_key, read_server_verifier};
 pub use crate::traffic::CODES;
 
 /// How often, and how long, a large response looks for room.

@@ -1,0 +1,24 @@
+//! Rejects PEM text that is given in place of a file name, before a usage error or `--help` can print a private key.
+
+use super::failure::Failure;
+
+/// Prefixes of the flags and environment variables that name TLS files.
+const SETTINGS: [&str; 8] =
+    ["--tls-", "--etcd-", "--key", "--cert", "--cacert", "--set", "D_ENGINE_TLS_", "D_ENGINE__"];
+
+pub(crate) fn check() -> Result<(), Failure> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let arguments: Vec<String> = std::env::args_os().map(text).take_while(|argument| argument != "--").collect();
+    let separate = arguments.windows(2).filter(|pair| !pair[0].contains('=')).map(|pair| (&*pair[0], &*pair[1]));
+    let flags = separate.chain(arguments.iter().filter_map(|argument| argument.split_once('=')));
+    let flags =
+        flags.filter(|(name, _)| name.starts_with("--")).map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut given = flags.chain(std::env::vars_os().map(|(name, value)| (text(name), text(value))));
+    let is_pem = |(name, value): &(String, String)| {
+        SETTINGS.iter().any(|prefix| name.starts_with(prefix)) && value.contains("-----BEGIN")
+    };
+    given.find(is_pem).map_or(Ok(()), |(name, _)| {
+        let why = format!("{name} contains PEM text instead of a file name");
+        Err(Failure::usage(why).next("the same command with the path of a file that contains the text"))
+    })
+}
