@@ -3,9 +3,11 @@
 //! * [`KeyValue`] is the typed key-value API, which is the same in process and over the network.
 //! * [`coordination`] builds locks, elections and a service registry on it.
 //! * [`NodeService`] is the interface that a node offers to the servers in front of it.
+//! * [`admission`] holds the checks that every request passes on its way from a server to the node.
 
 mod access;
 mod admin;
+pub mod admission;
 mod cluster_view;
 pub mod coordination;
 mod error;

@@ -13,7 +13,10 @@ use super::{
     SnapshotOffer, SnapshotSource, answer_of,
 };
 
-/// A node, as its server calls it. The server checks the shape and size of requests; the node does the rest.
+/// The interface that a node offers to its servers.
+///
+/// Servers reach it through [`admission`](crate::admission), which checks each request first. An implementation therefore never sees
+/// the caller, and needs no wrapper for access control. Five methods are required; the others are optimizations or optional features.
 #[async_trait]
 pub trait NodeService: Send + Sync + 'static {
     /// Proposes a command, and answers once it is committed and applied.
@@ -104,10 +107,8 @@ pub trait NodeService: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Checks that the caller is a user at all. Called before an answer that any user may have.
-    ///
-    /// # Errors
-    /// `Rejected` with an [`AccessError`](d_engine_core::command::AccessError).
+    /// Lets an implementation refuse status requests. [`admission`](crate::admission) has already authenticated the caller.
+    #[doc(hidden)]
     async fn check_caller(&self) -> Result<()> {
         Ok(())
     }

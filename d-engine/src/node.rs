@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_api::admission::Forward;
 use d_engine_api::{
     ClientError, ClusterView, KeyValue, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     SnapshotSource,
@@ -111,7 +112,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not withdraw the command, which may still be applied.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply> {
-        self.core.propose(command.into(), false).await
+        self.core.propose(command.into(), Forward::ToLeader).await
     }
 
     /// Performs a linearizable read by passing `query` to [`StateMachine::read_at`](crate::StateMachine::read_at).
@@ -286,7 +287,7 @@ impl Node {
     /// # Errors
     /// Same as [`add_learner`](Node::add_learner).
     pub async fn operate(&self, operation: Operation) -> Result<Operated> {
-        self.core.operate(operation, false).await
+        self.core.operate(operation, Forward::ToLeader).await
     }
 
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.

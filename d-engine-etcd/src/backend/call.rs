@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use d_engine::command::{AccessNeed, KvRange};
 use d_engine::{ClientError, KvAnswer, KvCommand, KvOutcome, KvQuery, ReadMode};
+use d_engine_net::admission::{Caller, Forward, Write};
 use d_engine_net::outcome_of;
-use d_engine_net::port::{Door, PortClient};
+use d_engine_net::port::PortClient;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Call {
     pub(crate) backend: Arc<Backend>,
     pub(crate) client: Arc<PortClient>,
-    pub(crate) door: Door,
+    pub(crate) caller: Arc<Caller>,
     /// The client wants an error instead of waiting for a leader.
     pub(crate) needs_leader: bool,
 }
@@ -34,13 +35,11 @@ impl Call {
     }
 
     async fn try_propose(&self, command: KvCommand) -> Result<KvOutcome, ClientError> {
-        command.check(self.node.config().limits.max_value_bytes)?;
-        d_engine_net::check_has_users(&command, self.has_users)?;
-        self.service.check_members_read(&command)?;
-        let command = command.encode();
+        // etcd's clients accept responses of any size.
+        let write = self.caller.admit(Write::Request(command.into()), usize::MAX).await?;
         let mut deadline = None;
         loop {
-            let answer = self.door.service().propose_checked(command.clone(), false).await;
+            let answer = self.caller.submit(write.clone(), Forward::ToLeader).await;
             // A leader is busy while it hands over, and etcd's clients do not repeat a write.
             if answer == Err(ClientError::Busy)
                 && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + self.election_timeout())
@@ -59,12 +58,12 @@ impl Call {
     pub(crate) async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<KvAnswer> {
         if mode == ReadMode::Local {
             let answered = self.answered.load(Ordering::Relaxed);
-            match self.door.service().ask(query.clone(), mode).await {
+            match self.caller.ask(query.clone(), mode).await {
                 Ok((at, _)) if at.index < answered => Box::pin(self.maybe_catch_up()).await,
                 found => return self.accepted(found),
             }
         }
-        self.accepted(self.door.service().ask(query, mode).await)
+        self.accepted(self.caller.ask(query, mode).await)
     }
 
     /// Reads a range of any size.
@@ -73,10 +72,10 @@ impl Call {
             return self.ask(KvQuery::Range(range), mode).await;
         }
         // Both may wait for the network, which must not hold a thread.
-        self.check_locally(vec![AccessNeed::Read(range.span.clone())]).await?;
+        self.check_locally(&[AccessNeed::Read(range.span.clone())]).await?;
         self.revisions(mode).await?;
-        let service = self.door.service();
-        let read = move || Handle::current().block_on(service.ask(KvQuery::Range(range), ReadMode::Local));
+        let caller = Arc::clone(&self.caller);
+        let read = move || Handle::current().block_on(caller.ask(KvQuery::Range(range), ReadMode::Local));
         self.accepted(blocking(&self.scans, read).await?)
     }
 
@@ -88,17 +87,17 @@ impl Call {
     }
 
     /// Checks that the caller has these rights; without any, that it is a user.
-    pub(crate) async fn check(&self, needs: Vec<AccessNeed>) -> Result<()> {
-        self.door.check(needs).await.map_err(|error| self.status_of(error))
+    pub(crate) async fn check(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.caller.check(needs).await.map_err(|error| self.status_of(error))
     }
 
     /// [`check`](Self::check) for what needs no quorum.
-    pub(crate) async fn check_locally(&self, needs: Vec<AccessNeed>) -> Result<()> {
-        self.door.check_locally(needs).await.map_err(|error| self.status_of(error))
+    pub(crate) async fn check_locally(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.caller.check_locally(needs).await.map_err(|error| self.status_of(error))
     }
 
     pub(crate) async fn check_admin(&self) -> Result<()> {
-        self.check(vec![AccessNeed::Admin]).await
+        self.check(&[AccessNeed::Admin]).await
     }
 
     /// A header with the revision of this node's copy.

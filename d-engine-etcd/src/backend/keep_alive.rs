@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use d_engine::{KvCommand, KvOutcome};
+use d_engine_net::admission::{Forward, Write};
 use d_engine_net::outcome_of;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -67,10 +68,11 @@ impl Renewer {
 
 /// A renewal may be applied twice, so one that a change of leader has cut off is repeated.
 async fn propose(backend: &Backend, ids: Vec<u64>) -> Result<Renewed> {
-    let command = KvCommand::LeaseKeepAlive { ids }.encode();
+    let write = Write::Request(KvCommand::LeaseKeepAlive { ids }.into());
+    let write = backend.own.admit(write, usize::MAX).await.map_err(|error| backend.status_of(error))?;
     let deadline = Instant::now() + 2 * backend.election_timeout();
     loop {
-        match backend.service.propose_checked(command.clone(), false).await.and_then(outcome_of) {
+        match backend.own.submit(write.clone(), Forward::ToLeader).await.and_then(outcome_of) {
             Ok((_, KvOutcome::LeasesKept { revision, ttls_ms })) => return Ok((revision, ttls_ms)),
             Ok(_) => return Err(errors::unexpected()),
             Err(_) if Instant::now() < deadline => sleep(PAUSE).await,

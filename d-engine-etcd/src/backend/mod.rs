@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use d_engine::command::AccessControl;
 use d_engine::{ClientError, KvAnswer, KvCommand, KvQuery, Leadership, Node, ReadMode};
 use d_engine_core::sync::lock;
-use d_engine_net::{NodeService, outcome_of};
+use d_engine_net::admission::{Caller, Gate, Proof};
+use d_engine_net::outcome_of;
 use futures_util::stream::BoxStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -42,8 +44,10 @@ const LARGE_RESPONSES_MAX: usize = 256;
 /// What all calls share.
 pub(crate) struct Backend {
     pub(crate) node: Node,
-    /// The node without access control.
-    pub(crate) service: Arc<dyn NodeService>,
+    /// The caller of the server's own requests, to which access control does not apply.
+    pub(crate) own: Arc<Caller>,
+    /// `None` if the state machine has no users.
+    pub(crate) control: Option<Arc<AccessControl>>,
     pub(crate) keep_alives: KeepAlives,
     /// Limits the threads that scan ranges and write snapshots.
     pub(crate) scans: Arc<Semaphore>,
@@ -58,8 +62,6 @@ pub(crate) struct Backend {
     /// `Ok` once history is on; until then, why it is not.
     prepared: watch::Sender<Result<()>>,
     retries: Semaphore,
-    /// Whether the state machine has access control at all.
-    has_users: bool,
     /// The highest index of a write that this server has answered. A follower answers before it has applied the entry itself.
     answered: AtomicU64,
     leadership: watch::Receiver<Leadership>,
@@ -72,7 +74,8 @@ impl Backend {
     pub(crate) fn new(node: &Node, keep_alives: KeepAlives) -> Self {
         Self {
             node: node.clone(),
-            service: node.service(),
+            own: Arc::new(Gate::new(node.service()).caller(Proof::Node, None)),
+            control: node.service().access_control(),
             keep_alives,
             scans: Arc::new(Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))),
             hashes: Arc::new(Semaphore::new(1)),
@@ -82,7 +85,6 @@ impl Backend {
             stopping: watch::Sender::new(false),
             prepared: watch::Sender::new(Err(errors::NO_LEADER.into())),
             retries: Semaphore::new(RETRIES_MAX),
-            has_users: node.service().access_control().is_some(),
             answered: AtomicU64::new(0),
             leadership: node.watch_leadership(),
             cluster_id: OnceLock::new(),
@@ -127,7 +129,7 @@ impl Backend {
 
     /// The client URLs of a member, separated by commas.
     pub(crate) async fn urls_of(&self, node: u64) -> Result<String, ClientError> {
-        match self.service.ask(KvQuery::Advertised { node }, ReadMode::Local).await? {
+        match self.own.ask(KvQuery::Advertised { node }, ReadMode::Local).await? {
             (_, KvAnswer::Advertised { urls }) => Ok(String::from_utf8_lossy(&urls).into_owned()),
             _ => Ok(String::new()),
         }
@@ -151,10 +153,10 @@ impl Backend {
     /// The revisions that can be read. Even a local answer includes the writes that this server has answered, if a quorum is reached.
     pub(crate) async fn revisions(&self, mode: ReadMode) -> Result<Revisions> {
         let answered = self.answered.load(Ordering::Relaxed);
-        let mut found = self.service.ask(KvQuery::History, mode).await;
+        let mut found = self.own.ask(KvQuery::History, mode).await;
         if found.as_ref().is_ok_and(|(at, _)| at.index < answered) {
             self.maybe_catch_up().await;
-            found = self.service.ask(KvQuery::History, ReadMode::Local).await;
+            found = self.own.ask(KvQuery::History, ReadMode::Local).await;
         }
         match found.map_err(|error| self.status_of(error))? {
             (_, KvAnswer::History { compacted, revision, .. }) => Ok(Revisions { first: compacted, current: revision }),
@@ -202,7 +204,7 @@ impl Backend {
     }
 
     pub(crate) fn is_access_on(&self) -> bool {
-        self.service.access_control().is_some_and(|control| control.version() != 0)
+        self.control.as_ref().is_some_and(|control| control.version() != 0)
     }
 
     pub(crate) fn status_of(&self, error: ClientError) -> Status {

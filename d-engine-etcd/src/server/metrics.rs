@@ -66,7 +66,7 @@ impl Drop for Counted {
 
 /// `calls` are in the order of [`METHODS`].
 pub(super) async fn text(call: &Call, calls: &[Arc<Calls>]) -> Result<String> {
-    call.check_locally(Vec::new()).await?;
+    call.check_locally(&[]).await?;
     let (size, status, (received, sent)) =
         (maintenance::size(call).await?, call.node.status(), call.client.port_bytes());
     let is_learner = status.members.iter().any(|member| member.node == status.node && cluster::is_learner(member));

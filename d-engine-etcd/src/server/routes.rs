@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::ReadMode;
-use d_engine_net::port::{PortClient, Proof, Protocol};
+use d_engine_net::admission::Proof;
+use d_engine_net::port::{PortClient, Protocol};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use serde_json::json;
@@ -44,7 +45,7 @@ impl Routes {
             _ => Proof::Token(token),
         };
         let needs_leader = first(["hasleader", "grpc-metadata-hasleader"]) == Some("true");
-        Call { backend: Arc::clone(&self.backend), door: client.door(proof), client, needs_leader }
+        Call { backend: Arc::clone(&self.backend), caller: Arc::new(client.caller(proof)), client, needs_leader }
     }
 }
 

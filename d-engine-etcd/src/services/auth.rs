@@ -117,7 +117,7 @@ pub(crate) async fn role_revoke_permission(
 /// A user may see itself.
 pub(crate) async fn user_get(call: &Call, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse> {
     let (header, users, _) = settings(call).await?;
-    if call.door.user().as_ref() != Some(&request.name) {
+    if call.caller.user().as_ref() != Some(&request.name) {
         call.check_admin().await?;
     }
     let user = users.into_iter().find(|user| user.name == request.name).ok_or(errors::USER_NOT_FOUND)?;
@@ -133,7 +133,7 @@ pub(crate) async fn user_list(call: &Call, _: pb::AuthUserListRequest) -> Result
 /// A user may see its own roles.
 pub(crate) async fn role_get(call: &Call, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {
     let (header, users, roles) = settings(call).await?;
-    let caller = call.door.user();
+    let caller = call.caller.user();
     if !users.iter().any(|user| caller.as_ref() == Some(&user.name) && user.roles.contains(&request.role)) {
         call.check_admin().await?;
     }
@@ -161,8 +161,8 @@ fn permission_of(grant: &KeyGrant) -> Permission {
 
 /// All users and roles; the calling function decides what its caller may see.
 async fn settings(call: &Call) -> Result<(Header, Vec<AccessUser>, Vec<AccessRole>)> {
-    call.check(Vec::new()).await?;
-    match call.service.ask(KvQuery::Access, ReadMode::Linearizable).await.map_err(|error| call.status_of(error))? {
+    call.check(&[]).await?;
+    match call.own.ask(KvQuery::Access, ReadMode::Linearizable).await.map_err(|error| call.status_of(error))? {
         (_, KvAnswer::Access { users, roles, revision, .. }) => Ok((call.header(revision), users, roles)),
         _ => Err(errors::unexpected()),
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine::command::{KeySpan, KvCompare, KvDelete, KvPut, KvTest, KvTxn, KvWatch, LeaseChoice};
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
+use d_engine_net::admission::{Forward, Write};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -131,11 +132,11 @@ impl Drop for Waiting {
             return;
         }
         let delete = KvOp::Delete(KvDelete::new(self.unchanged.span(), false));
-        let command =
-            KvCommand::Txn(KvTxn::new(std::mem::take(&mut self.leaves_if), vec![delete], Vec::new())).encode();
-        let service = Arc::clone(&self.backend.service);
+        let command = KvCommand::Txn(KvTxn::new(std::mem::take(&mut self.leaves_if), vec![delete], Vec::new()));
+        let own = Arc::clone(&self.backend.own);
         let leave = async move {
-            while service.propose(command.clone(), false).await.is_err() {
+            let Ok(write) = own.admit(Write::Request(command.into()), usize::MAX).await else { return };
+            while own.submit(write.clone(), Forward::ToLeader).await.is_err() {
                 sleep(LEAVE_AGAIN).await;
             }
         };

@@ -2,6 +2,7 @@
 
 use d_engine::config::TlsMode;
 use d_engine::{MemberStatus, Operation, ReadMode};
+use d_engine_net::admission::Forward;
 use tonic::Code;
 use tonic::codegen::http::Uri;
 
@@ -63,7 +64,7 @@ pub(crate) async fn promote(call: &Call, request: pb::MemberPromoteRequest) -> R
 }
 
 pub(super) async fn operate(call: &Call, operation: Operation) -> Result<()> {
-    call.door.service().operate(operation, false).await.map_err(|error| call.status_of(error))?;
+    call.caller.operate(operation, Forward::ToLeader).await.map_err(|error| call.status_of(error))?;
     call.maybe_catch_up().await;
     Ok(())
 }

@@ -54,10 +54,9 @@ pub(super) enum End {
 impl Cursor {
     /// `watch` names its first revision.
     pub(super) async fn open(call: &Call, watch: KvWatch) -> Result<Self> {
-        watch.check().map_err(|why| call.status_of(why.into()))?;
+        let refused = call.caller.admit_watch(&watch).await.map_err(|error| call.status_of(error))?;
         // Unconstrained: a task that has used up its budget must still see the refusal before the events behind it.
-        let refused = tokio::task::unconstrained(call.door.watch_refused(&watch)).boxed();
-        call.check_locally(watch.needs()).await?;
+        let refused = tokio::task::unconstrained(refused).boxed();
         let counted = call.client.count_watch().map_err(|why| errors::own(Code::ResourceExhausted, why))?;
         let (messages, progress) = begin(call, &watch);
         Ok(Self {
@@ -177,7 +176,7 @@ pub(super) fn revision_of(event: &Event) -> u64 {
 fn begin(backend: &Backend, watch: &KvWatch) -> (WatchStream, WatchProgress) {
     let (sink, messages, progress) = watch_queue_with_progress();
     // An error: the node does not serve. It drops the sink, and the messages end with `Stopped`.
-    let _ = backend.service.watch(watch.encode(), sink);
+    let _ = backend.own.watch(watch, sink);
     (messages, progress)
 }
 

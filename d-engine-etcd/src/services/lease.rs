@@ -72,7 +72,7 @@ pub(crate) fn keep_alive(
 }
 
 async fn renew(call: Arc<Call>, ids: Vec<u64>) -> Result<Messages<pb::LeaseKeepAliveResponse>> {
-    call.check(KvCommand::LeaseKeepAlive { ids: ids.clone() }.needs()).await?;
+    call.check(&KvCommand::LeaseKeepAlive { ids: ids.clone() }.needs()).await?;
     let (revision, ttls_ms) = call.keep_alives.renew(ids.clone()).await?;
     let header = call.header(revision);
     let response = move |(id, ttl_ms): (u64, u64)| {
@@ -85,12 +85,13 @@ pub(crate) async fn time_to_live(
     call: &Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
-    call.check(Vec::new()).await?;
+    call.check(&[]).await?;
     let (lease, revision) = at_leader(call, request.id.cast_unsigned(), request.keys).await?;
     let ended =
         pb::LeaseTimeToLiveResponse { header: call.header(revision), id: request.id, ttl: -1, ..Default::default() };
     let Some(KvLease { ttl_ms, remaining_ms, mut keys, key_count, .. }) = lease else { return Ok(ended) };
-    call.check(keys.iter().map(|key| AccessNeed::Read(KeySpan::key(key.clone()))).collect()).await?;
+    let needs: Vec<_> = keys.iter().map(|key| AccessNeed::Read(KeySpan::key(key.clone()))).collect();
+    call.check(&needs).await?;
     if request.keys && (keys.len() as u64) < key_count {
         keys = all_keys(call, request.id, revision).await?;
     }

@@ -128,8 +128,8 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
 }
 
 async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
-    call.check_admin().await?;
     let revision = call.revisions(ReadMode::Linearizable).await?.current;
+    call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     let leases = lease::all(call).await?;
     let mut leases: BTreeMap<_, _> =
         leases.iter().map(|lease| (lease.id.cast_signed(), lease::seconds(lease.ttl_ms))).collect();

@@ -30,7 +30,7 @@ pub(super) async fn secret(backend: &Backend, user: &str, password: String) -> R
 
 /// The user's token, if the password is right. A token from `d-engine access` serves as a password too.
 pub(super) async fn log_in(backend: &Backend, user: &str, password: String) -> Result<String> {
-    let control = backend.service.access_control().filter(|control| control.version() != 0).ok_or(errors::AUTH_OFF)?;
+    let control = backend.control.as_ref().filter(|control| control.version() != 0).ok_or(errors::AUTH_OFF)?;
     let is_valid = |token: &str| control.authenticate(Some(token)).is_ok_and(|(_, found)| found.user() == user);
     if is_valid(&password) {
         return Ok(password);

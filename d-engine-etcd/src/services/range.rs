@@ -23,7 +23,7 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         }
         // The empty store, which the machine cannot name: there 0 is the present.
         Some(0) => {
-            Box::pin(call.check(KvQuery::Range(query(&request)).needs())).await?;
+            Box::pin(call.check(&KvQuery::Range(query(&request)).needs())).await?;
             let revisions = Box::pin(call.revisions(mode)).await?;
             if revisions.first > 0 {
                 return Err(errors::COMPACTED.into());

@@ -1,12 +1,10 @@
 //! Serves peers and clients on one port, and HTTP/1.1 on a second one if there is one.
 
-mod access;
 mod grpc;
 mod http;
 mod identity;
 mod limits;
 mod listen;
-mod response_size;
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,9 +1,12 @@
 //! Access control of every gRPC service: who may call what.
 
 use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use d_engine_core::KvQuery;
 use d_engine_core::command::{AccessRights, AccessUser, KeySpan};
+use d_engine_core::sync::lock;
 use futures_util::stream;
 use tonic::{Code, Response, Status};
 
@@ -143,5 +146,52 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
     let mut answers = SnapshotsClient::new(channel).send(admin).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap().answer;
     assert!(matches!(&answer, Some(Answer::Refused(why)) if why.contains("only cluster nodes")), "{answer:?}");
+    server.stop().await;
+}
+
+/// Sends a get for each key in one frame. Returns whether each was answered.
+async fn get_in_one_frame(server: &FakeServer, caller: &Credentials, keys: &[&'static str]) -> Vec<bool> {
+    let get = |(id, key): (u64, &&'static str)| {
+        let query = KvQuery::Get { key: Bytes::from(*key) }.encode();
+        let read = v1::Read { query, mode: v1::ReadMode::Linearizable.into(), at_leader: false };
+        v1::Request { id, op: Some(Op::Read(read)), ..Default::default() }
+    };
+    let frames = stream::iter([v1::RequestBatch { requests: (0..).zip(keys).map(get).collect() }]);
+    let mut pipeline = PipelineClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut batches = pipeline.open(caller.request(frames)).await.unwrap().into_inner();
+    let mut responses = Vec::new();
+    while let Some(batch) = batches.message().await.unwrap() {
+        responses.extend(batch.responses);
+    }
+    responses.sort_by_key(|response| response.id);
+    responses.iter().map(|response| matches!(response.result, Some(Outcome::Reply(_)))).collect()
+}
+
+#[tokio::test]
+async fn permitted_reads_of_a_frame_reach_the_node_as_one_batch() {
+    let server = FakeServer::start().await;
+    let token = AccessToken::generate("reader").unwrap();
+    let rights = AccessRights::none().read(KeySpan::prefix("app/"));
+    server.node.access.set(true, [AccessUser::new("reader".to_owned(), rights, token.secrets())].iter());
+    let (reader, batched) = (Credentials::Token(token), || server.node.batched_reads.swap(0, Ordering::Relaxed));
+    assert_eq!(get_in_one_frame(&server, &reader, &["app/k"; 50]).await, [true; 50]);
+    assert_eq!(batched(), 50);
+    assert_eq!(get_in_one_frame(&server, &reader, &["app/a", "other", "app/b"]).await, [true, false, true]);
+    assert_eq!(batched(), 1);
+    assert_eq!(get_in_one_frame(&server, &Credentials::None, &["app/k"; 2]).await, [false; 2]);
+    assert_eq!(batched(), 0);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_read_is_refused_if_access_control_comes_on_while_it_waits() {
+    let server = FakeServer::start().await;
+    *lock(&server.node.reads_turn_access_on) = true;
+    for keys in [&["k"][..], &["k", "k"]] {
+        assert_eq!(get_in_one_frame(&server, &Credentials::None, keys).await, vec![false; keys.len()]);
+        server.node.access.set(false, [].iter());
+    }
+    let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    assert_eq!(verdict(&kv.get(v1::GetRequest { key: "k".into(), mode: 0 }).await), 't');
     server.stop().await;
 }

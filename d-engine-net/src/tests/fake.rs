@@ -46,6 +46,10 @@ pub(super) struct FakeNode {
     pub(super) proposals: AtomicUsize,
     pub(super) forwarded: AtomicUsize,
     pub(super) reads: AtomicUsize,
+    /// The number of reads that came in batches.
+    pub(super) batched_reads: AtomicUsize,
+    /// While set, a read turns access control on, as on a follower that applies the change while it catches up.
+    pub(super) reads_turn_access_on: Mutex<bool>,
     /// The answer to reads that ask for the leader, while set; `pointed` counts them.
     pub(super) follows: Mutex<Option<ClientError>>,
     pub(super) pointed: AtomicUsize,
@@ -251,6 +255,9 @@ impl NodeService for FakeNode {
 
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
         self.reads.fetch_add(1, Ordering::Relaxed);
+        if *lock(&self.reads_turn_access_on) {
+            self.access.set(true, [].iter());
+        }
         if mode == ReadMode::Linearizable
             && let Some(error) = lock(&self.error).clone()
         {
@@ -280,6 +287,17 @@ impl NodeService for FakeNode {
             _ => KvAnswer::Digest { digest: [3; 32], keys: map.len() as u64, revision },
         };
         Ok(Reply { at: LogId::new(7, revision), response: answer.encode() })
+    }
+
+    async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
+        let (mut replies, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_max && replies.len() < queries.len() {
+            let reply = self.read(queries[replies.len()].clone(), ReadMode::Linearizable).await;
+            bytes += reply.as_ref().map_or(0, |reply| reply.response.len());
+            replies.push(reply);
+        }
+        self.batched_reads.fetch_add(replies.len(), Ordering::Relaxed);
+        replies
     }
 
     fn check_leads(&self) -> Result<()> {

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use d_engine_api::Operation;
+use d_engine_api::admission::Forward;
 use d_engine_core::Member;
 use d_engine_raft::{NodeId, Status};
 
@@ -95,7 +96,7 @@ impl NodeCore {
 
     async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {
         tracing::info!(node, address, "a member's address has changed");
-        if let Err(error) = self.operate(Operation::Move { node, address }, leads).await {
+        if let Err(error) = self.operate(Operation::Move { node, address }, Forward::unless(leads)).await {
             tracing::debug!(node, %error, "failed to update the member's address; will retry");
         }
     }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, MembershipError, Operated, Operation, Reason, Result};
 use d_engine_raft::{Change, ChangeError, NodeId, Rejection, Status};
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ const LOOK: Duration = Duration::from_millis(50);
 
 impl NodeCore {
     /// Carries out an operation; passes it on, once, if another node leads.
-    pub(crate) async fn operate(self: &Arc<Self>, operation: Operation, forwarded: bool) -> Result<Operated> {
+    pub(crate) async fn operate(self: &Arc<Self>, operation: Operation, forward: Forward) -> Result<Operated> {
         if operation == Operation::MakeSnapshot {
             return self.snapshot().await.map(|at| Operated::new(at.index));
         }
@@ -28,15 +29,15 @@ impl NodeCore {
         let heard_by = deadline.min(Instant::now() + self.silence_max());
         loop {
             match self.view.leader() {
-                Some(leader) if leader != self.id() && !forwarded => {
+                Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                     if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
                         return Ok(done);
                     }
                 }
-                None if !forwarded && self.view.failure().is_none() => {}
+                None if forward == Forward::ToLeader && self.view.failure().is_none() => {}
                 _ => match self.operate_here(&operation, deadline).await {
                     Ok(Attempt::Done(done)) => return Ok(done),
-                    Ok(Attempt::NotLeader) if forwarded => return Err(self.not_leader()),
+                    Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
                     Ok(Attempt::NotLeader) => {}
                     Err(error) if is_passing(&error) && Instant::now() + LOOK < deadline => {}
                     Err(error) if is_quorum_lost(&error) && Instant::now() < heard_by => {}

@@ -1,4 +1,4 @@
-//! The key-value calls of a node, and the checks of commands from outside.
+//! The key-value calls of a node, and what admission needs to know about the node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::admission::{Forward, WriteRules, check_write};
 use d_engine_api::{
-    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, check_has_users,
-    check_is_for_callers, outcome_of, watch_begun, watch_queue, watch_within,
+    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, watch_begun,
+    watch_queue, watch_within,
 };
 use d_engine_core::command::{AccessControl, KvWatch};
 use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
@@ -19,7 +20,7 @@ use super::NodeCore;
 #[async_trait]
 impl KvCalls for NodeCore {
     async fn propose(&self, request: KvRequest, deadline: Instant) -> Result<(LogId, KvOutcome)> {
-        let reply = self.propose_until(self.encode_checked(request)?, false, deadline);
+        let reply = self.propose_until(self.encode_checked(request)?, Forward::ToLeader, deadline);
         outcome_of(reply.await?)
     }
 
@@ -52,51 +53,51 @@ impl KvCalls for NodeCore {
     }
 }
 
+impl WriteRules for NodeCore {
+    fn check_machine(&self) -> Result<()> {
+        self.check_key_value()
+    }
+
+    fn check_feature_level(&self, command: &KvCommand) -> Result<()> {
+        self.check_members_read(command)
+    }
+
+    fn has_users(&self) -> bool {
+        self.access_control().is_some()
+    }
+
+    fn value_len_max(&self) -> usize {
+        self.config.limits.max_value_bytes
+    }
+}
+
 impl NodeCore {
     /// Takes the request, so that its key and value are freed while they are in the caches.
     fn encode_checked(&self, request: KvRequest) -> Result<Bytes> {
-        self.check_key_value()?;
-        request.command.check(self.config.limits.max_value_bytes)?;
-        self.check_has_users(&request.command)?;
+        check_write(self, &request.command)?;
         let command = request.encode();
-        if !self.is_key_value {
-            self.check_command(&command)?;
-        }
+        self.check_command(&command)?;
         Ok(command)
     }
 
-    /// Proposes a command from outside. Its sender may be a newer version, or no client of ours.
-    pub(crate) async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        if !self.is_key_value {
-            self.check_command(&command)?;
-        }
+    /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
+    pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
         if self.speaks_key_value()? {
-            let command = KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command;
-            check_is_for_callers(&command)?;
-            self.check_has_users(&command)?;
-            command.check(self.config.limits.max_value_bytes)?;
+            check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
         }
-        self.propose_until(command, forwarded, self.deadline()).await
+        self.propose_until(command, forward, self.deadline()).await
     }
 
-    /// [`propose`](NodeCore::propose) of a key-value command that the server has decoded and checked.
-    pub(super) async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        if !self.is_key_value {
-            self.check_command(&command)?;
-        }
-        self.propose_until(command, forwarded, self.deadline()).await
+    /// Proposes a key-value command that a server has admitted.
+    pub(super) async fn propose_checked(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
+        self.propose_until(command, forward, self.deadline()).await
     }
 
     /// Who may do what, as applied here; `None`: the state machine has no users.
     pub(super) fn access_control(&self) -> Option<Arc<AccessControl>> {
         self.machine.ask(|machine| machine.access_control()).flatten()
-    }
-
-    fn check_has_users(&self, command: &KvCommand) -> Result<()> {
-        if let KvCommand::Access(_) = command {
-            check_has_users(command, self.access_control().is_some())?;
-        }
-        self.check_members_read(command)
     }
 
     /// Rejects a command that would stop a member with a lower feature level.
@@ -206,9 +207,12 @@ impl NodeCore {
         }
     }
 
-    /// Whether this version's machine reads the command. One that does not stops on it, because skipping it would make
-    /// replicas differ; so bytes that are no command, and would look like one from the future, must not get into the log.
+    /// Checks that a custom state machine can decode the command. A machine stops at a command that it cannot decode, because
+    /// skipping the command would make replicas diverge. For the built-in machine, admission has already decoded it.
     fn check_command(&self, command: &[u8]) -> Result<()> {
+        if self.is_key_value {
+            return Ok(());
+        }
         let Some(checked) = self.machine.ask(|machine| machine.check_command(command)) else {
             return Err(ClientError::ShuttingDown);
         };

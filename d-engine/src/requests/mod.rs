@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
 use d_engine_core::{Error, StateMachine};
 use d_engine_raft::{NodeId, Rejection};
@@ -143,25 +144,30 @@ impl NodeCore {
     ///
     /// One `async` block, because each nested `async fn` keeps its arguments twice. A future of more than 1 KiB misses the
     /// allocator's thread cache, and each of its cache lines moves between processors with the task.
-    fn propose_until(&self, command: Bytes, forwarded: bool, deadline: Instant) -> impl Future<Output = Result<Reply>> {
+    fn propose_until(
+        &self,
+        command: Bytes,
+        forward: Forward,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply>> {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
             loop {
                 let attempt = match self.view.leader() {
-                    Some(leader) if leader != self.id() && !forwarded => {
+                    Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                         let attempt = self.transport.propose(leader, command.clone(), deadline).await?;
                         if let Attempt::Done(reply) = &attempt {
                             spans::passed_on(leader, reply);
                         }
                         attempt
                     }
-                    None if !forwarded && self.view.failure().is_none() => Attempt::NotLeader,
+                    None if forward == Forward::ToLeader && self.view.failure().is_none() => Attempt::NotLeader,
                     _ => {
                         trace::reached("enter", self.id(), 0);
                         let reply = self.serving()?.propose(command.clone(), deadline)?.reply();
                         match self.outcome_here(reply.await)? {
-                            Attempt::NotLeader if forwarded => return Err(self.not_leader()),
+                            Attempt::NotLeader if forward == Forward::Never => return Err(self.not_leader()),
                             attempt => attempt,
                         }
                     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::admission::Forward;
 use d_engine_api::{
     ClientError, ClusterView, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     ServerLimits, SnapshotAnswer, SnapshotOffer, SnapshotSource,
@@ -24,14 +25,16 @@ impl Service {
     }
 }
 
+// A method that is left out would silently get the default of the trait.
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl NodeService for Service {
     async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.node()?.propose(command, forwarded).await
+        self.node()?.propose(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.node()?.propose_checked(command, forwarded).await
+        self.node()?.propose_checked(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
@@ -82,6 +85,10 @@ impl NodeService for Service {
         self.node()?.check_members_read(command)
     }
 
+    async fn check_caller(&self) -> Result<()> {
+        Ok(())
+    }
+
     fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
         self.node()?.begin_watch(request, sink)
     }
@@ -115,6 +122,12 @@ impl NodeService for Service {
         self.node()?.inspect(only_clocks).await
     }
 
+    #[cfg(not(feature = "server"))]
+    async fn inspect(&self, _: bool) -> Result<d_engine_api::Inspection> {
+        Err(d_engine_api::Reason::Unsupported { why: "host inspection requires the `server` feature".to_owned() }
+            .into())
+    }
+
     fn metrics_text(&self) -> Option<String> {
         self.node().ok()?.metrics_text()
     }
@@ -128,7 +141,7 @@ impl NodeService for Service {
     }
 
     async fn operate(&self, operation: Operation, forwarded: bool) -> Result<Operated> {
-        self.node()?.operate(operation, forwarded).await
+        self.node()?.operate(operation, Forward::unless(forwarded)).await
     }
 
     async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {

@@ -1,6 +1,7 @@
 //! Several writes or reads of one caller, admitted and queued at once.
 
 use bytes::Bytes;
+use d_engine_api::admission::Forward;
 use d_engine_api::{ReadMode, Reply, Result};
 use futures_util::future::join_all;
 use tokio::task::coop::consume_budget;
@@ -15,7 +16,7 @@ impl NodeCore {
     pub(super) async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
         let needs_no_check = self.is_key_value;
         let Some(_permit) = needs_no_check.then(|| self.admit_together(Kind::Write, &commands)).flatten() else {
-            return join_all(commands.into_iter().map(|command| self.propose_checked(command, true))).await;
+            return join_all(commands.into_iter().map(|command| self.propose_checked(command, Forward::Never))).await;
         };
         let count = commands.len();
         let results = match self.events.propose_all(commands, self.deadline()) {

@@ -6,12 +6,12 @@ use d_engine_core::command::{AccessChange, AccessSecret};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 use tonic::{Request, Response, Status};
 
-use super::kv::KvService;
+use super::kv::{KvCall, KvService};
 use crate::api::{AccessToken, another_answer, another_outcome};
 use crate::wire::convert::{error_to_status, rights_from_wire, user_to_wire};
 use crate::wire::v1;
 
-impl KvService {
+impl KvCall<'_> {
     async fn change_access<T>(
         &self,
         change: AccessChange,

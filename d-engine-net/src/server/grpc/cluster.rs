@@ -2,8 +2,9 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::api::{NodeService, Operated, Result};
-use crate::server::access::Gate;
+use super::admission::caller_of;
+use crate::api::admission::{Caller, Forward, Gate};
+use crate::api::{Operated, Result};
 use crate::wire::convert::{error_to_status, inspection_to_wire, operation_from_wire, report_to_wire};
 use crate::wire::v1;
 
@@ -18,11 +19,8 @@ impl ClusterService {
 }
 
 /// Answers a request for the node's status.
-pub(crate) async fn status(service: &dyn NodeService, request: v1::StatusRequest) -> Result<v1::NodeStatus> {
-    service.check_caller().await?;
-    let confirmed = if request.confirmed { Some(service.confirmed_status().await?) } else { None };
-    let mut report = service.report();
-    report.status = confirmed.unwrap_or(report.status);
+pub(crate) async fn status(caller: &Caller, request: v1::StatusRequest) -> Result<v1::NodeStatus> {
+    let mut report = caller.report(request.confirmed).await?;
     if !request.events {
         report.events.clear();
     }
@@ -30,33 +28,33 @@ pub(crate) async fn status(service: &dyn NodeService, request: v1::StatusRequest
 }
 
 /// Carries out an operator's request.
-pub(crate) async fn operate(service: &dyn NodeService, request: v1::Operation) -> Result<v1::Operated> {
+pub(crate) async fn operate(caller: &Caller, request: v1::Operation) -> Result<v1::Operated> {
     let (operation, forwarded) = operation_from_wire(request)?;
-    let Operated { index, .. } = service.operate(operation, forwarded).await?;
+    let Operated { index, .. } = caller.operate(operation, Forward::unless(forwarded)).await?;
     Ok(v1::Operated { index })
 }
 
 /// Answers what the node finds out about its machine and its way to the others.
-pub(crate) async fn inspect(service: &dyn NodeService, request: v1::InspectRequest) -> Result<v1::Inspection> {
-    service.inspect(request.only_clocks).await.map(inspection_to_wire)
+pub(crate) async fn inspect(caller: &Caller, request: v1::InspectRequest) -> Result<v1::Inspection> {
+    caller.inspect(request.only_clocks).await.map(inspection_to_wire)
 }
 
 #[tonic::async_trait]
 impl v1::cluster_server::Cluster for ClusterService {
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        let service = self.gate.door(&request).service();
-        let status = status(&*service, request.into_inner()).await.map_err(error_to_status)?;
+        let caller = caller_of(&self.gate, &request);
+        let status = status(&caller, request.into_inner()).await.map_err(error_to_status)?;
         Ok(Response::new(v1::StatusResponse { status: Some(status) }))
     }
 
     async fn operate(&self, request: Request<v1::Operation>) -> Result<Response<v1::Operated>, Status> {
-        let service = self.gate.door(&request).service();
-        operate(&*service, request.into_inner()).await.map(Response::new).map_err(error_to_status)
+        let caller = caller_of(&self.gate, &request);
+        operate(&caller, request.into_inner()).await.map(Response::new).map_err(error_to_status)
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Result<Response<v1::InspectResponse>, Status> {
-        let service = self.gate.door(&request).service();
-        let inspection = inspect(&*service, request.into_inner()).await.map_err(error_to_status)?;
+        let caller = caller_of(&self.gate, &request);
+        let inspection = inspect(&caller, request.into_inner()).await.map_err(error_to_status)?;
         Ok(Response::new(v1::InspectResponse { inspection: Some(inspection) }))
     }
 }

@@ -1,17 +1,16 @@
 //! The service Kv: unary calls, for clients in every language.
 
-use std::borrow::Cow;
 use std::future::Future;
-use std::sync::Arc;
+use std::pin::pin;
 
 use d_engine_core::command::KvOpResult;
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::api::{ClientError, NodeService, Result, another_answer, another_outcome, outcome_of, unless_rejected};
-use crate::server::access::Gate;
-use crate::server::response_size::{UNARY_LEN_MAX, check_applied, check_write};
+use super::admission::{UNARY_LEN_MAX, caller_of, check_applied};
+use crate::api::admission::{Caller, Forward, Gate, Write};
+use crate::api::{ClientError, Result, another_answer, another_outcome, outcome_of, unless_rejected};
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{
     Malformed, at_to_wire, delete_from_wire, error_to_status, header_from_wire, mode_from_wire, put_command,
@@ -21,24 +20,28 @@ use crate::wire::v1;
 
 #[derive(Clone)]
 pub(crate) struct KvService {
-    service: Arc<dyn NodeService>,
     gate: Gate,
     stop: Stop,
 }
 
 impl KvService {
-    pub(crate) fn new(service: Arc<dyn NodeService>, gate: Gate, stop: Stop) -> Self {
-        Self { service, gate, stop }
+    pub(crate) fn new(gate: Gate, stop: Stop) -> Self {
+        Self { gate, stop }
     }
 
-    /// This service as the sender of `request` may use it.
-    pub(crate) fn seen_by<T>(&self, request: &Request<T>) -> Cow<'_, Self> {
-        if !self.gate.is_on() {
-            return Cow::Borrowed(self);
-        }
-        Cow::Owned(Self { service: self.gate.door(request).service(), ..self.clone() })
+    /// Starts a call on behalf of the sender of `request`.
+    pub(super) fn seen_by<T>(&self, request: &Request<T>) -> KvCall<'_> {
+        KvCall { caller: caller_of(&self.gate, request), stop: &self.stop }
     }
+}
 
+/// One unary call to the key-value state machine.
+pub(super) struct KvCall<'a> {
+    caller: Caller,
+    stop: &'a Stop,
+}
+
+impl KvCall<'_> {
     /// Proposes a command, and responds with what `response` makes of its outcome.
     pub(crate) async fn write<T>(
         &self,
@@ -55,11 +58,11 @@ impl KvService {
         command: Result<KvCommand, Malformed>,
         session: Option<v1::SessionHeader>,
     ) -> Result<(LogId, KvOutcome)> {
-        let command = command?;
-        self.service.check_key_value()?;
-        check_write(&*self.service, &command, UNARY_LEN_MAX).await?;
-        let request = KvRequest::new(command, session.map(header_from_wire).transpose()?);
-        let proposed = self.service.propose_checked(request.encode(), false);
+        let write = Write::Request(KvRequest::new(command?, session.map(header_from_wire).transpose()?));
+        let proposed = pin!(async {
+            let write = self.caller.admit(write, UNARY_LEN_MAX).await?;
+            self.caller.submit(write, Forward::ToLeader).await
+        });
         outcome_of(self.unless_ending(proposed, ClientError::Unknown).await?)
     }
 
@@ -75,9 +78,8 @@ impl KvService {
     }
 
     async fn ask(&self, query: KvQuery, mode: i32) -> Result<(LogId, KvAnswer)> {
-        let mode = mode_from_wire(mode)?;
-        self.service.check_key_value()?;
-        unless_rejected(self.unless_ending(self.service.ask(query, mode), ClientError::ShuttingDown).await?)
+        let answer = pin!(self.caller.ask(query, mode_from_wire(mode)?));
+        unless_rejected(self.unless_ending(answer, ClientError::ShuttingDown).await?)
     }
 
     /// `otherwise` if the server ends before the answer comes.

@@ -1,6 +1,7 @@
 //! The gRPC services, which the framed protocol shares.
 
 pub(super) mod access_service;
+mod admission;
 pub(super) mod cluster;
 pub(super) mod framed;
 pub(super) mod health;

@@ -17,17 +17,17 @@ use futures_util::{Stream, StreamExt as _};
 use prost::Message as _;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::admission::caller_of;
 use super::traced;
-use crate::api::{ClientError, NodeService, Result, Trace, Traced};
-use crate::server::access::{Door, Gate};
-use crate::server::identity::address_of;
+use crate::api::admission::{Caller, Gate};
+use crate::api::{ClientError, Result, Trace, Traced};
 use crate::server::limits::limited::Limits;
 use crate::sync::{Phase, Stop};
 use crate::traffic::Method;
 use crate::wire::convert::code_of;
 use crate::wire::v1::request::Op;
 use crate::wire::{FRAME_LEN_TARGET, v1};
-use work::{Answered, Done, LINEARIZABLE, Run, Work, answer, is_short_put, method_of, request_len, response};
+use work::{Answered, Done, LINEARIZABLE, Run, Work, answer, method_of, request_len, response};
 
 /// Requests in flight on one stream, at most; further ones are answered `Busy`.
 const UNANSWERED_MAX: usize = 1 << 15;
@@ -56,9 +56,8 @@ impl v1::pipeline_server::Pipeline for PipelineService {
     async fn open(&self, request: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Self::OpenStream>, Status> {
         let (mut stopping, mut ending) = (self.stop.clone(), self.stop.clone());
         let answers = Answers {
-            door: self.gate.door(&request),
+            caller: Arc::new(caller_of(&self.gate, &request)),
             limits: self.limits.clone(),
-            from: address_of(&request).map(|from| from.ip()),
             requests: Some(request.into_inner()),
             answer,
             running: FuturesUnordered::new(),
@@ -76,9 +75,8 @@ type Signal = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The response side of one stream.
 struct Answers<A, F> {
-    door: Door,
+    caller: Arc<Caller>,
     limits: Arc<Limits>,
-    from: Option<IpAddr>,
     /// `None`: no further requests come, or none are accepted.
     requests: Option<Streaming<v1::RequestBatch>>,
     answer: A,
@@ -93,7 +91,7 @@ struct Answers<A, F> {
 
 impl<A, F> Answers<A, F>
 where
-    A: Fn(Arc<dyn NodeService>, Work) -> F + Unpin,
+    A: Fn(Arc<Caller>, Work) -> F + Unpin,
     F: Future<Output = Done>,
 {
     /// Starts the requests that have arrived. An error: the stream broke, or the rest of it is refused.
@@ -113,59 +111,63 @@ where
     }
 
     fn begin_all(&mut self, requests: Vec<v1::Request>) {
-        let service = self.door.service();
         let has_several = requests.len() > 1;
-        let max_value_len = (has_several && service.check_key_value().is_ok()).then(|| service.max_value_len());
+        let short_puts = has_several.then(|| self.caller.short_puts()).flatten();
         let (mut puts, mut reads) = (Run::default(), Run::default());
-        for request in requests {
-            if let Err(why) = self.admit(&request) {
+        for mut request in requests {
+            if let Err(why) = self.reserve(&request) {
                 self.limits.traffic.answered(method_of(&request), code_of(&why), 1);
                 self.refused.push(response(request.id, Err(why)));
                 continue;
             }
-            let trace = traced::pipelined(&request, self.from);
+            let trace = traced::pipelined(&request, self.ip());
+            if trace.is_none()
+                && let Some(Op::Propose(v1::Propose { command, forwarded: true, .. })) = &mut request.op
+                && let Some(put) = short_puts.as_ref().and_then(|short_puts| short_puts.admit(command))
+            {
+                self.begin(None, puts.push(request.id, put).map(Work::Puts));
+                continue;
+            }
             match request.op {
-                Some(Op::Propose(v1::Propose { command, forwarded: true, .. }))
-                    if trace.is_none() && max_value_len.is_some_and(|max| is_short_put(&command, max)) =>
-                {
-                    let full = puts.push(request.id, command);
-                    self.begin(&service, None, full.map(Work::Puts));
-                }
                 Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, at_leader: false }))
                     if trace.is_none() && has_several =>
                 {
                     let full = reads.push(request.id, query);
-                    self.begin(&service, None, full.map(Work::Reads));
+                    self.begin(None, full.map(Work::Reads));
                 }
-                Some(Op::Read(_)) => self.begin(&service, trace, Some(Work::One(request))),
+                Some(Op::Read(_)) => self.begin(trace, Some(Work::One(request))),
                 _ => {
                     // Writes reach the log in the order in which they came.
-                    self.begin(&service, None, puts.take().map(Work::Puts));
-                    self.begin(&service, trace, Some(Work::One(request)));
+                    self.begin(None, puts.take().map(Work::Puts));
+                    self.begin(trace, Some(Work::One(request)));
                 }
             }
         }
-        self.begin(&service, None, puts.take().map(Work::Puts));
-        self.begin(&service, None, reads.take().map(Work::Reads));
+        self.begin(None, puts.take().map(Work::Puts));
+        self.begin(None, reads.take().map(Work::Reads));
     }
 
-    fn begin(&self, service: &Arc<dyn NodeService>, trace: Option<Box<Trace>>, work: Option<Work>) {
+    fn begin(&self, trace: Option<Box<Trace>>, work: Option<Work>) {
         if let Some(work) = work {
-            self.running.push(Traced::new(trace, (self.answer)(Arc::clone(service), work)));
+            self.running.push(Traced::new(trace, (self.answer)(Arc::clone(&self.caller), work)));
         }
     }
 
     /// Counts a request as unanswered, unless a limit refuses it.
-    fn admit(&mut self, request: &v1::Request) -> Result<()> {
+    fn reserve(&mut self, request: &v1::Request) -> Result<()> {
         let len = request_len(request);
         let is_full = self.unanswered_len + len > UNANSWERED_BYTES_MAX && self.unanswered > 0;
         if is_full || self.unanswered >= UNANSWERED_MAX {
             return Err(ClientError::Busy);
         }
-        self.limits.rates.take(self.from).map_err(ClientError::unavailable)?;
+        self.limits.rates.take(self.ip()).map_err(ClientError::unavailable)?;
         self.unanswered += 1;
         self.unanswered_len += len;
         Ok(())
+    }
+
+    fn ip(&self) -> Option<IpAddr> {
+        self.caller.address().map(|address| address.ip())
     }
 
     /// The responses that are ready, up to the size of a frame.
@@ -180,8 +182,7 @@ where
             let (one, several) = match done {
                 Done::One(one) => (Some(one), Vec::new()),
                 Done::Run { answered, left } => {
-                    let service = self.door.service();
-                    left.into_reads().for_each(|read| self.begin(&service, None, Some(Work::One(read))));
+                    left.into_reads().for_each(|read| self.begin(None, Some(Work::One(read))));
                     (None, answered)
                 }
             };
@@ -205,7 +206,7 @@ where
 
 impl<A, F> Stream for Answers<A, F>
 where
-    A: Fn(Arc<dyn NodeService>, Work) -> F + Unpin,
+    A: Fn(Arc<Caller>, Work) -> F + Unpin,
     F: Future<Output = Done>,
 {
     type Item = Result<v1::ResponseBatch, Status>;

@@ -19,8 +19,8 @@ use super::reflection::add_reflection;
 use super::snapshots::SnapshotService;
 use super::watch::WatchService;
 use crate::api::ServerLimits;
+use crate::api::admission::Gate;
 use crate::peers::Peers;
-use crate::server::access::Gate;
 use crate::server::http::Http;
 use crate::server::limits::limited::{Lasting, Limited, Limits};
 use crate::sync::Stop;
@@ -69,7 +69,7 @@ pub(crate) fn routes(
     health: &Health,
 ) -> Services {
     let len_max = allowed.request_bytes;
-    let key_value = KvService::new(Arc::clone(gate.node()), gate.clone(), stop.clone());
+    let key_value = KvService::new(gate.clone(), stop.clone());
     let pipeline = PipelineServer::new(PipelineService::new(gate.clone(), limits.clone(), stop.clone()));
     let watches = WatchServer::new(WatchService::new(gate.clone(), stop.clone()));
     let snapshots = SnapshotsServer::new(SnapshotService::new(gate.clone(), peers, stop.clone()));

@@ -9,9 +9,10 @@ use futures_util::{Stream, stream};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{ClientError, NodeService, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
+use super::admission::caller_of;
+use crate::api::admission::{Caller, Gate};
+use crate::api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use crate::peers::{Peers, PeersInner};
-use crate::server::access::Gate;
 use crate::server::identity::PeerIdentity;
 use crate::sync::{Phase, Stop};
 use crate::wire::channel::stream_end;
@@ -47,8 +48,8 @@ impl Snapshots for SnapshotService {
     type FetchStream = Parts;
 
     async fn fetch(&self, request: Request<v1::FetchSnapshot>) -> Result<Response<Self::FetchStream>, Status> {
-        let service = self.gate.door(&request).service();
-        serve_fetch(&*service, self.stop.clone(), request).await
+        let caller = caller_of(&self.gate, &request);
+        serve_fetch(&caller, self.stop.clone(), request).await
     }
 
     async fn send(&self, request: Request<Streaming<v1::SnapshotFrame>>) -> Result<Response<Answers>, Status> {
@@ -57,10 +58,10 @@ impl Snapshots for SnapshotService {
                 "rejected a snapshot from a client connection: only nodes may send snapshots",
             ));
         }
-        let service = self.gate.door(&request).service();
+        let caller = caller_of(&self.gate, &request);
         let transfer = Transfer {
             frames: request.into_inner(),
-            service,
+            caller,
             hello: self.shared.hello.borrow().clone(),
             stop: self.stop.clone(),
             stage: Stage::Offer,
@@ -78,7 +79,7 @@ enum Stage {
 /// A snapshot that this node receives.
 struct Transfer {
     frames: Streaming<v1::SnapshotFrame>,
-    service: Arc<dyn NodeService>,
+    caller: Caller,
     hello: Hello,
     stop: Stop,
     stage: Stage,
@@ -114,7 +115,7 @@ impl Transfer {
             return Err("the first frame is not a snapshot offer".to_owned());
         };
         let offer = check_offer(offer, &self.hello)?;
-        match self.service.take_snapshot(offer).await? {
+        match self.caller.take_snapshot(offer).await? {
             SnapshotAnswer::Held(id) => Ok(held(id)),
             SnapshotAnswer::Accepted(sink) => {
                 let offset = sink.offset();
@@ -168,11 +169,11 @@ type Parts = Pin<Box<dyn Stream<Item = Result<v1::FetchedSnapshot, Status>> + Se
 
 /// Serves one call of Fetch.
 async fn serve_fetch(
-    service: &dyn NodeService,
+    caller: &Caller,
     stop: Stop,
     request: Request<v1::FetchSnapshot>,
 ) -> Result<Response<Parts>, Status> {
-    let source = service.fetch_snapshot(request.into_inner().local).await.map_err(error_to_status)?;
+    let source = caller.fetch_snapshot(request.into_inner().local).await.map_err(error_to_status)?;
     let head = Some(Part::Head(head_to_wire(&source.head())));
     let outgoing = Outgoing { source, stop, next: head, sent: 0, is_over: false };
     Ok(Response::new(Box::pin(stream::unfold(outgoing, Outgoing::next))))

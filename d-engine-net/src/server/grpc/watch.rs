@@ -2,14 +2,16 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use d_engine_core::command::{WatchEnd, WatchMessage};
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
+use super::admission::caller_of;
+use crate::api::admission::{Caller, Gate};
 use crate::api::{ClientError, ReadMode, Result, WatchStream, revision_query, watch_queue};
-use crate::server::access::{Door, Gate};
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{error_to_status, watch_from_wire, watch_message_to_wire};
 use crate::wire::v1;
@@ -24,24 +26,21 @@ impl WatchService {
         Self { gate, stop }
     }
 
-    async fn begin(&self, request: v1::WatchRequest, door: Door) -> Result<Responses> {
-        let (watch, service) = (watch_from_wire(request), door.service());
-        service.check_key_value()?;
-        watch.check()?;
-        let refused = Box::pin(door.watch_refused(&watch));
-        door.check_watch(&watch).await?;
+    async fn begin(&self, request: v1::WatchRequest, caller: Arc<Caller>) -> Result<Responses> {
+        let watch = watch_from_wire(request);
+        let refused = caller.admit_watch(&watch).await?;
         let (mut stop, mut ending) = (self.stop.clone(), self.stop.clone());
         if watch.from_revision == 0 {
             // This node's own copy may lack writes that were answered before: the watch would report them as new.
             let present = tokio::select! {
                 biased;
-                present = service.ask(revision_query(), ReadMode::Linearizable) => present,
+                present = caller.ask(revision_query(), ReadMode::Linearizable) => present,
                 () = ending.reached(Phase::Ending) => Err(ClientError::ShuttingDown),
             };
             present?;
         }
         let (sink, messages) = watch_queue();
-        service.watch(watch.encode(), sink)?;
+        caller.watch(&watch, sink)?;
         let stopping = Box::pin(async move { stop.reached(Phase::Stopping).await });
         Ok(Responses { messages, stopping, refused, has_ended: false })
     }
@@ -52,8 +51,8 @@ impl v1::watch_server::Watch for WatchService {
     type OpenStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
 
     async fn open(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::OpenStream>, Status> {
-        let door = self.gate.door(&request);
-        let responses = self.begin(request.into_inner(), door).await.map_err(error_to_status)?;
+        let caller = Arc::new(caller_of(&self.gate, &request));
+        let responses = self.begin(request.into_inner(), caller).await.map_err(error_to_status)?;
         Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -18,8 +18,8 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode, header};
 use tonic::{Code, Status};
 
-use super::access::Gate;
 use super::identity::{PeerIdentity, info};
+use crate::api::admission::{Gate, Proof};
 use crate::api::{ClientError, Reason};
 use crate::server::limits::limited::Limits;
 use crate::server::limits::partial::CALL_BYTES;
@@ -114,7 +114,8 @@ impl Http {
         match (route, allowed) {
             (Some(route), _) if route.is_health => {}
             (Some(_), Allowed::ByToken) => {
-                if let Err(error) = self.gate.check_token(token_in(&head.headers)).await {
+                let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from));
+                if let Err(error) = caller.check_locally(&[]).await {
                     return refuse_caller(&error, &head.headers);
                 }
             }

@@ -32,12 +32,12 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::access::Gate;
 use super::grpc::health::{Health, health};
 use super::grpc::services::{Services, routes};
 use super::http::Http;
 use super::limits::limited::Limits;
 use super::limits::quota::Quota;
+use crate::api::admission::Gate;
 use crate::api::{NodeService, ServerLimits};
 use crate::peers::{Peers, PeersInner};
 use crate::sync::{OnceAMinute, Phase, Rejections, Stop};

@@ -18,8 +18,8 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use super::{Server, Serves, Shared};
+use crate::api::admission::{Caller, Proof};
 use crate::api::{NodeService, Result};
-pub use crate::server::access::{Door, Proof};
 use crate::server::grpc::health::is_for_health;
 use crate::server::http::is_grpc;
 use crate::server::identity::PeerInfo;
@@ -78,9 +78,9 @@ pub struct PortClient {
 }
 
 impl PortClient {
-    /// The node as this client may use it.
-    pub fn door(&self, proof: Proof) -> Door {
-        self.shared.gate.door_for(proof)
+    /// Returns the caller of a request that this client sends with `proof`.
+    pub fn caller(&self, proof: Proof) -> Caller {
+        self.shared.gate.caller(proof, Some(self.address()))
     }
 
     /// The client's address.

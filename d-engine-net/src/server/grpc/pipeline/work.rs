@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine_core::KvRequest;
-use d_engine_core::command::EncodedPut;
 use prost::Message as _;
 use tonic::Code;
 
-use crate::api::{ClientError, NodeService, Reason, Reply, Result, Trace};
+use crate::api::admission::{Admitted, Caller, Forward, Write};
+use crate::api::{ClientError, Reason, Reply, Result, Trace};
+use crate::server::grpc::admission::{PIPELINED_LEN_MAX, check_applied};
 use crate::server::grpc::cluster;
-use crate::server::response_size::{PIPELINED_LEN_MAX, check_applied, check_write};
 use crate::traffic::Method;
 use crate::wire::convert::{code_of, error_to_detail, mode_from_wire, reply_to_wire};
 use crate::wire::v1::request::Op;
@@ -18,9 +17,6 @@ use crate::wire::v1::response::Result as Outcome;
 use crate::wire::{COMMAND_LEN_MAX, FRAME_LEN_TARGET, v1};
 
 pub(super) const LINEARIZABLE: i32 = v1::ReadMode::Linearizable as i32;
-/// Bytes of a put that needs no check but for its key: neither key nor value can be too long, and its response is
-/// short.
-const SHORT_PUT_LEN: usize = 512;
 /// Requests of a run, at most. Tokio lets a task make as many steps in one turn.
 const RUN_MAX: usize = 128;
 /// Bytes of answers after which a run of reads ends: with a last one of [`PIPELINED_LEN_MAX`] it still fits a frame.
@@ -30,9 +26,9 @@ const RUN_BYTES_MAX: usize = FRAME_LEN_TARGET / 2;
 pub(super) enum Work {
     One(v1::Request),
     /// Short puts that are not to be passed on. They commit together anyway.
-    Puts(Run),
+    Puts(Run<Admitted>),
     /// Linearizable reads.
-    Reads(Run),
+    Reads(Run<Bytes>),
 }
 
 /// What it comes to.
@@ -41,22 +37,27 @@ pub(super) enum Done {
     /// `left`: reads that are to be asked one by one.
     Run {
         answered: Vec<Answered>,
-        left: Run,
+        left: Run<Bytes>,
     },
 }
 
 /// Requests of one batch and one kind: their ids, and their commands or queries.
-#[derive(Default)]
-pub(super) struct Run {
+pub(super) struct Run<T> {
     ids: Vec<u64>,
-    bytes: Vec<Bytes>,
+    items: Vec<T>,
 }
 
-impl Run {
+impl<T> Default for Run<T> {
+    fn default() -> Self {
+        Self { ids: Vec::new(), items: Vec::new() }
+    }
+}
+
+impl<T> Run<T> {
     /// Adds a request; gives all if the run is full now.
-    pub(super) fn push(&mut self, id: u64, bytes: Bytes) -> Option<Self> {
+    pub(super) fn push(&mut self, id: u64, item: T) -> Option<Self> {
         self.ids.push(id);
-        self.bytes.push(bytes);
+        self.items.push(item);
         (self.ids.len() >= RUN_MAX).then(|| std::mem::take(self))
     }
 
@@ -64,11 +65,13 @@ impl Run {
     pub(super) fn take(&mut self) -> Option<Self> {
         (!self.ids.is_empty()).then(|| std::mem::take(self))
     }
+}
 
+impl Run<Bytes> {
     pub(super) fn into_reads(self) -> impl Iterator<Item = v1::Request> {
         let read = |query| Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, at_leader: false }));
         let request = move |(id, query)| v1::Request { id, op: read(query), traceparent: String::new() };
-        self.ids.into_iter().zip(self.bytes).map(request)
+        self.ids.into_iter().zip(self.items).map(request)
     }
 }
 
@@ -87,23 +90,23 @@ impl Answered {
     }
 }
 
-pub(super) async fn answer(service: Arc<dyn NodeService>, work: Work) -> Done {
+pub(super) async fn answer(caller: Arc<Caller>, work: Work) -> Done {
     let request = match work {
         Work::One(request) => request,
-        Work::Puts(puts) => return answer_puts(&*service, puts).await,
-        Work::Reads(reads) => return answer_reads(&*service, reads).await,
+        Work::Puts(puts) => return answer_puts(&caller, puts).await,
+        Work::Reads(reads) => return answer_reads(&caller, reads).await,
     };
     let (request_len, method) = (request_len(&request), method_of(&request));
     let outcome = match request.op {
-        Some(Op::Propose(request)) => propose(&*service, request).await,
-        Some(Op::Read(request)) => read(&*service, request).await,
+        Some(Op::Propose(request)) => propose(&caller, request).await,
+        Some(Op::Read(request)) => read(&caller, request).await,
         // Boxed, because these are rare, and every request's future would carry the room for them.
         Some(Op::Status(request)) => {
-            Box::pin(cluster::status(&*service, request)).await.map(Box::new).map(Outcome::Status)
+            Box::pin(cluster::status(&caller, request)).await.map(Box::new).map(Outcome::Status)
         }
-        Some(Op::Operation(request)) => Box::pin(cluster::operate(&*service, request)).await.map(Outcome::Operated),
+        Some(Op::Operation(request)) => Box::pin(cluster::operate(&caller, request)).await.map(Outcome::Operated),
         Some(Op::Inspect(request)) => {
-            Box::pin(cluster::inspect(&*service, request)).await.map(|found| Outcome::Inspection(Box::new(found)))
+            Box::pin(cluster::inspect(&caller, request)).await.map(|found| Outcome::Inspection(Box::new(found)))
         }
         None => {
             let why = "the node does not support this operation; the client may be newer than the node".to_owned();
@@ -116,9 +119,9 @@ pub(super) async fn answer(service: Arc<dyn NodeService>, work: Work) -> Done {
     Done::One(Answered::new(request.id, request_len, method, outcome))
 }
 
-async fn answer_puts(service: &dyn NodeService, puts: Run) -> Done {
-    let lens: Vec<_> = puts.bytes.iter().map(Bytes::len).collect();
-    let mut replies = service.propose_together(puts.bytes).await.into_iter();
+async fn answer_puts(caller: &Caller, puts: Run<Admitted>) -> Done {
+    let lens: Vec<_> = puts.items.iter().map(|put| put.command().len()).collect();
+    let mut replies = caller.submit_all(puts.items).await.into_iter();
     let answered = |(id, request_len)| {
         let reply = replies.next().unwrap_or(Err(ClientError::Unknown));
         Answered::new(id, request_len, Method::PIPELINED_PROPOSE, reply.and_then(applied))
@@ -126,29 +129,25 @@ async fn answer_puts(service: &dyn NodeService, puts: Run) -> Done {
     Done::Run { answered: puts.ids.into_iter().zip(lens).map(answered).collect(), left: Run::default() }
 }
 
-async fn answer_reads(service: &dyn NodeService, mut reads: Run) -> Done {
-    let replies = service.read_together(&reads.bytes, RUN_BYTES_MAX).await;
+async fn answer_reads(caller: &Caller, mut reads: Run<Bytes>) -> Done {
+    let replies = caller.read_together(&reads.items, RUN_BYTES_MAX).await;
     let count = replies.len().min(reads.ids.len());
-    let asked = reads.ids.drain(..count).zip(reads.bytes.drain(..count));
+    let asked = reads.ids.drain(..count).zip(reads.items.drain(..count));
     let answered = asked
         .zip(replies)
         .map(|((id, query), reply)| Answered::new(id, query.len(), Method::PIPELINED_READ, reply.and_then(found)));
     Done::Run { answered: answered.collect(), left: reads }
 }
 
-async fn propose(service: &dyn NodeService, request: v1::Propose) -> Result<Outcome> {
+async fn propose(caller: &Caller, request: v1::Propose) -> Result<Outcome> {
     let v1::Propose { command, forwarded, key_value } = request;
     let len = command.len();
     if len > COMMAND_LEN_MAX {
         return Err(Reason::TooLarge { len: len as u64, limit: COMMAND_LEN_MAX as u64 }.into());
     }
-    let reply = if key_value {
-        check_key_value(service, &command).await?;
-        service.propose_checked(command, forwarded)
-    } else {
-        service.propose(command, forwarded)
-    };
-    applied(reply.await?)
+    let write = if key_value { Write::Encoded(command) } else { Write::Opaque(command) };
+    let write = caller.admit(write, PIPELINED_LEN_MAX).await?;
+    applied(caller.submit(write, Forward::unless(forwarded)).await?)
 }
 
 fn applied(reply: Reply) -> Result<Outcome> {
@@ -156,28 +155,12 @@ fn applied(reply: Reply) -> Result<Outcome> {
     Ok(Outcome::Reply(reply_to_wire(reply)))
 }
 
-/// Decodes a key-value command, unless it is a short put, and checks it.
-async fn check_key_value(service: &dyn NodeService, command: &Bytes) -> Result<()> {
-    service.check_key_value()?;
-    if is_short_put(command, service.max_value_len()) {
-        return Ok(());
-    }
-    let request =
-        KvRequest::decode_bytes(command.clone()).map_err(|error| ClientError::malformed(error.to_string()))?;
-    check_write(service, &request.command, PIPELINED_LEN_MAX).await
-}
-
-/// Whether it is a put that needs no further check.
-pub(super) fn is_short_put(command: &[u8], max_value_len: usize) -> bool {
-    command.len() <= max_value_len.min(SHORT_PUT_LEN) && EncodedPut::of(command).is_some_and(|put| !put.key.is_empty())
-}
-
-async fn read(service: &dyn NodeService, request: v1::Read) -> Result<Outcome> {
+async fn read(caller: &Caller, request: v1::Read) -> Result<Outcome> {
     let mode = mode_from_wire(request.mode)?;
     if request.at_leader {
-        service.check_leads()?;
+        caller.check_leads()?;
     }
-    found(service.read(request.query, mode).await?)
+    found(caller.read(request.query, mode).await?)
 }
 
 fn found(reply: Reply) -> Result<Outcome> {
@@ -211,4 +194,20 @@ pub(super) fn request_len(request: &v1::Request) -> usize {
 pub(super) fn response(id: u64, outcome: Result<Outcome>) -> v1::Response {
     let outcome = outcome.unwrap_or_else(|error| Outcome::Error(Box::new(error_to_detail(error))));
     v1::Response { id, result: Some(outcome) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each request allocates this future and about 80 bytes of bookkeeping. Above 1 KiB, that misses the allocator's thread cache.
+    #[test]
+    fn the_future_of_a_request_is_small() {
+        fn size_of_future<F>(_: fn(Arc<Caller>, Work) -> F) -> usize {
+            size_of::<F>()
+        }
+        let size = size_of_future(answer);
+        println!("{size} bytes");
+        assert!(size <= 944, "{size} bytes");
+    }
 }

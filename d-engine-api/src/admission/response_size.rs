@@ -3,37 +3,21 @@
 //! A gRPC library drops a response of more than 4 MiB, unless configured otherwise, and reports RESOURCE_EXHAUSTED: for
 //! a write that was applied, and is applied again at every retry. So the length of the response is estimated from this
 //! node's own copy of the data. The data may change until the write is applied: a response that is too long then is
-//! replaced by [`Unknown`](ClientError::Unknown).
+//! replaced by [`Unknown`](crate::ClientError::Unknown).
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvCompare, KvOp, KvRange, KvTest, KvTxn, MAX_KEY_LEN, MAX_PREV_BYTES};
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, KvRecord};
 
-use crate::api::{ClientError, NodeService, ReadMode, Reason, Result, check_has_users, check_is_for_callers};
-use crate::wire::{FRAME_LEN_MAX, FRAME_LEN_TARGET};
+use crate::{NodeService, ReadMode, Reason, Result};
 
-/// Bytes of a response to a unary call, at most: the default limit of gRPC libraries.
-pub(super) const UNARY_LEN_MAX: usize = 4 << 20;
-/// Bytes of a response on a pipeline, at most: it fits a frame that holds others already.
-pub(super) const PIPELINED_LEN_MAX: usize = FRAME_LEN_MAX - 2 * FRAME_LEN_TARGET;
 /// Bytes of records after which a page of a range ends.
 const PAGE_LEN: usize = 1 << 20;
 /// Bytes of a record in a response without its key and value, at most.
 const RECORD_LEN: usize = 72;
 
-/// Checks a key-value write before it is proposed; `limit` is the longest response that its caller accepts.
-///
-/// # Errors
-/// `Rejected`: it was not and will not be applied.
-pub(super) async fn check_write(service: &dyn NodeService, command: &KvCommand, limit: usize) -> Result<()> {
-    check_is_for_callers(command)?;
-    check_has_users(command, service.access_control().is_some())?;
-    service.check_members_read(command)?;
-    command.check(service.max_value_len())?;
-    check_response_len(service, command, limit).await
-}
-
-async fn check_response_len(service: &dyn NodeService, command: &KvCommand, limit: usize) -> Result<()> {
+/// Rejects a write whose response would exceed `limit` bytes. The estimate reads only what the caller has permission to read.
+pub(super) async fn check_response_len(service: &dyn NodeService, command: &KvCommand, limit: usize) -> Result<()> {
     if !may_exceed(command, limit, service.max_value_len()) {
         return Ok(());
     }
@@ -59,15 +43,6 @@ fn may_exceed(command: &KvCommand, limit: usize, max_value_len: usize) -> bool {
         KvCommand::Txn(txn) => [&txn.then, &txn.otherwise].iter().any(|list| longest(list, max_value_len) > limit),
         _ => false,
     }
-}
-
-/// Answers `Unknown` for a write whose response its client would drop.
-pub(super) fn check_applied(len: usize, limit: usize) -> Result<()> {
-    if len <= limit {
-        return Ok(());
-    }
-    tracing::warn!(len, limit, "a write was applied, but its response exceeds the client's size limit");
-    Err(ClientError::Unknown)
 }
 
 /// Bytes of the results of these operations, at most.

@@ -1,0 +1,186 @@
+//! Authentication of callers, and the check of their permissions.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use d_engine_core::command::{AccessControl, AccessError, AccessNeed, Permissions};
+use d_engine_core::sync::lock;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::leases::is_about_lease;
+use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
+
+/// How long a node tries to catch up with the leader before it refuses a request.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+/// A node behind its access control. Cheap to clone.
+#[derive(Clone)]
+pub struct Gate(Arc<Shared>);
+
+struct Shared {
+    node: Arc<dyn NodeService>,
+    /// `None` if the state machine has no users.
+    control: Option<Arc<AccessControl>>,
+    /// Notified when the access settings change.
+    changed: watch::Sender<()>,
+    /// Caches a positive result of [`NodeService::has_caught_up`].
+    has_caught_up: AtomicBool,
+}
+
+impl Gate {
+    /// Creates the gate of `node`.
+    pub fn new(node: Arc<dyn NodeService>) -> Self {
+        let (control, changed) = (node.access_control(), watch::Sender::new(()));
+        if let Some(control) = &control {
+            let changed = changed.clone();
+            control.on_change(move || changed.send_replace(()));
+        }
+        Self(Arc::new(Shared { node, control, changed, has_caught_up: AtomicBool::new(false) }))
+    }
+
+    /// Returns the node without any checks, for health probes and the server's own settings.
+    pub fn node(&self) -> &Arc<dyn NodeService> {
+        &self.0.node
+    }
+
+    /// Returns the caller that presents `proof` from `address`. The proof is verified when the caller makes a request.
+    pub fn caller(&self, proof: Proof, address: Option<SocketAddr>) -> Caller {
+        Caller { gate: self.clone(), proof, address, known: Mutex::default() }
+    }
+
+    fn has_caught_up(&self) -> bool {
+        let Shared { node, has_caught_up, .. } = &*self.0;
+        if !has_caught_up.load(Ordering::Acquire) && node.has_caught_up() {
+            has_caught_up.store(true, Ordering::Release);
+        }
+        has_caught_up.load(Ordering::Acquire)
+    }
+}
+
+/// The credentials of a caller.
+pub enum Proof {
+    /// The token that came with the call, if any.
+    Token(Option<String>),
+    /// The user name in a certificate that the TLS handshake has verified.
+    Certificate(Arc<str>),
+    /// A node of the cluster, which has already checked the permissions of its own client.
+    Node,
+}
+
+/// The sender of a call or stream. Its methods are the only way from a protocol to the node.
+pub struct Caller {
+    gate: Gate,
+    proof: Proof,
+    address: Option<SocketAddr>,
+    /// The caller's permissions, and the version of the settings that they come from.
+    known: Mutex<Option<(u64, Arc<Permissions>)>>,
+}
+
+impl Caller {
+    /// Returns the caller's user name, or `None` if the caller is a node, is not authenticated, or access control is off.
+    pub fn user(&self) -> Option<String> {
+        Some(self.permissions().ok()??.user().to_owned())
+    }
+
+    /// Returns the address that the caller connected from.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Checks that the caller has every permission in `needs`. An empty list requires only a valid user.
+    ///
+    /// # Errors
+    /// `Rejected` with an [`AccessError`], or `Unavailable` if the check requires a quorum and there is none.
+    pub async fn check(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.catch_up().await?;
+        self.authorize(needs, ReadMode::Linearizable).await
+    }
+
+    /// Like [`check`](Caller::check), for a request that the node serves from its local state. Does not require a quorum.
+    ///
+    /// # Errors
+    /// `Rejected` with an [`AccessError`].
+    pub async fn check_locally(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.authorize(needs, ReadMode::Local).await
+    }
+
+    /// Checks permissions. `mode` is the consistency with which the keys of leases are looked up.
+    pub(super) async fn authorize(&self, needs: &[AccessNeed], mode: ReadMode) -> Result<()> {
+        if self.verdict(needs).is_ok() {
+            return Ok(());
+        }
+        // Boxed to keep the future of every request small.
+        Box::pin(async move {
+            let (of_leases, others): (Vec<_>, Vec<_>) = needs.iter().cloned().partition(is_about_lease);
+            if self.verdict(&others).is_err() {
+                // A follower may not have applied a change that another node has acknowledged. Without a quorum, the refusal stands.
+                let _ = timeout(CATCH_UP_MAX, self.node().ask(revision_query(), ReadMode::Linearizable)).await;
+                self.check_now(&others)?;
+            }
+            self.check_leases(&of_leases, mode).await
+        })
+        .await
+    }
+
+    /// Checks permissions against the settings that this node has applied.
+    pub(super) fn check_now(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.verdict(needs).map_err(|why| self.refuse(why))
+    }
+
+    fn verdict(&self, needs: &[AccessNeed]) -> Result<(), AccessError> {
+        self.permissions()?.map_or(Ok(()), |permissions| permissions.check(needs))
+    }
+
+    /// Returns the error for a request that access control refuses. Every final refusal passes through here.
+    pub(super) fn refuse(&self, why: AccessError) -> ClientError {
+        tracing::debug!(address = ?self.address, "refused a request: {}", why.cause());
+        why.into()
+    }
+
+    /// Authenticates the caller. Returns `None` if access control does not apply to it at the moment.
+    pub(super) fn permissions(&self) -> Result<Option<Arc<Permissions>>, AccessError> {
+        let Some(control) = self.control().filter(|control| control.version() != 0) else { return Ok(None) };
+        let mut known = lock(&self.known);
+        if known.as_ref().is_none_or(|(version, _)| *version != control.version()) {
+            *known = Some(match &self.proof {
+                Proof::Token(token) => control.authenticate(token.as_deref())?,
+                Proof::Certificate(user) => control.permissions_of(user)?,
+                Proof::Node => return Ok(None),
+            });
+        }
+        Ok(known.as_ref().map(|(_, permissions)| Arc::clone(permissions)))
+    }
+
+    /// Returns whether access control applies to the caller at the moment.
+    pub(super) fn is_checked(&self) -> bool {
+        self.control().is_some_and(|control| control.version() != 0)
+    }
+
+    /// Waits until a node that has just started has the cluster's access settings. Until then, it may not know that access control
+    /// is on or that a user was removed, and the leader does not check forwarded requests again.
+    pub(super) async fn catch_up(&self) -> Result<()> {
+        if self.must_catch_up() {
+            self.node().ask(revision_query(), ReadMode::Linearizable).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn must_catch_up(&self) -> bool {
+        self.control().is_some() && !self.gate.has_caught_up()
+    }
+
+    fn control(&self) -> Option<&AccessControl> {
+        self.gate.0.control.as_deref().filter(|_| !matches!(self.proof, Proof::Node))
+    }
+
+    pub(super) fn access_changes(&self) -> watch::Receiver<()> {
+        self.gate.0.changed.subscribe()
+    }
+
+    pub(super) fn node(&self) -> &dyn NodeService {
+        &*self.gate.0.node
+    }
+}

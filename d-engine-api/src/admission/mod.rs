@@ -1,0 +1,23 @@
+//! The checks that every request passes before it reaches a node, whichever protocol carries it.
+//!
+//! A server creates one [`Gate`] for its node, and a [`Caller`] for each call or stream. A `Caller` does not expose the node, and it
+//! submits only [`Admitted`] writes, so a protocol cannot skip a check.
+//!
+//! | Request | Admitted by | Checks |
+//! |---|---|---|
+//! | Write | [`Caller::admit`] | [`check_write`], permissions, response size |
+//! | Read | [`Caller::ask`], on which the other read methods rely | Permissions, before and after the read |
+//! | Watch | [`Caller::admit_watch`] | Key sizes, and permissions for as long as the watch lasts |
+//! | Administration | One method of [`Caller`] each | Permissions |
+//!
+//! In-process calls have no caller and no size limit on responses, so they pass only [`check_write`].
+
+mod admin;
+mod caller;
+mod leases;
+mod read;
+mod response_size;
+mod write;
+
+pub use caller::{Caller, Gate, Proof};
+pub use write::{Admitted, Forward, ShortPuts, Write, WriteRules, check_write};

@@ -1,0 +1,124 @@
+//! Admission of reads and watches.
+//!
+//! Permissions are checked again after each read. By then, the node has applied every change of the access settings that was
+//! acknowledged before a linearizable read began, including the one that turns access control on.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d_engine_core::command::{KvWatch, Permissions};
+use d_engine_core::{KvAnswer, KvQuery, LogId, WatchSink};
+use futures_util::future::BoxFuture;
+
+use super::Caller;
+use crate::{ClientError, ReadMode, Reply, Result, revision_query};
+
+impl Caller {
+    /// Runs a key-value query.
+    ///
+    /// # Errors
+    /// `Rejected` if the caller lacks a permission. Otherwise, see [`NodeService::read`](crate::NodeService::read).
+    pub async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        self.node().check_key_value()?;
+        if !self.is_checked() {
+            let answer = self.node().ask(query.clone(), mode).await;
+            if !self.is_checked() {
+                return answer;
+            }
+        }
+        // Boxed to keep the future small while access control is off.
+        Box::pin(self.ask_checked(query, mode)).await
+    }
+
+    /// Like [`ask`](Caller::ask), for an encoded query to any state machine.
+    pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        if !self.is_checked() {
+            let reply = self.node().read(query.clone(), mode).await;
+            if !self.is_checked() {
+                return reply;
+            }
+        }
+        let query = KvQuery::decode_bytes(query).map_err(|error| ClientError::malformed(error.to_string()))?;
+        let (at, answer) = Box::pin(self.ask_checked(query, mode)).await?;
+        Ok(Reply { at, response: answer.encode() })
+    }
+
+    async fn ask_checked(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        // Watches start with this query. Any user may learn the revision, but not the record.
+        let needs = if query == revision_query() { Vec::new() } else { query.needs() };
+        self.authorize(&needs, mode).await?;
+        let (at, mut answer) = self.node().ask(query, mode).await?;
+        self.check_now(&needs)?;
+        let permissions = self.permissions().map_err(|why| self.refuse(why))?;
+        let may_read = |key: &[u8]| permissions.as_ref().is_none_or(|permissions| permissions.may_read(key));
+        match &mut answer {
+            KvAnswer::Get { record, .. } => *record = record.take().filter(|record| may_read(&record.key)),
+            KvAnswer::Lease { lease: Some(lease), .. } => lease.keys.retain(|key| may_read(key)),
+            _ => {}
+        }
+        Ok((at, answer))
+    }
+
+    /// Runs linearizable reads that share one read index, until the responses reach `bytes_max` bytes.
+    ///
+    /// Returns the results of the first queries, in order. The remaining ones, starting at the first that needs the full checks, must
+    /// go through [`read`](Caller::read).
+    pub async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
+        let Ok(before) = self.permissions() else { return Vec::new() };
+        let count = match &before {
+            Some(permissions) => queries.iter().take_while(|query| is_permitted_read(permissions, query)).count(),
+            None => queries.len(),
+        };
+        if count == 0 {
+            return Vec::new();
+        }
+        let replies = self.node().read_together(&queries[..count], bytes_max).await;
+        match self.permissions() {
+            Ok(after) if after.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr) => replies,
+            _ => Vec::new(),
+        }
+    }
+
+    /// See [`NodeService::check_leads`](crate::NodeService::check_leads).
+    pub fn check_leads(&self) -> Result<()> {
+        self.node().check_leads()
+    }
+
+    /// Checks a watch. Returns a future that completes, with the reason, when the caller loses the permission for it.
+    ///
+    /// # Errors
+    /// `Rejected` if the watch is invalid or the caller lacks the permission.
+    pub async fn admit_watch(self: &Arc<Self>, watch: &KvWatch) -> Result<BoxFuture<'static, ClientError>> {
+        self.node().check_key_value()?;
+        watch.check()?;
+        // Subscribes first, so that no change after the check is missed.
+        let (caller, needs, mut changes) = (Arc::clone(self), watch.needs(), self.access_changes());
+        self.check_locally(&needs).await?;
+        Ok(Box::pin(async move {
+            while changes.changed().await.is_ok() {
+                if let Err(refusal) = caller.check_now(&needs) {
+                    return refusal;
+                }
+            }
+            ClientError::ShuttingDown
+        }))
+    }
+
+    /// Starts a watch that [`admit_watch`](Caller::admit_watch) has admitted.
+    ///
+    /// # Errors
+    /// `Rejected` if the caller has lost the permission. Otherwise, see [`NodeService::watch`](crate::NodeService::watch).
+    pub fn watch(&self, watch: &KvWatch, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.check_now(&watch.needs())?;
+        self.node().watch(watch.encode(), sink)
+    }
+}
+
+/// Returns whether the user may see the whole response to a query, without any filtering.
+fn is_permitted_read(permissions: &Permissions, query: &Bytes) -> bool {
+    match KvQuery::decode_bytes(query.clone()) {
+        Ok(KvQuery::Get { key }) => permissions.may_read(&key),
+        Ok(range @ KvQuery::Range(_)) => permissions.check(&range.needs()).is_ok(),
+        _ => false,
+    }
+}
