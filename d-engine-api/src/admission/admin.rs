@@ -19,7 +19,7 @@ impl Caller {
 
     /// Inspects the node's host and its connections to the other members.
     pub async fn inspect(&self, only_clocks: bool) -> Result<Inspection> {
-        self.check_locally(&[AccessNeed::Admin]).await?;
+        self.check_locally(&[AccessNeed::Monitor]).await?;
         self.node().inspect(only_clocks).await
     }
 
@@ -43,7 +43,7 @@ impl Caller {
 
     /// Checks that the caller may download a snapshot, in any format.
     pub async fn check_download(&self) -> Result<()> {
-        self.check_locally(&[AccessNeed::Admin]).await
+        self.check_locally(&[AccessNeed::Backup]).await
     }
 
     /// Accepts or refuses a snapshot from the leader.

@@ -327,8 +327,8 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
                 "upgrade the node, or check its disk, clock, memory and file descriptors manually",
             ),
             Err(Untold::Forbidden) => (
-                format!("node {id} reports host diagnostics only to admins"),
-                "pass an admin token with --token-file or D_ENGINE_TOKEN:",
+                format!("node {id} reports host diagnostics only to admins and users with the monitor permission"),
+                "pass such a user's token with --token-file or D_ENGINE_TOKEN:",
             ),
             Err(Untold::Lost(why)) => {
                 (format!("node {id} did not report host diagnostics: {why}"), "run `d-engine doctor` again")

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::sync::Arc;
 
 use d_engine::command::{KeySpan, KvRange};
 use d_engine::{KvAnswer, Operation, ReadMode};
@@ -130,6 +131,8 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
 async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
     let revision = call.revisions(ReadMode::Linearizable).await?.current;
     call.caller.check_download().await.map_err(|error| call.status_of(error))?;
+    // The backup permission covers every key and lease, although it allows no other read.
+    let call = &Call { caller: Arc::clone(&call.own), ..call.clone() };
     let leases = lease::all(call).await?;
     let mut leases: BTreeMap<_, _> =
         leases.iter().map(|lease| (lease.id.cast_signed(), lease::seconds(lease.ttl_ms))).collect();

@@ -373,7 +373,7 @@ impl Client {
 
     /// Returns diagnostics about the host of the node at `endpoint` and its connections to the other members.
     ///
-    /// With access control on, this requires an admin's token. If `only_clocks` is true, the node responds immediately
+    /// With access control on, this requires the monitor permission. If `only_clocks` is true, the node responds immediately
     /// with only its clock readings.
     ///
     /// # Errors
@@ -418,7 +418,8 @@ impl Client {
     /// Downloads a snapshot from the first endpoint that can provide one, trying the endpoints in order.
     ///
     /// If `local` is false, the snapshot includes every write that was acknowledged before the call. If it is true, the
-    /// snapshot contains whatever the node has applied, and no quorum is required.
+    /// snapshot contains whatever the node has applied, and no quorum is required. With access control on, this requires
+    /// the backup permission.
     ///
     /// # Errors
     /// Returns the error of the last endpoint, usually `Unavailable`, if all of them fail.

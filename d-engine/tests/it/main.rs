@@ -7,6 +7,7 @@ mod availability;
 mod backends;
 mod backends_agree;
 mod calls_together;
+mod credentials;
 mod custom_commands;
 mod failing_storage;
 mod key_value;

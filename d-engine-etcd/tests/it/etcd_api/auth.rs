@@ -1,3 +1,4 @@
+use d_engine::access::{AccessRights, AccessToken};
 use serde_json::json;
 
 use super::*;
@@ -38,6 +39,19 @@ async fn error_of(etcd: &Etcd, token: &str, path: &str, request: serde_json::Val
 async fn log_in(etcd: &Etcd, name: &str) -> String {
     let request = json!({"name": name, "password": "secret"}).to_string();
     etcd.post("", "auth/authenticate", &request).await["token"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn a_backup_user_with_any_name_logs_in_and_saves_keys_that_it_cannot_read() {
+    let (etcd, name) = (Etcd::start(1).await, "system:nightly backup");
+    etcd.post("", "lease/grant", r#"{"TTL": 600, "ID": 1}"#).await;
+    etcd.kv().put(PutRequest { lease: 1, ..put("b", "") }).await.unwrap();
+    assert_eq!(error_of(&etcd, "", "auth/user/add", json!({"name": name, "password": "secret"})).await, "");
+    etcd.node.access_grant(name, AccessRights::none().backup()).await.unwrap();
+    etcd.node.access_on(&AccessToken::generate("admin").unwrap()).await.unwrap();
+    let token = log_in(&etcd, name).await;
+    assert!(etcd.http("POST /v3/maintenance/snapshot", &token, "{}").await.contains(r#""blob":"#));
+    assert_eq!(error_of(&etcd, &token, "kv/range", json!({"key": "Yg=="})).await, "permission denied");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ impl Etcd {
         serde_json::from_str(&self.http(&format!("POST /v3/{path}"), token, body).await).unwrap()
     }
 
-    async fn http(&self, line: &str, token: &str, body: &str) -> String {
+    pub(super) async fn http(&self, line: &str, token: &str, body: &str) -> String {
         exchange(TcpStream::connect(self.server.address()).await.unwrap(), line, token, body).await
     }
 }

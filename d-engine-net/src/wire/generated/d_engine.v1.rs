@@ -3201,7 +3201,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// What the asked node finds out about its machine, and how it reaches the other members: it asks them, for a second at most. Never
-        /// forwarded, and answered also without a leader. With access control, only an admin may ask. Nodes of version 0.3.0 may not
+        /// forwarded, and answered also without a leader. Requires the monitor permission. Nodes of version 0.3.0 may not
         /// know this.
         pub async fn inspect(
             &mut self,
@@ -3255,7 +3255,7 @@ pub mod cluster_server {
             request: tonic::Request<super::Operation>,
         ) -> std::result::Result<tonic::Response<super::Operated>, tonic::Status>;
         /// What the asked node finds out about its machine, and how it reaches the other members: it asks them, for a second at most. Never
-        /// forwarded, and answered also without a leader. With access control, only an admin may ask. Nodes of version 0.3.0 may not
+        /// forwarded, and answered also without a leader. Requires the monitor permission. Nodes of version 0.3.0 may not
         /// know this.
         async fn inspect(
             &self,

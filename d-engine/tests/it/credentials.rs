@@ -1,0 +1,117 @@
+//! Rotation, expiry and recovery of tokens on whole clusters.
+#![cfg(feature = "server")]
+
+use std::time::Duration;
+
+use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan, recover_admin};
+use d_engine::key_value::Watch;
+use d_engine::{Client, ClientError, ClientOptions, Operation, Reason};
+
+use crate::support::{OverTcp, WITHIN, alone_in_memory, client_of, eventually, on_files, ready, shut_down};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn token(user: &str) -> AccessToken {
+    AccessToken::generate(user).unwrap()
+}
+
+fn wrong_token(user: &str) -> ClientError {
+    AccessError::WrongToken { user: user.to_owned() }.into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_token_works_during_the_overlap_and_its_watch_ends_when_it_expires() {
+    let node = alone_in_memory().await;
+    node.access_on(&token("admin")).await.unwrap();
+    let [first, second, third] = ["app", "app", "app"].map(token);
+    assert!(node.access_grant_with(&first, AccessRights::none().read(KeySpan::ALL), Some(HOUR)).await.unwrap());
+    node.access_rotate(&second, None, HOUR).await.unwrap();
+    let old = client_of(&node).with_token(first);
+    let mut watcher = old.watch(Watch::all()).await.unwrap();
+    old.get("k").await.unwrap();
+    let times = &node.access_list().await.unwrap().expiry_times_ms["app"];
+    assert!(matches!(times[..], [Some(_), None]), "{times:?}");
+
+    // No command follows this one, so only the node's clock can end the watch.
+    node.access_rotate(&third, Some(HOUR), Duration::from_secs(1)).await.unwrap();
+    let ended = async {
+        loop {
+            if let Err(error) = watcher.next().await {
+                return error;
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(WITHIN, ended).await.unwrap(), wrong_token("app"));
+    assert_eq!(old.get("k").await.unwrap_err(), wrong_token("app"));
+    assert_eq!(old.with_token(second).get("k").await.unwrap_err(), wrong_token("app"));
+    old.with_token(third).get("k").await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
+    let cluster = OverTcp::new(3);
+    let nodes = cluster.start().await;
+    let lost = token("admin");
+    eventually(|| nodes[0].access_on(&lost)).await;
+    shut_down(nodes).await;
+    let stopped = recover_admin(&cluster.directory(1), &token("admin"), Duration::from_millis(1)).await;
+    assert!(stopped.unwrap_err().to_string().contains("no node picked up the request"));
+
+    // After the restart, neither node knows the version of node 3.
+    let start = async |id| ready(on_files(cluster.founder(id)).await).await;
+    let (first, second) = tokio::join!(start(1), start(2));
+    let next = token("admin");
+    let refused = first.access_rotate(&next, None, HOUR).await.unwrap_err();
+    assert!(refused.to_string().contains("node 3 has not connected"), "{refused}");
+    assert!(first.access_grant("a b", AccessRights::none()).await.is_err());
+    assert_eq!(first.access_remove("a b").await, Err(AccessError::UserNotFound { user: "a b".into() }.into()));
+
+    let client = Client::with_options(&cluster.addresses[..2], ClientOptions::default().timeout(WITHIN)).unwrap();
+    // One of the two nodes is a follower.
+    for (id, recovered) in [(1, token("admin")), (2, token("rescuer"))] {
+        recover_admin(&cluster.directory(id), &recovered, WITHIN).await.unwrap();
+        client.with_token(recovered).access_list().await.unwrap();
+    }
+    assert_eq!(client.with_token(lost).access_list().await.unwrap_err(), wrong_token("admin"));
+
+    let third = start(3).await;
+    let rotated = async {
+        while let Err(error) = first.access_rotate(&next, None, HOUR).await {
+            assert!(matches!(error, ClientError::Rejected { why: Reason::Unsupported { .. } }), "{error}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(WITHIN, rotated).await.unwrap();
+    shut_down([first, second, third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_monitor_each_allow_one_request_and_nothing_else() {
+    let node = alone_in_memory().await;
+    node.access_on(&token("admin")).await.unwrap();
+    let address = node.listen_address().unwrap();
+    for (user, rights) in [("backup", AccessRights::none().backup()), ("monitor", AccessRights::none().monitor())] {
+        let client = client_of(&node).with_token(node.access_grant(user, rights.clone()).await.unwrap().unwrap());
+        let allowed = async || {
+            let (saved, inspected, others) =
+                tokio::join!(client.download_snapshot(true), client.inspect(address, true), async {
+                    tokio::join!(
+                        client.get("k"),
+                        client.put("k", "v"),
+                        client.access_list(),
+                        client.operate(Operation::MakeSnapshot)
+                    )
+                });
+            assert!(
+                others.0.is_err() && others.1.is_err() && others.2.is_err() && others.3.is_err(),
+                "{user}: {others:?}"
+            );
+            [saved.is_ok(), inspected.is_ok()]
+        };
+        assert_eq!(allowed().await, [rights.backup, rights.monitor]);
+        node.access_revoke(user, rights.clone()).await.unwrap();
+        assert_eq!(allowed().await, [false, false]);
+    }
+    node.shutdown().await.unwrap();
+}
