@@ -130,7 +130,7 @@ enum Task {
     },
     /// Runs benchmarks; requires an idle machine
     #[command(subcommand)]
-    Bench(Bench),
+    Bench(bench::Benchmark),
 }
 
 #[derive(clap::Args)]
@@ -138,30 +138,6 @@ struct Client {
     /// Installs the client's packages below the target directory first
     #[arg(long)]
     install: bool,
-}
-
-#[derive(Subcommand)]
-enum Bench {
-    /// Storage: the logs compared with the raw device and other libraries; the key-value stores
-    Storage(bench::Measured),
-    /// The key-value state machine: applying, reads, watchers, leases, snapshots
-    Kv(bench::Measured),
-    /// Three nodes under load, called in process
-    Embedded(bench::cluster::Cluster),
-    /// Three nodes under load, called through a client
-    Grpc(bench::cluster::Cluster),
-    /// The latency of one request to three nodes, stage by stage
-    Budget(bench::cluster::Budget),
-    /// Counts allocations and system calls of the hot paths, which any machine can judge, against committed figures
-    Gate(bench::gate::Gate),
-    /// Three nodes compared with etcd and the unrelated d-engine on crates.io; consensus compared with openraft
-    Peers(bench::peers::PeersArguments),
-    /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
-    Scale(bench::scale::Scale),
-    /// The cost of a node rejoining, restarting or catching up, and of a leadership transfer
-    Living(bench::scale::Living),
-    /// The etcd API compared with etcd, using the same client; 10,000 watchers, 100,000 leases, the cost of history
-    Etcd(bench::scale::Scale),
 }
 
 fn main() -> ExitCode {
@@ -188,16 +164,7 @@ fn main() -> ExitCode {
         Task::Upgrade { arguments } => upgrade::upgrade(&arguments),
         Task::Chaos { arguments } => chaos("chaos", &arguments),
         Task::BadTraffic { arguments } => chaos("bad-traffic", &arguments),
-        Task::Bench(Bench::Storage(arguments)) => bench::storage(&arguments),
-        Task::Bench(Bench::Kv(arguments)) => bench::kv::kv(&arguments),
-        Task::Bench(Bench::Embedded(arguments)) => bench::cluster::cluster("embedded", &arguments),
-        Task::Bench(Bench::Grpc(arguments)) => bench::cluster::cluster("grpc", &arguments),
-        Task::Bench(Bench::Budget(arguments)) => bench::cluster::budget(&arguments),
-        Task::Bench(Bench::Gate(arguments)) => bench::gate::gate(&arguments),
-        Task::Bench(Bench::Peers(arguments)) => bench::peers::peers(&arguments),
-        Task::Bench(Bench::Scale(arguments)) => bench::scale::scale(&arguments),
-        Task::Bench(Bench::Living(arguments)) => bench::scale::living(&arguments),
-        Task::Bench(Bench::Etcd(arguments)) => bench::scale::etcd(&arguments),
+        Task::Bench(benchmark) => bench::bench(&benchmark),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

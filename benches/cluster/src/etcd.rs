@@ -3,7 +3,6 @@
 mod history;
 mod leases;
 mod rates;
-mod servers;
 mod watchers;
 
 use std::path::PathBuf;
@@ -15,7 +14,7 @@ use d_engine_harness::load::{Figures, Load, Round, Spread};
 use three_nodes::Result;
 
 use crate::processes::Binary;
-use crate::report::Report;
+use crate::report;
 
 const CLIENTS: usize = 100;
 
@@ -63,15 +62,11 @@ pub(crate) struct Etcd {
     /// Puts over which the memory of history is measured
     #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u64).range(1..))]
     changes: u64,
-    /// Prints JSON instead of a table
-    #[arg(long)]
-    json: bool,
 }
 
 impl Etcd {
     pub(crate) async fn measure(&self) -> Result<()> {
         let program = self.binary.path()?;
-        let mut report = Report::default();
         for part in &self.only {
             eprintln!("{}", name(part));
             let dir = tempfile::tempdir_in(&self.dir)?;
@@ -81,9 +76,8 @@ impl Etcd {
                 Part::Leases => leases::measure(self, &program, dir.path()).await,
                 Part::History => history::measure(self, &program, dir.path()).await,
             };
-            report.add(&name(part), rows);
+            report::print(&name(part), rows);
         }
-        println!("{}", if self.json { report.json().to_string() } else { report.table() });
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! Three nodes in this process, and calls on them.
 
+pub mod servers;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use d_engine_harness::load::Load;
-use serde_json::Value;
 use three_nodes::Result;
 
 use crate::processes::Binary;
-use crate::report::Report;
+use crate::report::{self, Row};
 
 /// Callers that find the peak.
 const CLIENTS: usize = 100;
@@ -87,10 +86,9 @@ impl Living {
         Load { clients: OPEN_CLIENTS, rate: Some(rate), ..self.closed_loop() }
     }
 
-    pub(crate) async fn measure(&self) -> Result<Value> {
+    pub(crate) async fn measure(&self) -> Result<()> {
         let dir = tempfile::tempdir_in(&self.dir)?;
         let program = self.binary.path()?;
-        let mut report = Report::default();
         for part in &self.only {
             let dir = dir.path().join(cluster_bench::name(part));
             let title = match part {
@@ -102,13 +100,13 @@ impl Living {
             eprintln!("{title}");
             let measured = self.part(*part, &program, &dir).await;
             let with_logs = |why| format!("{why}{}", d_engine_harness::processes::log_tails(&dir)).into();
-            report.add(title, measured.map_err(with_logs));
+            report::print(title, measured.map_err(with_logs));
             std::fs::remove_dir_all(&dir)?;
         }
-        Ok(report.json())
+        Ok(())
     }
 
-    async fn part(&self, part: Part, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+    async fn part(&self, part: Part, program: &Path, dir: &Path) -> Result<Vec<Row>> {
         match part {
             Part::Rejoin => rejoin::measure(self, program, dir).await,
             Part::Restart => restart::measure(self, program, dir).await,

@@ -2,7 +2,7 @@
 //!
 //! `embedded`, `grpc` and `budget` run three nodes and the load in this process; they share its processors and its disk.
 //! `scale`, `living` and `etcd` run nodes as processes where the cost of a node must not include the load. `cargo xtask bench` builds
-//! this program, checks that the machine is idle, and prints the figures as tables and plots.
+//! this program, checks that the machine is idle, and runs it.
 #![allow(clippy::print_stdout, reason = "the figures")]
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
@@ -43,9 +43,9 @@ enum Benchmark {
     Grpc(UnderLoad),
     /// How long each part of a call takes, between trace points
     Budget(budget::Budget),
-    /// How cost grows with nodes, idle connections, keys and the size of values; prints JSON
+    /// How cost grows with nodes, idle connections, keys and the size of values
     Scale(scale::Scale),
-    /// The cost of a node that rejoins, restarts or lags behind, and of a transfer of leadership; prints JSON
+    /// The cost of a node that rejoins, restarts or lags behind, and of a transfer of leadership
     Living(living::Living),
     /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
     Etcd(etcd::Etcd),
@@ -118,8 +118,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Embedded(load) => load.measure(Api::Embedded).await?,
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
         Benchmark::Budget(budget) => budget.measure().await?,
-        Benchmark::Scale(scale) => println!("{}", scale.measure().await?),
-        Benchmark::Living(living) => println!("{}", living.measure().await?),
+        Benchmark::Scale(scale) => scale.measure().await?,
+        Benchmark::Living(living) => living.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,
     }
     Ok(())
@@ -148,6 +148,9 @@ impl UnderLoad {
         } else {
             println!("{}", Figures::HEADINGS);
             found.iter().for_each(|figures| println!("{}", figures.line()));
+            if let Some(error) = found.iter().find_map(Figures::first_error) {
+                println!("first error: {error}");
+            }
         }
         Ok(())
     }

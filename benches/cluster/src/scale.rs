@@ -10,11 +10,10 @@ use d_engine::KvStore;
 use d_engine::file::FileKvStore;
 use d_engine::storage::WriteBatch;
 use d_engine_harness::load::{Figures, Load, Spread};
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use crate::processes::Binary;
-use crate::report::{Report, at_least, at_most};
+use crate::report::{self, Row, at_least, at_most};
 
 mod idle;
 mod nodes;
@@ -53,24 +52,23 @@ impl Scale {
         Load { clients, rate: None, round: self.round(), rounds: 3 }
     }
 
-    pub(crate) async fn measure(&self) -> Result<Value> {
+    pub(crate) async fn measure(&self) -> Result<()> {
         let dir = tempfile::tempdir_in(&self.dir)?;
         let (dir, program) = (dir.path(), self.binary.path()?);
-        let mut report = Report::default();
         eprintln!("3, 5 and 7 nodes");
-        report.add("processor time of the leader", nodes::measure(self, &program, &dir.join("nodes")).await);
+        report::print("processor time of the leader", nodes::measure(self, &program, &dir.join("nodes")).await);
         eprintln!("idle connections");
-        report.add("idle connections", idle::measure(self, &program, &dir.join("idle")).await);
+        report::print("idle connections", idle::measure(self, &program, &dir.join("idle")).await);
         eprintln!("an open loop below the peak, and values of 1 MiB");
-        report.add("open loop and large values", self.open_loop_and_large_values(dir).await);
+        report::print("open loop and large values", self.open_loop_and_large_values(dir).await);
         eprintln!("keys");
-        report.add("keys", self.keys(&dir.join("keys")));
+        report::print("keys", self.keys(&dir.join("keys")));
         eprintln!("the leader on a processor of its own");
-        report.add("pinned processes", pinned::measure(self, &program, &dir.join("pinned")).await);
-        Ok(report.json())
+        report::print("pinned processes", pinned::measure(self, &program, &dir.join("pinned")).await);
+        Ok(())
     }
 
-    async fn open_loop_and_large_values(&self, dir: &Path) -> Result<Vec<Value>> {
+    async fn open_loop_and_large_values(&self, dir: &Path) -> Result<Vec<Row>> {
         let cluster = Cluster::start(&dir.join("cluster"), Engine::File).await?;
         let target = Arc::new(cluster.target(Api::Embedded, KEYS, VALUE_BYTES)?);
         target.fill().await?;
@@ -93,19 +91,17 @@ impl Scale {
                 "open loop at 80 % of the peak of 100 callers: p99 ÷ p50 (NaN: the rate was not sustained)",
                 ratio,
                 5.0,
-                json!({ "peak_per_second": peak, "offered_per_second": rate, "figures": open.json() }),
             ),
             at_least(
                 "values of 1 MiB: bytes written ÷ (disk's sequential bandwidth ÷ 3 nodes)",
                 megabytes / (disk / 3.0),
                 0.6,
-                json!({ "megabytes_per_second": megabytes, "disk_megabytes_per_second": disk }),
             ),
         ])
     }
 
     /// Writes random keys of a file store, and of one with ten times as many keys.
-    fn keys(&self, dir: &Path) -> Result<Vec<Value>> {
+    fn keys(&self, dir: &Path) -> Result<Vec<Row>> {
         let mut rates = Vec::new();
         for keys in [self.keys, self.keys * 10] {
             let store_dir = dir.join(keys.to_string());
@@ -135,7 +131,6 @@ impl Scale {
             &format!("file key-value store: writes with {} keys ÷ with {}", self.keys * 10, self.keys),
             rates[1] / rates[0],
             0.85,
-            json!({ "writes_per_second": rates }),
         )])
     }
 }

@@ -1,12 +1,13 @@
 //! Measures several systems in alternating rounds, so that a disturbance of the machine hits all of them. The others are stopped
 //! (SIGSTOP) meanwhile. Ratios are computed within each round.
 
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
 use cluster_bench::{Work, name};
 use d_engine_harness::load::{Figures, Load, Round, Spread};
-use serde_json::{Value, json};
 
 use crate::cluster::Data;
 use crate::log::Result;
@@ -16,8 +17,8 @@ use crate::system::System;
 /// How long and how often to measure.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Rounds {
-    /// Numbers of callers, each measured by itself
-    #[arg(long, value_delimiter = ',', required = true)]
+    /// Numbers of callers, measured one after the other
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 10, 100, 1000])]
     pub clients: Vec<usize>,
     /// Seconds of each round
     #[arg(long, default_value_t = 1.0, value_parser = seconds)]
@@ -36,13 +37,7 @@ fn seconds(text: &str) -> std::result::Result<f64, String> {
 }
 
 /// Measures these kinds of calls, each with these numbers of callers, on all systems that can be started.
-pub fn measure(
-    systems: &[&str],
-    dir: &Path,
-    data: Data,
-    works: &[(Work, Vec<usize>)],
-    rounds: &Rounds,
-) -> Result<Value> {
+pub fn measure(systems: &[&str], dir: &Path, data: Data, works: &[(Work, Vec<usize>)], rounds: &Rounds) -> Result<()> {
     let mut found = Found::default();
     for run in 1..=rounds.runs {
         eprintln!("run {run} of {}", rounds.runs);
@@ -53,7 +48,8 @@ pub fn measure(
             found.measure(&mut systems, *work, clients, rounds);
         }
     }
-    Ok(found.json())
+    found.print();
+    Ok(())
 }
 
 /// The rounds of one subject with one number of callers.
@@ -90,35 +86,36 @@ fn add_run<K: PartialEq, T>(results: &mut ByRun<K, T>, key: K, result: T) {
     }
 }
 
-/// The ratios of one run.
-struct Ratio {
-    calls_per_second: Spread,
-    median_latency: f64,
-    rounds: usize,
-}
+/// The throughput ratios of the rounds of one run, or why there are none.
+type Ratio = std::result::Result<Spread, String>;
 
 #[derive(Default)]
 struct Found {
-    subjects: Vec<Value>,
+    /// A description of each subject.
+    subjects: BTreeSet<String>,
     /// By name, kind of call and callers.
     figures: ByRun<(String, Work, usize), Figures>,
-    /// By the JSON object without the ratio. An error says why there is none.
-    ratios: ByRun<Value, std::result::Result<Ratio, String>>,
-    skipped: Vec<Value>,
+    /// By the text that precedes the ratio.
+    ratios: ByRun<String, Ratio>,
+    skipped: Vec<String>,
 }
 
 impl Found {
-    fn skip(&mut self, what: impl Into<String>, why: impl std::fmt::Display) {
-        self.skipped.push(json!({ "what": what.into(), "why": why.to_string() }));
+    fn skip(&mut self, what: impl Display, why: impl Display) {
+        self.skipped.push(format!("{what}: {why}"));
     }
 
-    fn json(self) -> Value {
-        let figures = self.figures.into_iter().filter_map(|(_, runs)| Some(Figures::of_runs(runs)?.json()));
-        json!({
-            "subjects": self.subjects, "measured": figures.collect::<Vec<_>>(),
-            "ratios": self.ratios.into_iter().map(|(key, runs)| ratio_json(key, runs)).collect::<Vec<_>>(),
-            "skipped": self.skipped,
-        })
+    fn print(self) {
+        self.subjects.iter().for_each(|subject| println!("{subject}"));
+        println!("\n{:<24} {}", "", Figures::HEADINGS);
+        for ((name, ..), runs) in self.figures {
+            if let Some(figures) = Figures::of_runs(runs) {
+                println!("{name:<24} {}", figures.line());
+            }
+        }
+        println!("\nthroughput ratios (min–max)");
+        self.ratios.iter().for_each(|(what, runs)| println!("{what:<72} {}", ratio_text(runs)));
+        self.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
     }
 
     /// Starts these systems, which are then stopped; skips those that cannot be started.
@@ -131,12 +128,8 @@ impl Found {
                 Err(why) => self.skip(*name, why),
             }
         }
-        for subject in systems.iter().flat_map(System::subjects) {
-            let subject = json!({ "name": subject.name, "about": subject.about });
-            if !self.subjects.contains(&subject) {
-                self.subjects.push(subject);
-            }
-        }
+        let subjects = systems.iter().flat_map(System::subjects);
+        self.subjects.extend(subjects.map(|subject| format!("{}: {}", subject.name, subject.about)));
         systems
     }
 
@@ -161,7 +154,7 @@ impl Found {
             let load = Load { clients: series.clients, rate: None, round: length, rounds: series.rounds.len() };
             match Figures::new(&load, series.rounds) {
                 Ok(figures) => {
-                    let figures = figures.named(&series.name, name(&work));
+                    let figures = figures.named("", name(&work));
                     add_run(&mut self.figures, (series.name, work, series.clients), figures);
                 }
                 Err(why) => self.skip(format!("{} of {}", name(&work), series.name), why),
@@ -193,9 +186,7 @@ impl Found {
         for ours in all.iter().filter(is_ours) {
             let peers = all.iter().filter(|peer| !is_ours(peer) && peer.clients == ours.clients);
             for peer in peers.filter(|peer| peer.name != UNARY_ALONE || ours.name == BY_UNARY_CALLS) {
-                let key = json!({
-                    "subject": ours.name, "against": peer.name, "work": name(&work), "clients": ours.clients,
-                });
+                let key = format!("{}, {} clients: {} ÷ {}", name(&work), ours.clients, ours.name, peer.name);
                 add_run(&mut self.ratios, key, ratio(ours, peer));
             }
         }
@@ -217,47 +208,31 @@ fn series(systems: &[System], work: Work, clients: &[usize]) -> Vec<Series> {
 }
 
 /// The ratios of the rounds in which both answered calls, or why there are none.
-fn ratio(ours: &Series, peer: &Series) -> std::result::Result<Ratio, String> {
+fn ratio(ours: &Series, peer: &Series) -> Ratio {
     if let Some(silent) = [ours, peer].into_iter().find(|series| series.answered() == 0) {
         return Err(silent.silence());
     }
-    let pairs: Vec<_> =
-        ours.rounds.iter().zip(&peer.rounds).filter(|(a, b)| a.answered() > 0 && b.answered() > 0).collect();
-    let spread = |of: fn(&Round) -> f64| Spread::of(pairs.iter().map(|(a, b)| of(a) / of(b)));
-    match (spread(Round::per_second), spread(|round| round.median_ns() as f64)) {
-        (Some(calls_per_second), Some(latency)) => {
-            Ok(Ratio { calls_per_second, median_latency: latency.median, rounds: pairs.len() })
-        }
-        _ => Err(format!("{} and {} answered in different rounds", ours.name, peer.name)),
-    }
+    let pairs = ours.rounds.iter().zip(&peer.rounds).filter(|(a, b)| a.answered() > 0 && b.answered() > 0);
+    Spread::of(pairs.map(|(a, b)| a.per_second() / b.per_second()))
+        .ok_or_else(|| format!("{} and {} answered in different rounds", ours.name, peer.name))
 }
 
-/// Adds the medians of the runs to `found`; of a single run the medians of its rounds.
-fn ratio_json(mut found: Value, runs: Vec<std::result::Result<Ratio, String>>) -> Value {
-    if let Some(why) = runs.iter().find_map(|run| run.as_ref().err()) {
-        found["why"] = why.as_str().into();
-    }
-    let ratios: Vec<&Ratio> = runs.iter().flatten().collect();
-    let calls_per_second = match ratios[..] {
-        [single] => Some(single.calls_per_second),
-        _ => Spread::of(ratios.iter().map(|ratio| ratio.calls_per_second.median)),
+/// The median and range of the runs, or of the rounds of a single run, followed by the reason if a run has no ratio.
+fn ratio_text(runs: &[Ratio]) -> String {
+    let ratios: Vec<&Spread> = runs.iter().flatten().collect();
+    let spread = match ratios[..] {
+        [single] => Some(*single),
+        _ => Spread::of(ratios.iter().map(|ratio| ratio.median)),
     };
-    let latency = Spread::of(ratios.iter().map(|ratio| ratio.median_latency));
-    if let (Some(Spread { lowest, median, highest }), Some(latency)) = (calls_per_second, latency) {
-        found["ratio"] = median.into();
-        found["lowest"] = lowest.into();
-        found["highest"] = highest.into();
-        found["p50_ratio"] = latency.median.into();
-        found["rounds"] = ratios.iter().map(|ratio| ratio.rounds).sum::<usize>().into();
-    }
-    if runs.len() > 1 {
-        found["runs"] = ratios.len().into();
-    }
-    found
+    let text = spread.map(|Spread { lowest, median, highest }| format!("{median:.2} ({lowest:.2}–{highest:.2})"));
+    let why = runs.iter().find_map(|run| run.clone().err());
+    text.into_iter().chain(why).collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn series(name: &str, rounds: &[(u64, u64)]) -> Series {
@@ -276,22 +251,16 @@ mod tests {
     fn a_ratio_is_the_median_of_the_rounds_and_then_of_the_runs() {
         let peer = series("y", &[(10, 0), (10, 0), (10, 0)]);
         let run = |rounds: &[(u64, u64)]| ratio(&series("d-engine x", rounds), &peer);
-        let found = ratio_json(json!({}), vec![run(&[(30, 0), (10, 0), (50, 0)])]);
-        assert_eq!((&found["ratio"], &found["lowest"], &found["highest"]), (&json!(3.0), &json!(1.0), &json!(5.0)));
-        let runs = [70, 20, 40].map(|answered| run(&[(answered, 0); 3]));
-        let found = ratio_json(json!({}), runs.into());
-        assert_eq!((&found["ratio"], &found["lowest"], &found["runs"]), (&json!(4.0), &json!(2.0), &json!(3)));
+        assert_eq!(ratio_text(&[run(&[(30, 0), (10, 0), (50, 0)])]), "3.00 (1.00–5.00)");
+        assert_eq!(ratio_text(&[70, 20, 40].map(|answered| run(&[(answered, 0); 3]))), "4.00 (2.00–7.00)");
     }
 
     #[test]
     fn a_system_without_answers_is_named_and_its_rounds_do_not_count() {
         let ours = series("d-engine x", &[(30, 0), (10, 0)]);
         let (silent, half) = (series("y", &[(0, 3), (0, 4)]), series("y", &[(0, 3), (5, 4)]));
-        let found = ratio_json(json!({}), vec![ratio(&ours, &silent)]);
-        assert!(found["ratio"].is_null());
-        assert_eq!(found["why"], "y answered nothing; 7 calls failed: refused");
-        let found = ratio_json(json!({}), vec![ratio(&ours, &half), ratio(&ours, &silent)]);
-        assert_eq!((&found["ratio"], &found["rounds"], &found["runs"]), (&json!(2.0), &json!(1), &json!(1)));
-        assert!(found["why"].is_string());
+        let why = "y answered nothing; 7 calls failed: refused";
+        assert_eq!(ratio_text(&[ratio(&ours, &silent)]), why);
+        assert_eq!(ratio_text(&[ratio(&ours, &half), ratio(&ours, &silent)]), format!("2.00 (2.00–2.00); {why}"));
     }
 }

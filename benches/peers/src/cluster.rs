@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use cluster_bench::Work;
-use serde_json::Value;
 
 use crate::alternate::{self, Rounds};
 use crate::log::Result;
@@ -13,17 +12,15 @@ use crate::subject::{Called, Measure};
 mod echo;
 mod etcd;
 mod ours;
-#[cfg(feature = "published")]
-mod published;
 
 /// Keys and values of the load.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Data {
     /// Keys, written before the measurement
-    #[arg(long)]
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
     /// Bytes of each value
-    #[arg(long)]
+    #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
 }
 
@@ -42,7 +39,7 @@ impl Data {
 }
 
 /// In the order of the report.
-const SYSTEMS: &[&str] = &["ours", "echo", "etcd", "published"];
+const SYSTEMS: &[&str] = &["ours", "echo", "etcd"];
 
 /// Numbers of callers for reads that are not linearizable.
 const CLIENTS_OF_OTHER_READS: [usize; 2] = [1, 100];
@@ -53,14 +50,12 @@ pub async fn start(name: &str, dir: &Path, data: Data) -> Option<Result<Vec<Box<
         "ours" => ours::start(dir, data).await,
         "echo" => echo::start(data).await,
         "etcd" => etcd::start(dir, data).await,
-        #[cfg(feature = "published")]
-        "published" => published::start(dir, data).await,
         _ => return None,
     })
 }
 
 /// Compares all systems that can be started.
-pub fn measure(dir: &Path, data: Data, rounds: &Rounds) -> Result<Value> {
+pub fn measure(dir: &Path, data: Data, rounds: &Rounds) -> Result<()> {
     let works = [Work::Put, Work::Get, Work::GetLease, Work::GetLocal].map(|work| {
         let is_linearizable = matches!(work, Work::Put | Work::Get);
         let mut clients = rounds.clients.clone();

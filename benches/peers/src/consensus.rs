@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use cluster_bench::Work;
-use serde_json::Value;
 
 use crate::alternate::{self, Rounds};
 use crate::cluster::Data;
@@ -29,7 +28,7 @@ pub async fn start(name: &str) -> Option<Result<Vec<Box<dyn Measure>>>> {
 }
 
 /// Compares writes.
-pub fn measure(dir: &Path, rounds: &Rounds) -> Result<Value> {
-    let data = Data { keys: 0, value_bytes: 0 };
+pub fn measure(dir: &Path, rounds: &Rounds) -> Result<()> {
+    let data = Data { keys: 1, value_bytes: 0 };
     alternate::measure(SYSTEMS, dir, data, &[(Work::Put, rounds.clients.clone())], rounds)
 }

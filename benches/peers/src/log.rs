@@ -9,9 +9,6 @@ use std::time::{Duration, Instant};
 
 use d_engine_core::{Entry, EntryKind};
 use d_engine_harness::load::Spread;
-use serde_json::{Value, json};
-
-use crate::peers::locked_version;
 
 mod device;
 mod file;
@@ -44,41 +41,33 @@ trait Subject {
 }
 
 /// Compares all logs, with their files below `dir`.
-pub fn measure(dir: &Path, limit: Duration) -> Result<Value> {
+pub fn measure(dir: &Path, limit: Duration) -> Result<()> {
     let scratch = tempfile::tempdir_in(dir)?;
     let mut subjects: Vec<Box<dyn Subject>> =
         vec![Box::new(file::FileLog::open(scratch.path())?), Box::new(device::Device::create(scratch.path())?)];
     #[cfg(feature = "raft-engine")]
     subjects.push(Box::new(raft_engine::RaftEngineLog::open(scratch.path())?));
 
-    let (mut medians, mut ratios) = (Vec::new(), Vec::new());
+    if let Some(version) = crate::peers::locked_version("raft-engine") {
+        println!("raft-engine {version}");
+    }
+    println!(
+        "{:<16} {:>7} {:>12}  throughput of {} ÷ this log (min–max)",
+        "log",
+        "batch",
+        "entries/s",
+        subjects[0].name()
+    );
     for (batch, batches) in SIZES {
         let rounds = rounds(&mut subjects, batch, batches, limit)?;
         let spread = |of: &dyn Fn(&Vec<f64>) -> f64| Spread::of(rounds.iter().map(of)).ok_or("no round was measured");
         for (at, subject) in subjects.iter().enumerate() {
-            let name = subject.name();
-            let seconds = spread(&|round| round[at])?.median;
-            medians.push(json!({
-                "log": name,
-                "batch": batch,
-                "seconds_per_batch": seconds,
-                "entries_per_second": batch as f64 / seconds,
-            }));
-            if at > 0 {
-                let ratio = spread(&|round| round[at] / round[0])?;
-                ratios.push(json!({
-                    "log": subjects[0].name(),
-                    "against": name,
-                    "batch": batch,
-                    "ratio": ratio.median,
-                    "lowest": ratio.lowest,
-                    "highest": ratio.highest,
-                    "rounds": rounds.len(),
-                }));
-            }
+            let rate = batch as f64 / spread(&|round| round[at])?.median;
+            let Spread { lowest, median, highest } = spread(&|round| round[at] / round[0])?;
+            println!("{:<16} {batch:>7} {rate:>12.0}  {median:.2} ({lowest:.2}–{highest:.2})", subject.name());
         }
     }
-    Ok(json!({ "value_bytes": VALUE_BYTES, "peers": peers(), "medians": medians, "ratios": ratios }))
+    Ok(())
 }
 
 /// For each round the seconds per batch of each log.
@@ -110,14 +99,4 @@ fn round(subject: &mut dyn Subject, batch: u64, batches: u32) -> Result<Duration
         total += start.elapsed();
     }
     Ok(total)
-}
-
-/// The versions of the other logs.
-fn peers() -> Value {
-    let names: &[&str] = if cfg!(feature = "raft-engine") { &["raft-engine"] } else { &[] };
-    names
-        .iter()
-        .map(|name| (name.to_string(), Value::from(locked_version(name, ""))))
-        .collect::<serde_json::Map<_, _>>()
-        .into()
 }

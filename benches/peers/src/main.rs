@@ -1,7 +1,7 @@
 //! Compares d-engine with other systems in one run, because figures of different runs or machines cannot be compared.
 //!
 //! `d-engine-peers log` compares logs (`log.rs`), `cluster` three nodes under load (`cluster.rs`), and `consensus` consensus
-//! without disk and network (`consensus.rs`). Each prints its figures as JSON, for `cargo xtask bench`.
+//! without disk and network (`consensus.rs`). Each prints a table.
 //!
 //! Each system is a process of this program (`system NAME`, `serve.rs`) with its own callers and nodes, controlled by the first
 //! process (`system.rs`), which stops all systems but the one that is measured. To add a system, implement `Subject` and add its
@@ -29,7 +29,7 @@ use cluster::Data;
 /// The longest time for one batch size of logs; an idle machine needs a fraction of it.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Compares d-engine with other systems and prints JSON
+/// Compares d-engine with other systems
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -73,17 +73,14 @@ enum Comparison {
 }
 
 fn main() -> ExitCode {
-    let found = match Arguments::parse().comparison {
+    let result = match Arguments::parse().comparison {
         Comparison::Log { dir } => log::measure(&dir, LIMIT),
         Comparison::Cluster { dir, data, rounds } => cluster::measure(&dir, data, &rounds),
         Comparison::Consensus { dir, rounds } => consensus::measure(&dir, &rounds),
         Comparison::System { name, dir, data } => serve::serve(&name, &dir, data),
     };
-    match found {
-        Ok(found) => {
-            println!("{found}");
-            ExitCode::SUCCESS
-        }
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::FAILURE

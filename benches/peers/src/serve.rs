@@ -24,7 +24,7 @@ const STEADY: Duration = Duration::from_millis(400);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a system with its data below `dir` and answers requests until standard input ends; then the process exits.
-pub fn serve(system: &str, dir: &Path, data: Data) -> Result<Value> {
+pub fn serve(system: &str, dir: &Path, data: Data) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let started = runtime.block_on(async {
         match cluster::start(system, dir, data).await {
@@ -34,7 +34,10 @@ pub fn serve(system: &str, dir: &Path, data: Data) -> Result<Value> {
     });
     let mut subjects = match started.unwrap_or_else(|| Err(format!("this program was built without {system}").into())) {
         Ok(subjects) => subjects,
-        Err(why) => return Ok(json!({ "error": why.to_string() })),
+        Err(why) => {
+            println!("{}", json!({ "error": why.to_string() }));
+            return Ok(());
+        }
     };
     println!("{}", json!({ "subjects": subjects.iter().map(|subject| about(subject.as_ref())).collect::<Vec<_>>() }));
     for line in std::io::stdin().lock().lines() {

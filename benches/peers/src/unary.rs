@@ -36,10 +36,13 @@ pub struct Unary<P> {
 
 impl<P> Unary<P> {
     /// Connects with the first call.
-    pub fn new(address: &str, data: Data) -> Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+    pub fn new(endpoint: &Endpoint, data: Data) -> Self {
         let channels = (0..CONNECTIONS).map(|_| endpoint.connect_lazy()).collect();
-        Ok(Self { channels, data, value: data.value(), protocol: std::marker::PhantomData })
+        Self { channels, data, value: data.value(), protocol: std::marker::PhantomData }
+    }
+
+    pub fn at(address: &str, data: Data) -> Result<Self> {
+        Ok(Self::new(&Endpoint::from_shared(format!("http://{address}"))?, data))
     }
 }
 

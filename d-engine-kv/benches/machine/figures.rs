@@ -8,16 +8,15 @@ pub(crate) enum Target {
     Below(f64),
 }
 
-/// Where the lines go.
-pub(crate) struct Figures {
+/// The parts of the benchmark that the command line selects.
+pub(crate) struct Selection {
     /// Parts of names; one of them must be in the name of what is measured.
     filters: Vec<String>,
     /// Cargo has asked for measuring, and not for a test or a list.
     measures: bool,
-    json: bool,
 }
 
-impl Figures {
+impl Selection {
     /// Reads the command line as criterion does.
     pub(crate) fn from_args() -> Self {
         const WITHOUT_VALUE: &[&str] = &["--bench", "--noplot", "--quick", "--quiet", "--verbose", "--exact"];
@@ -32,38 +31,24 @@ impl Figures {
                 arguments.next();
             }
         }
-        Self { filters, measures, json: std::env::var_os("D_ENGINE_BENCH_JSON").is_some() }
+        Self { filters, measures }
     }
 
     /// Whether a part is to be measured.
     pub(crate) fn wants(&self, part: &str) -> bool {
         self.measures && (self.filters.is_empty() || self.filters.iter().any(|filter| part.contains(filter.as_str())))
     }
+}
 
-    /// Tells one figure.
-    pub(crate) fn tell(&self, what: &str, value: f64, unit: &str, target: Target) {
-        let (least, most, met) = match target {
-            Target::None => (None, None, None),
-            Target::AtLeast(least) => (Some(least), None, Some(value >= least)),
-            Target::Below(most) => (None, Some(most), Some(value < most)),
-        };
-        if self.json {
-            let or_null = |number: Option<f64>| number.map_or("null".into(), |number| number.to_string());
-            println!(
-                r#"{{"figure":"{what}","value":{value},"unit":"{unit}","least":{},"most":{}}}"#,
-                or_null(least),
-                or_null(most)
-            );
-            return;
-        }
-        let target = match (least, most) {
-            (Some(least), _) => format!("   at least {least} {unit}"),
-            (_, Some(most)) => format!("   below {most} {unit}"),
-            _ => String::new(),
-        };
-        let met = met.map_or("", |met| if met { ": yes" } else { ": NO" });
-        println!("{what:<64} {value:>12.3} {unit}{target}{met}");
-    }
+/// Prints one figure, and whether it meets its target.
+pub(crate) fn report(what: &str, value: f64, unit: &str, target: Target) {
+    let verdict = |met| if met { "yes" } else { "NO" };
+    let target = match target {
+        Target::None => String::new(),
+        Target::AtLeast(least) => format!("   at least {least} {unit}: {}", verdict(value >= least)),
+        Target::Below(most) => format!("   below {most} {unit}: {}", verdict(value < most)),
+    };
+    println!("{what:<64} {value:>12.3} {unit}{target}");
 }
 
 /// The one in the middle.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::command::{KvPut, LeaseChoice};
 use d_engine_core::{KvCommand, StateMachine};
 
-use crate::figures::{Figures, Target, median};
+use crate::figures::{Target, median, report};
 use crate::replica::{CHUNK, Replica, SMALL, Store, key};
 
 const LEASES: u64 = 100_000;
@@ -54,11 +54,11 @@ fn kept_alive(replica: &mut Replica, now: &mut Duration) -> f64 {
     100.0 * spent.as_secs_f64() / INTERVAL.as_secs_f64()
 }
 
-pub(crate) fn measure(figures: &Figures) {
+pub(crate) fn measure() {
     let mut now = Duration::from_secs(1);
     let mut replica = leader(LEASES, now);
     let shares = (0..5).map(|_| kept_alive(&mut replica, &mut now)).collect();
-    figures.tell("100,000 leases kept alive every 20 s", median(shares), "% of a core", Target::Below(10.0));
+    report("100,000 leases kept alive every 20 s", median(shares), "% of a core", Target::Below(10.0));
 
     let looks = (0..1_000).map(|_| {
         now += Duration::from_micros(1);
@@ -66,7 +66,7 @@ pub(crate) fn measure(figures: &Figures) {
         black_box(replica.machine.due(now));
         began.elapsed().as_secs_f64() * 1e6
     });
-    figures.tell("a look at them with nothing due", median(looks.collect()), "µs", Target::Below(10.0));
+    report("a look at them with nothing due", median(looks.collect()), "µs", Target::Below(10.0));
 
     let mut replica = leader(ENDING, now);
     // Behind a long gap nothing ends at once: keep-alives may have waited as long.
@@ -75,12 +75,12 @@ pub(crate) fn measure(figures: &Figures) {
     let began = Instant::now();
     let due = replica.machine.due(now + TICK);
     let took = began.elapsed();
-    figures.tell("entries for 10,000 leases that end together", due.len() as f64, "entries", Target::Below(2.0));
-    figures.tell("their proposal", took.as_secs_f64() * 1e3, "ms", Target::None);
+    report("entries for 10,000 leases that end together", due.len() as f64, "entries", Target::Below(2.0));
+    report("their proposal", took.as_secs_f64() * 1e3, "ms", Target::None);
     let expiry = KvCommand::decode_bytes(due[0].clone()).unwrap();
     let chunk = vec![replica.entry(&expiry)];
     let began = Instant::now();
     replica.apply(chunk);
-    figures.tell("their end", began.elapsed().as_secs_f64() * 1e3, "ms", Target::None);
+    report("their end", began.elapsed().as_secs_f64() * 1e3, "ms", Target::None);
     assert_eq!(replica.machine.len(), 0, "their keys have gone with them");
 }

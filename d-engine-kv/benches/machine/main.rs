@@ -2,8 +2,8 @@
 //!
 //! `cargo bench -p d-engine-kv --bench machine [-- FILTER]`; less than five minutes. Criterion measures `apply`; the rest are
 //! ratios, peaks and longest times, for which it has no form: they print a line each, with the target, if there is one, and
-//! whether it is met. Each of them compares within one run, in turns. With `D_ENGINE_BENCH_JSON` set the lines are JSON,
-//! `cargo xtask bench kv` reads these. Files go to `D_ENGINE_BENCH_DIR`, else to the system's temporary directory.
+//! whether it is met. Each of them compares within one run, in turns. Files go to `D_ENGINE_BENCH_DIR`, else to the system's
+//! temporary directory.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark: a failed unwrap ends it")]
@@ -24,7 +24,7 @@ use d_engine_core::Entry;
 use d_engine_core::KvCommand;
 use d_engine_core::command::{KvCompare, KvOp, KvPut, KvTest, KvTxn, Relation};
 
-use figures::Figures;
+use figures::Selection;
 use replica::{CHUNK, LARGE, Replica, SMALL, STORES, Store, key};
 
 const KEYS: u64 = 100_000;
@@ -40,16 +40,16 @@ fn main() {
         .configure_from_args();
     apply(&mut criterion);
     criterion.final_summary();
-    let figures = Figures::from_args();
+    let selection = Selection::from_args();
     for (name, part) in [
-        ("gets", reads::measure as fn(&Figures)),
+        ("gets", reads::measure as fn()),
         ("watchers", watchers::measure),
         ("leases", leases::measure),
         ("memory", memory::measure),
         ("snapshots", snapshot::measure),
     ] {
-        if figures.wants(name) {
-            part(&figures);
+        if selection.wants(name) {
+            part();
         }
     }
 }

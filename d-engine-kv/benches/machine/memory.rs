@@ -1,12 +1,12 @@
 //! What a pair takes in memory beside its key and its value.
 
 use crate::allocations;
-use crate::figures::{Figures, Target};
+use crate::figures::{Target, report};
 use crate::replica::{CHUNK, LARGE, Replica, SMALL, Store, key};
 
 const KEYS: u64 = 1_000_000;
 
-pub(crate) fn measure(figures: &Figures) {
+pub(crate) fn measure() {
     for value in [SMALL, LARGE] {
         allocations::count();
         let mut replica = Replica::with_keys(Store::Mem, KEYS, value);
@@ -14,7 +14,7 @@ pub(crate) fn measure(figures: &Figures) {
         let tell = |when: &str| {
             let beside = allocations::live() as f64 / KEYS as f64 - (key(0).len() + value.len()) as f64;
             let name = format!("memory beside a key and its value of {} bytes, {when}", value.len());
-            figures.tell(&name, beside, "bytes", Target::Below(60.0));
+            report(&name, beside, "bytes", Target::Below(60.0));
         };
         tell("written in order");
         for _ in 0..2 * KEYS / CHUNK as u64 {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d_engine_core::StateMachine;
 
 use crate::KEYS;
-use crate::figures::{Figures, Target, median};
+use crate::figures::{Target, median, report};
 use crate::replica::{LARGE, Replica, STORES, key};
 
 const ROUND: Duration = Duration::from_millis(300);
@@ -66,7 +66,7 @@ fn puts_during_reads(replica: &mut Replica, keys: &[Vec<Bytes>]) -> (f64, f64) {
     })
 }
 
-pub(crate) fn measure(figures: &Figures) {
+pub(crate) fn measure() {
     for store in STORES {
         let mut replica = Replica::with_keys(store, KEYS, LARGE);
         let some_keys = |replica: &mut Replica| (0..20_000).map(|_| key(replica.random(KEYS))).collect();
@@ -78,16 +78,16 @@ pub(crate) fn measure(figures: &Figures) {
             ratios.push(gets(&replica, &keys, 2) / one);
             alone.push(one);
         }
-        figures.tell(&format!("{store}, gets of one reader"), median(alone), "per second", Target::AtLeast(3e6));
-        figures.tell(&format!("{store}, gets of two readers against one"), median(ratios), "×", Target::AtLeast(1.8));
+        report(&format!("{store}, gets of one reader"), median(alone), "per second", Target::AtLeast(3e6));
+        report(&format!("{store}, gets of two readers against one"), median(ratios), "×", Target::AtLeast(1.8));
         let during: Vec<_> = (0..ROUNDS).map(|_| puts_during_reads(&mut replica, &keys)).collect();
         let (gets, puts) = during.into_iter().unzip();
-        figures.tell(
+        report(
             &format!("{store}, gets of one reader while writes go on"),
             median(gets),
             "per second",
             Target::AtLeast(3e6),
         );
-        figures.tell(&format!("{store}, the puts beside it, {PUTS} a chunk"), median(puts), "per second", Target::None);
+        report(&format!("{store}, the puts beside it, {PUTS} a chunk"), median(puts), "per second", Target::None);
     }
 }

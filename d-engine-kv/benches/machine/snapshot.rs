@@ -8,7 +8,7 @@ use d_engine_core::{Membership, SnapshotMetadata, StateMachine};
 use d_engine_kv::SNAPSHOT_FILE;
 
 use crate::allocations;
-use crate::figures::{Figures, Target, median};
+use crate::figures::{Target, median, report};
 use crate::replica::{LARGE, Replica, STORES, Store, dir};
 
 const KEYS: u64 = 1_000_000;
@@ -47,7 +47,7 @@ fn longest_apply(replica: &mut Replica, f: impl FnOnce(&Replica) + Send) -> f64 
     })
 }
 
-fn write_and_install(figures: &Figures, store: Store) {
+fn write_and_install(store: Store) {
     let dir = dir();
     allocations::count();
     let mut replica = Replica::with_keys(store, KEYS, LARGE);
@@ -60,13 +60,13 @@ fn write_and_install(figures: &Figures, store: Store) {
         peaks.push(mib(peak - state));
     }
     let name = |what: &str| format!("{store}, a snapshot of 1,000,000 keys of 256 bytes{what}");
-    figures.tell(&name(": written"), median(times), "s", Target::Below(2.0));
-    figures.tell(&name(": memory above the state"), median(peaks), "MiB", MEMORY);
+    report(&name(": written"), median(times), "s", Target::Below(2.0));
+    report(&name(": memory above the state"), median(peaks), "MiB", MEMORY);
     let stalls = (0..ROUNDS).map(|_| longest_apply(&mut replica, |replica| _ = write(replica))).collect();
-    figures.tell(&name(": longest apply beside it, of 100 puts"), median(stalls), "ms", Target::Below(10.0));
+    report(&name(": longest apply beside it, of 100 puts"), median(stalls), "ms", Target::Below(10.0));
     let at_rest = |_: &Replica| thread::sleep(Duration::from_millis(500));
     let alone = (0..ROUNDS).map(|_| longest_apply(&mut replica, at_rest)).collect();
-    figures.tell(&name(": longest apply without it"), median(alone), "ms", Target::None);
+    report(&name(": longest apply without it"), median(alone), "ms", Target::None);
 
     let checksum = write(&replica);
     let path = dir.path().join(SNAPSHOT_FILE);
@@ -88,13 +88,13 @@ fn write_and_install(figures: &Figures, store: Store) {
         peaks.push(mib(peak - old - new));
     }
     allocations::stop();
-    figures.tell(&name(": installed"), median(times), "s", Target::Below(3.0));
-    figures.tell(&name(": memory above the old and the new state"), median(peaks), "MiB", MEMORY);
-    figures.tell(&name(": the state in memory"), mib(state - empty), "MiB", Target::None);
+    report(&name(": installed"), median(times), "s", Target::Below(3.0));
+    report(&name(": memory above the old and the new state"), median(peaks), "MiB", MEMORY);
+    report(&name(": the state in memory"), mib(state - empty), "MiB", Target::None);
 }
 
-pub(crate) fn measure(figures: &Figures) {
+pub(crate) fn measure() {
     for store in STORES {
-        write_and_install(figures, store);
+        write_and_install(store);
     }
 }

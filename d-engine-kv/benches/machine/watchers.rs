@@ -10,7 +10,7 @@ use d_engine_core::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
 use d_engine_core::{StateMachine, WatchSink};
 
 use crate::KEYS;
-use crate::figures::{Figures, Target, median};
+use crate::figures::{Target, median, report};
 use crate::replica::{Replica, SMALL, Store, key, put};
 
 const WATCHERS: u64 = 10_000;
@@ -93,11 +93,11 @@ fn of_one_key() -> f64 {
     (WATCHERS * EVENTS) as f64 / began.elapsed().as_secs_f64()
 }
 
-pub(crate) fn measure(figures: &Figures) {
+pub(crate) fn measure() {
     let ratio = of_their_own_keys(KEYS);
-    figures.tell("puts with 10,000 watchers of a tenth of the keys against none", ratio, "×", Target::AtLeast(0.9));
+    report("puts with 10,000 watchers of a tenth of the keys against none", ratio, "×", Target::AtLeast(0.9));
     let ratio = of_their_own_keys(WATCHERS);
-    figures.tell("puts with 10,000 watchers of all keys against none", ratio, "×", Target::None);
+    report("puts with 10,000 watchers of all keys against none", ratio, "×", Target::None);
     let rate = of_one_key();
-    figures.tell("events told to 10,000 watchers of one key, each checked", rate, "per second", Target::None);
+    report("events told to 10,000 watchers of one key, each checked", rate, "per second", Target::None);
 }

@@ -3,20 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_bench::servers::resident_bytes;
 use d_engine::Client;
 use d_engine_harness::load::{Load, Round};
-use serde_json::{Value, json};
 use three_nodes::Result;
 
-use super::servers::resident_bytes;
 use super::{CLIENTS, Etcd};
 use crate::processes::Processes;
-use crate::report::{at_least, stated};
+use crate::report::{Row, at_least, stated};
 use crate::writes::{self, HOT_VALUE_BYTES};
 
 const NODES: usize = 3;
 
-pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut on = Processes::start(program, &dir.join("on"), NODES, &[]).await?;
     let mut off = Processes::start(program, &dir.join("off"), NODES, &[]).await?;
     on.client.keep_history(Some(Duration::ZERO)).await?;
@@ -31,13 +30,12 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
     let ([with, without], ratio) =
         options.compare(sides, async |(client, has_history), load| round(client, *has_history, load).await).await?;
     Ok(vec![
-        stated(&format!("native puts per second, {CLIENTS} callers: history on"), with.median(), with.json()),
-        stated(&format!("native puts per second, {CLIENTS} callers: history off"), without.median(), without.json()),
-        at_least("native puts: history on ÷ off", ratio, 0.85, Value::Null),
+        stated(&format!("native puts per second, {CLIENTS} callers: history on"), with.median()),
+        stated(&format!("native puts per second, {CLIENTS} callers: history off"), without.median()),
+        at_least("native puts: history on ÷ off", ratio, 0.85),
         stated(
             &format!("history: bytes of a node's memory for each change of a value of {HOT_VALUE_BYTES} bytes"),
             (resident[0] - resident[1]) / options.changes as f64,
-            json!({ "changes": options.changes, "resident_bytes": { "on": resident[0], "off": resident[1] } }),
         ),
     ])
 }

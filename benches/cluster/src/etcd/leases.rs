@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_bench::servers::Servers;
 use d_engine_etcd::proto::etcdserverpb::lease_client::LeaseClient;
 use d_engine_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
-use serde_json::{Value, json};
 use three_nodes::Result;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -13,14 +13,13 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::servers::Servers;
 use super::{CLIENTS, Etcd};
-use crate::report::{at_most, mib, stated};
+use crate::report::{Row, at_most, stated};
 
 /// Keep-alives of each lease.
 const RENEWALS: u32 = 2;
 
-pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let servers = Servers::of_d_engine(program, dir).await?;
     let (leases, ttl) = (options.leases, options.ttl);
     let grant = |channel, id: u32| async move {
@@ -42,7 +41,7 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
         .try_for_each(|done| done)?;
     let (after, seconds) = (servers.nodes.usage(), started.elapsed().as_secs_f64());
     let rate = f64::from(leases) * f64::from(RENEWALS) / seconds;
-    let mut rows = vec![stated(&format!("{leases} leases of {ttl} s: keep-alives per second"), rate, Value::Null)];
+    let mut rows = vec![stated(&format!("{leases} leases of {ttl} s: keep-alives per second"), rate)];
     let leader = servers.leader().await?.id;
     for ((id, after), before) in after.iter().zip(before.values()) {
         let role = if *id == leader { "leader" } else { "follower" };
@@ -50,7 +49,6 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
             &format!("{leases} leases of {ttl} s: % of a core on node {id}, {role}"),
             after.cpu.saturating_sub(before.cpu).as_secs_f64() / seconds * 100.0,
             20.0,
-            json!({ "resident_mib": mib(after.resident_bytes) }),
         ));
     }
     Ok(rows)

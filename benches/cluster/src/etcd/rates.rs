@@ -4,25 +4,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster_bench::servers::Servers;
 use cluster_bench::{Work, key_of, name};
 use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
 use d_engine_etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
 use d_engine_harness::load::{Cost, Figures, Load, Round};
-use serde_json::Value;
 use three_nodes::Result;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::servers::Servers;
 use super::{CLIENTS, Etcd};
-use crate::report::{at_least, stated};
+use crate::report::{Row, at_least, stated};
 
 const KEYS: u32 = 10_000;
 const VALUE: &[u8] = &[b'v'; 256];
 /// Connections, which the callers share.
 const CONNECTIONS: usize = 10;
 
-pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let etcd = Servers::of_etcd(&options.etcd, &dir.join("etcd")).await?;
     let ours = Servers::of_d_engine(program, &dir.join("d-engine")).await?;
     for servers in [&ours, &etcd] {
@@ -37,13 +36,9 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
         for (system, figures) in ["d-engine", "etcd"].into_iter().zip(figures) {
             let figures = figures.named(system, name(&work));
             eprintln!("{}", figures.line());
-            rows.push(stated(
-                &format!("{what} per second, {CLIENTS} callers: {system}"),
-                figures.median(),
-                figures.json(),
-            ));
+            rows.push(stated(&format!("{what} per second, {CLIENTS} callers: {system}"), figures.median()));
         }
-        rows.push(at_least(&format!("{what}: d-engine ÷ etcd {version}"), ratio, target, Value::Null));
+        rows.push(at_least(&format!("{what}: d-engine ÷ etcd {version}"), ratio, target));
     }
     Ok(rows)
 }

@@ -4,26 +4,25 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cluster_bench::servers::{Servers, resident_bytes};
 use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
 use d_engine_etcd::proto::etcdserverpb::watch_client::WatchClient;
 use d_engine_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use d_engine_etcd::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use d_engine_harness::load::Spread;
-use serde_json::{Value, json};
 use three_nodes::Result;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::servers::{Servers, resident_bytes};
 use super::{CLIENTS, Etcd};
-use crate::report::stated;
+use crate::report::{Row, stated};
 
 const KEY: &str = "watched";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let servers = Servers::of_d_engine(program, dir).await?;
     let mut writer = KvClient::new(servers.leader().await?.endpoint.connect().await?);
     let (before, started) = (resident_bytes(&servers.nodes), Instant::now());
@@ -47,11 +46,11 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
     }
     let bytes = resident_bytes(&servers.nodes) as f64 - before as f64;
     let what = |figure: &str| format!("{} watchers on {} connections: {figure}", options.watchers, streams.len());
-    let median_ms = Spread::of(times_ms.iter().copied()).unwrap_or_default().median;
+    let median_ms = Spread::of(times_ms).unwrap_or_default().median;
     Ok(vec![
-        stated(&what("ms to create them"), created_ms, Value::Null),
-        stated(&what("ms from a put until all have its event"), median_ms, json!({ "rounds_ms": times_ms })),
-        stated(&what("bytes of memory for each"), bytes / f64::from(options.watchers), json!({ "bytes": bytes })),
+        stated(&what("ms to create them"), created_ms),
+        stated(&what("ms from a put until all have its event"), median_ms),
+        stated(&what("bytes of memory for each"), bytes / f64::from(options.watchers)),
     ])
 }
 

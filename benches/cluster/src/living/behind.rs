@@ -3,18 +3,17 @@
 use std::path::Path;
 use std::time::Instant;
 
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use super::samples::{Sampler, Samples};
 use super::{Living, NO_SNAPSHOTS};
 use crate::processes::Processes;
-use crate::report::{at_least, at_most};
+use crate::report::{Row, at_least, at_most, stated};
 use crate::writes;
 
 const CALLERS: usize = 400;
 
-pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut cluster = Processes::start(program, dir, 3, NO_SNAPSHOTS).await?;
     let (client, leader, follower) = (cluster.client.clone(), cluster.leader().await?, cluster.follower().await?);
     let entries = living.scaled(living.behind);
@@ -49,36 +48,24 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
     }
 
     let peak_mib = |samples: &Samples| samples.peak_mib(leader);
-    let detail = json!({
-        "with_all": with_all.json(), "while_behind": while_behind.json(),
-        "note": format!("catching up with {entries} entries took {:.1} s", took.as_secs_f64()),
-        "while_catching_up": while_catching_up.json(), "catching_up_s": took.as_secs_f64(),
-    });
     Ok(vec![
-        at_most(
-            &format!("a follower lags {entries} entries: additional MiB of the leader"),
-            peak_mib(&while_behind) - peak_mib(&with_all),
-            16.0,
-            detail,
-        ),
+        stated(&format!("a follower lags {entries} entries: seconds to catch up"), took.as_secs_f64()),
+        at_most("the same: additional MiB of the leader", peak_mib(&while_behind) - peak_mib(&with_all), 16.0),
         // raft.max_inflight_bytes bounds what is in flight to a follower to 16 MiB, held as entries and as messages.
         at_most(
             "the same: additional MiB of the leader while it catches up",
             peak_mib(&while_catching_up) - peak_mib(&with_all),
             32.0,
-            Value::Null,
         ),
         at_least(
             "the same: writes per second while it is paused ÷ with all nodes",
             rate_while_behind / rate_with_all,
             0.95,
-            json!({ "with_all_per_second": rate_with_all, "while_behind_per_second": rate_while_behind }),
         ),
         at_least(
             "the same: writes per second at half the peak while it catches up ÷ before",
             load_during.median() / load_before.median(),
             0.95,
-            json!({ "before": load_before.json(), "during": load_during.json() }),
         ),
     ])
 }

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use three_nodes::Result;
 
 use super::samples::Sampler;
-use super::{Living, logs, milliseconds};
+use super::{Living, logs};
 use crate::processes::Processes;
-use crate::report::{at_least, at_most, mib};
+use crate::report::{Row, at_least, at_most, mib};
 use crate::writes;
 
 /// Practically unlimited.
@@ -26,14 +26,6 @@ struct Rejoined {
 }
 
 impl Rejoined {
-    fn json(&self) -> Value {
-        json!({
-            "seconds_until_it_votes": self.took.as_secs_f64(),
-            "sending_ms": self.received["arriving_ms"], "verifying_ms": self.received["verifying_ms"],
-            "installing_ms": self.installed["installing_ms"], "bytes": self.received["bytes"],
-        })
-    }
-
     fn text(&self) -> String {
         let seconds = |value: &Value| value.as_u64().unwrap_or(0) as f64 / 1e3;
         format!(
@@ -52,7 +44,7 @@ impl Rejoined {
     }
 }
 
-pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut cluster = Processes::start(program, dir, 3, NO_RATE_LIMIT).await?;
     let keys = living.scaled(living.state_mib << 20) / VALUE_BYTES as u64;
     eprintln!("  {keys} keys of {VALUE_BYTES} bytes are written");
@@ -69,22 +61,20 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
     eprintln!("  a node rejoins without load");
     let follower = cluster.follower().await?;
     cluster.wipe(follower, NO_RATE_LIMIT).await?;
-    let sampler = Sampler::start(&cluster);
     let rejoined = rejoin(&cluster, follower, leader).await?;
     let note = format!(
         "rejoining without load: a snapshot taken in {:.1} s, {}",
         snapshot_took.as_secs_f64(),
         rejoined.text()
     );
-    let detail = json!({
-        "making_ms": milliseconds(snapshot_took), "rejoined": rejoined.json(), "used": sampler.stop().json(), "note": note,
-    });
-    let mut rows = vec![at_least(
-        "a wiped node rejoins an idle cluster: MiB per second of the snapshot transfer",
-        rejoined.mib_per_second(),
-        200.0,
-        detail,
-    )];
+    let mut rows = vec![
+        note,
+        at_least(
+            "a wiped node rejoins an idle cluster: MiB per second of the snapshot transfer",
+            rejoined.mib_per_second(),
+            200.0,
+        ),
+    ];
 
     cluster.shut_down().await?;
     rows.extend(under_load(living, &mut cluster).await?);
@@ -92,7 +82,7 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
 }
 
 /// With the default rate limit, under a load of half the peak.
-async fn under_load(living: &Living, cluster: &mut Processes) -> Result<Vec<Value>> {
+async fn under_load(living: &Living, cluster: &mut Processes) -> Result<Vec<Row>> {
     cluster.start_all(&[]).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let client = cluster.client.clone();
@@ -109,21 +99,16 @@ async fn under_load(living: &Living, cluster: &mut Processes) -> Result<Vec<Valu
     let (rejoined, during) = writes::load_during(&load, &client, rejoin(cluster, follower, leader)).await?;
     let used = sampler.stop();
     let p99 = (before.latencies_ns().1, during.latencies_ns().1);
-    let detail = json!({
-        "note": format!("rejoining under load: {}", rejoined.text()),
-        "peak_per_second": peak, "before": before.json(), "during": during.json(), "rejoined": rejoined.json(),
-        "state_and_load_mib": { "sender": sender_mib, "receiver": receiver_mib }, "used": used.json(),
-    });
     Ok(vec![
+        format!("rejoining under load: {}", rejoined.text()),
         at_least(
             "a wiped node rejoins under half the peak load: writes per second ÷ before",
             during.median() / before.median(),
             0.8,
-            detail,
         ),
-        at_most("the same: p99 of the writes ÷ before", p99.1 as f64 / p99.0 as f64, 2.0, json!({ "p99_ns": p99 })),
-        at_most("the same: additional MiB of the sender", used.peak_mib(leader) - sender_mib, 64.0, Value::Null),
-        at_most("the same: additional MiB of the receiver", used.peak_mib(follower) - receiver_mib, 64.0, Value::Null),
+        at_most("the same: p99 of the writes ÷ before", p99.1 as f64 / p99.0 as f64, 2.0),
+        at_most("the same: additional MiB of the sender", used.peak_mib(leader) - sender_mib, 64.0),
+        at_most("the same: additional MiB of the receiver", used.peak_mib(follower) - receiver_mib, 64.0),
     ])
 }
 

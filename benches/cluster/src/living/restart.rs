@@ -4,18 +4,17 @@ use std::path::Path;
 use std::time::Instant;
 
 use d_engine_harness::load::Spread;
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use super::{Living, NO_SNAPSHOTS};
 use crate::processes::Processes;
-use crate::report::{at_most, mib};
+use crate::report::{Row, at_most};
 use crate::writes;
 
 const VALUE_BYTES: usize = 256;
 const CALLERS: usize = 400;
 
-pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut cluster = Processes::start(program, dir, 3, NO_SNAPSHOTS).await?;
     let (keys, entries) = (living.scaled(living.keys), living.scaled(living.entries));
     eprintln!("  {keys} keys of {VALUE_BYTES} bytes, snapshots on all nodes, {entries} entries");
@@ -27,7 +26,7 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
         cluster.snapshot(id).await?;
     }
     writes::append(&cluster.client, entries, CALLERS).await?;
-    let (mut times, mut details) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
     // Each node once, because a restart from a snapshot writes a checkpoint that makes the next one faster. The leader last.
     let leader = cluster.leader().await?;
     let followers = cluster.nodes.ids().into_iter().filter(|id| *id != leader);
@@ -37,26 +36,17 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
         let started = Instant::now();
         cluster.start_node(node, false, NO_SNAPSHOTS)?;
         let client = cluster.client_of(node)?;
-        cluster.wait_until(node, "answers", |_| true).await?;
-        let answers = started.elapsed();
-        let status = cluster.wait_until(node, "has applied its log", |status| status.applied >= commit).await?;
+        cluster.wait_until(node, "has applied its log", |status| status.applied >= commit).await?;
         // A linearizable read from the node's own state.
         if keys > 0 && client.get(format!("state/{:012}", keys - 1)).await?.value.is_none() {
             return Err(format!("node {node} lost an acknowledged write").into());
         }
-        let serves = started.elapsed().as_secs_f64();
-        times.push(serves);
-        let used = cluster.usage(node)?;
-        details.push(json!({
-            "answers_after_s": answers.as_secs_f64(), "serves_after_s": serves,
-            "entries_after_snapshot": status.snapshot.map(|snapshot| status.applied.saturating_sub(snapshot)),
-            "cpu_s": used.cpu.as_secs_f64(), "resident_mib": mib(used.resident_bytes),
-        }));
+        times.push(started.elapsed().as_secs_f64());
     }
     let what = format!(
         "a killed node with {keys} keys and {entries} entries after its snapshot: seconds from start to serving, the \
          slowest"
     );
     let slowest = Spread::of(times).unwrap_or_default().highest;
-    Ok(vec![at_most(&what, slowest, 3.0, json!({ "restarts": details }))])
+    Ok(vec![at_most(&what, slowest, 3.0)])
 }

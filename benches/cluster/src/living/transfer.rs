@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use d_engine::Operation;
 use d_engine_harness::load::{Load, Spread};
-use serde_json::{Value, json};
 use three_nodes::Result;
 use tokio::time::sleep;
 
 use super::{Living, OPEN_CLIENTS, milliseconds};
 use crate::processes::Processes;
-use crate::report::at_most;
+use crate::report::{Row, at_most, stated};
 use crate::writes;
 
 /// One call in each millisecond, far below the peak.
@@ -23,7 +22,7 @@ const MARGIN: Duration = Duration::from_millis(500);
 /// When writes were acknowledged.
 type Times = Arc<Mutex<Vec<Instant>>>;
 
-pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut cluster = Processes::start(program, dir, 3, &[]).await?;
     let client = cluster.client.clone();
     let put = writes::put(&client);
@@ -42,7 +41,7 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
     };
     let transfers = living.scaled(living.transfers).max(2);
     let load = Load { clients: OPEN_CLIENTS, rate: Some(CALLS_PER_SECOND), round: MARGIN * 2, rounds: 1 };
-    let (mut gaps, mut usual_gaps, mut took, mut errors) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut gaps, mut usual_gaps, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..transfers {
         let to = cluster.follower().await?;
         take(&times);
@@ -50,12 +49,10 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
         usual_gaps.push(milliseconds(longest_gap(&take(&times))));
         let transfer = async {
             sleep(MARGIN).await;
-            let started = Instant::now();
-            client.operate(Operation::Transfer { to }).await?;
-            Ok::<_, d_engine::ClientError>(milliseconds(started.elapsed()))
+            client.operate(Operation::Transfer { to }).await
         };
         let (round, transferred) = tokio::join!(load.round(put.clone()), transfer);
-        took.push(transferred?);
+        transferred?;
         gaps.push(milliseconds(longest_gap(&take(&times))));
         errors.extend(round?.first_error().map(str::to_owned));
         if cluster.leader().await? != to {
@@ -64,15 +61,12 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
     }
     let spread = |gaps: &[f64]| Spread::of(gaps.iter().copied()).unwrap_or_default();
     let (gap, usual) = (spread(&gaps), spread(&usual_gaps).median);
-    let detail = json!({
-        "note": format!("without a transfer the longest time without a write within a second is {usual:.1} ms (median)"),
-        "gaps_ms": gaps, "longest_gaps_without_a_transfer_ms": usual_gaps, "transfers_took_ms": took, "errors": errors,
-    });
     let what = |which| format!("leadership is transferred {transfers} times: longest ms without a write, {which}");
     Ok(vec![
-        at_most(&what("median"), gap.median, 50.0, detail),
-        at_most(&what("worst"), gap.highest, 50.0, Value::Null),
-        at_most("the same: rounds with writes that failed", errors.len() as f64, 0.0, Value::Null),
+        stated("without a transfer: longest ms without a write within a second, median", usual),
+        at_most(&what("median"), gap.median, 50.0),
+        at_most(&what("worst"), gap.highest, 50.0),
+        at_most("the same: rounds with writes that failed", errors.len() as f64, 0.0),
     ])
 }
 

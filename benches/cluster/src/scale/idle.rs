@@ -3,21 +3,20 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use three_nodes::Result;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{CLIENTS, Scale};
 use crate::processes::Processes;
-use crate::report::{at_least, at_most};
+use crate::report::{Row, at_least, at_most};
 use crate::writes;
 
 /// The first bytes of an HTTP/2 client: the preface and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const KIB: f64 = 1024.0;
 
-pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut processes = Processes::start(program, dir, 3, &[]).await?;
     let leader = processes.leader().await?;
     let (load, put) = (scale.load(CLIENTS), writes::put(&processes.client_of(leader)?));
@@ -34,12 +33,11 @@ pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result
     #[allow(clippy::cast_precision_loss, reason = "bytes of one connection")]
     let each = after.saturating_sub(before) as f64 / scale.connections.max(1) as f64;
     Ok(vec![
-        at_most("idle connection: KiB of the leader's memory", each / KIB, 64.0, json!({ "bytes": [before, after] })),
+        at_most("idle connection: KiB of the leader's memory", each / KIB, 64.0),
         at_least(
             "calls per second of 100 callers with idle connections ÷ without",
             with_idle.median() / alone.median(),
             0.85,
-            json!({ "connections": scale.connections, "alone": alone.json(), "beside": with_idle.json() }),
         ),
     ])
 }

@@ -4,22 +4,20 @@ use std::fs;
 use std::path::Path;
 
 use d_engine_harness::load::Spread;
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use super::{CLIENTS, Scale};
 use crate::processes::Processes;
-use crate::report::at_most;
+use crate::report::{Row, at_most};
 use crate::writes;
 
-/// The medians of one size of cluster.
+/// The median for one cluster size.
 struct Size {
     nodes: usize,
     cpu_us_per_write: f64,
-    writes_per_second: f64,
 }
 
-pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut sizes = Vec::new();
     for nodes in [3, 5, 7] {
         let dir = dir.join(nodes.to_string());
@@ -27,16 +25,14 @@ pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result
         let leader = processes.leader().await?;
         let (load, put) = (scale.load(CLIENTS), writes::put(&processes.client_of(leader)?));
         load.round(put.clone()).await?;
-        let (mut times, mut rates) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
         for _ in 0..load.rounds {
             let before = processes.usage(leader)?.cpu;
             let round = load.round(put.clone()).await?;
             let used = processes.usage(leader)?.cpu.saturating_sub(before);
             times.push(used.as_secs_f64() * 1e6 / round.answered().max(1) as f64);
-            rates.push(round.per_second());
         }
-        let median = |values| Spread::of(values).unwrap_or_default().median;
-        sizes.push(Size { nodes, cpu_us_per_write: median(times), writes_per_second: median(rates) });
+        sizes.push(Size { nodes, cpu_us_per_write: Spread::of(times).unwrap_or_default().median });
         drop(processes);
         fs::remove_dir_all(&dir)?;
     }
@@ -44,16 +40,11 @@ pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result
 }
 
 /// What each additional peer adds, relative to the smaller cluster.
-fn growth(small: &Size, large: &Size) -> Value {
+fn growth(small: &Size, large: &Size) -> Row {
     let added = (large.cpu_us_per_write / small.cpu_us_per_write - 1.0) / (large.nodes - small.nodes) as f64;
     at_most(
         &format!("CPU time of the leader per write, {} → {} nodes: each peer adds", small.nodes, large.nodes),
         added,
         0.25,
-        json!({
-            "nodes": [small.nodes, large.nodes],
-            "cpu_us_per_write": [small.cpu_us_per_write, large.cpu_us_per_write],
-            "writes_per_second": [small.writes_per_second, large.writes_per_second],
-        }),
     )
 }

@@ -4,15 +4,14 @@ use std::path::Path;
 use std::process::Command;
 
 use d_engine_harness::load::{Cost, Spread};
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use super::Scale;
 use crate::processes::Processes;
-use crate::report::stated;
+use crate::report::{Row, stated};
 use crate::writes;
 
-pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Value>> {
+pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let allowed = Allowed::now()?;
     let (own, shared) = match &allowed.0[..] {
         [own, shared @ ..] if !shared.is_empty() => (&[*own][..], shared),
@@ -41,8 +40,8 @@ pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result
             rates.push(round.per_second());
         }
         let row = |what: &str, rounds: Vec<f64>| {
-            let median = Spread::of(rounds.clone()).unwrap_or_default().median;
-            stated(&format!("pinned, {callers} callers: {what}"), median, json!({ "rounds": rounds }))
+            let median = Spread::of(rounds).unwrap_or_default().median;
+            stated(&format!("pinned, {callers} callers: {what}"), median)
         };
         rows.push(row("puts per second", rates));
         rows.extend(measured.iter().zip(times).map(|((who, _), times)| row(&format!("µs per put, {who}"), times)));

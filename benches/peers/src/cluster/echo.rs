@@ -95,7 +95,7 @@ pub async fn start(data: Data) -> Result<Vec<Box<dyn Measure>>> {
     let address = listener.local_addr()?.to_string();
     let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
     tokio::spawn(Server::builder().add_service(Echo { value: data.value() }).serve_with_incoming(incoming));
-    let version = crate::peers::locked_version("tonic", "0.14").unwrap_or("unknown");
+    let version = crate::peers::locked_version("tonic").unwrap_or("unknown");
     let subject = Subject {
         name: UNARY_ALONE,
         about: format!("tonic {version}, one server without a store, unary calls over ten connections"),
@@ -120,6 +120,6 @@ impl Connect for Alone {
     }
 
     async fn connect(&self, _: u64) -> Result<Self::Calls> {
-        Unary::new(&self.address, self.data)
+        Unary::at(&self.address, self.data)
     }
 }

@@ -21,7 +21,7 @@ const ALL: &[Work] = &[Work::Put, Work::Get, Work::GetLease, Work::GetLocal];
 /// Starts three nodes with their data below `dir`.
 pub async fn start(dir: &Path, data: Data) -> Result<Vec<Box<dyn Measure>>> {
     let cluster = Rc::new(Cluster::start(dir, Engine::File).await?);
-    let version = locked_version("d-engine", "0.3").unwrap_or("of this tree");
+    let version = locked_version("d-engine").unwrap_or("of this tree");
     let about = |how: &str| format!("{version}, file engine, {how}; acknowledged: synced on a majority");
     let ours = |name, api, how: &str| {
         let system = Ours { api, data, cluster: Rc::clone(&cluster) };
@@ -81,7 +81,7 @@ impl Connect for ByUnaryCalls {
     }
 
     async fn connect(&self, _: u64) -> Result<Unary<Kv>> {
-        Unary::new(self.cluster.leader()?.1, self.data)
+        Unary::at(self.cluster.leader()?.1, self.data)
     }
 }
 

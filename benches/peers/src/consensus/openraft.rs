@@ -307,7 +307,7 @@ pub async fn start() -> Result<Vec<Box<dyn Measure>>> {
         nodes.push(node);
     }
     nodes[0].initialize(BTreeSet::from([1, 2, 3])).await?;
-    let version = locked_version("openraft", "").unwrap_or("unknown");
+    let version = locked_version("openraft").unwrap_or("unknown");
     let subject = Subject {
         name: "openraft",
         about: format!("{version}, log in memory; acknowledged: in the memory of a majority"),

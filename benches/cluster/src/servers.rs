@@ -1,5 +1,7 @@
 //! Three processes that serve the etcd API: of d-engine, or of etcd. Both sync every write on a majority.
 
+#![allow(clippy::missing_errors_doc, reason = "every error ends the benchmark")]
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -19,20 +21,27 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Calls in flight while keys or leases are made.
 const PREPARE_IN_FLIGHT: usize = 200;
 
-pub(super) struct Servers {
-    pub(super) nodes: LocalCluster,
+/// Three running servers. They are killed when this is dropped.
+pub struct Servers {
+    /// Their processes.
+    pub nodes: LocalCluster,
     /// In the order of the nodes' ids.
     endpoints: Vec<Endpoint>,
 }
 
-pub(super) struct Leader {
-    pub(super) id: u64,
-    pub(super) endpoint: Endpoint,
-    pub(super) version: String,
+/// The server that is the leader.
+pub struct Leader {
+    /// Its id in [`Servers::nodes`].
+    pub id: u64,
+    /// Its etcd API.
+    pub endpoint: Endpoint,
+    /// The etcd version that it reports.
+    pub version: String,
 }
 
 impl Servers {
-    pub(super) async fn of_d_engine(program: &Path, dir: &Path) -> Result<Self> {
+    /// Starts d-engine.
+    pub async fn of_d_engine(program: &Path, dir: &Path) -> Result<Self> {
         Self::start(dir, |nodes, id, address| {
             let mut command = nodes.serve(program, id, false);
             command.args(["--etcd-listen", address]);
@@ -41,7 +50,8 @@ impl Servers {
         .await
     }
 
-    pub(super) async fn of_etcd(program: &Path, dir: &Path) -> Result<Self> {
+    /// Starts etcd.
+    pub async fn of_etcd(program: &Path, dir: &Path) -> Result<Self> {
         let started = Self::start(dir, |nodes, id, address| {
             let (clients, peer) = (format!("http://{address}"), |id| format!("http://{}", nodes.address(id)));
             let mut command = Command::new(program);
@@ -50,6 +60,7 @@ impl Servers {
             command.args(["--listen-peer-urls", &peer(id), "--initial-advertise-peer-urls", &peer(id)]);
             command.args(["--initial-cluster", &peers(nodes.ids().into_iter().map(|id| (id, peer(id))))]);
             command.args(["--logger", "zap", "--log-outputs", "stderr", "--log-level", "warn"]);
+            command.args(["--quota-backend-bytes", "8589934592"]);
             // Variables in the environment are meant for another etcd.
             for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {
                 command.env_remove(name);
@@ -58,7 +69,7 @@ impl Servers {
         });
         Ok(started
             .await
-            .map_err(|why| format!("{} (--etcd; apt-get install etcd-server): {why}", program.display()))?)
+            .map_err(|why| format!("could not start {}: {why}; on Debian, install etcd-server", program.display()))?)
     }
 
     /// Waits until all nodes serve. `command` gets the id of a node and the address for its etcd API.
@@ -83,7 +94,8 @@ impl Servers {
         Ok(Self { nodes, endpoints })
     }
 
-    pub(super) async fn leader(&self) -> Result<Leader> {
+    /// Asks the servers which of them is the leader.
+    pub async fn leader(&self) -> Result<Leader> {
         for (id, endpoint) in (1..).zip(&self.endpoints) {
             let status = MaintenanceClient::new(with_timeout(endpoint)).status(StatusRequest {}).await?.into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {
@@ -94,13 +106,13 @@ impl Servers {
     }
 
     /// Divides the numbers `1..=count` among `connections` new connections at most, which go to all nodes in turn.
-    pub(super) fn divide(&self, count: u32, connections: usize) -> impl Iterator<Item = (Channel, Vec<u32>)> {
+    pub fn divide(&self, count: u32, connections: usize) -> impl Iterator<Item = (Channel, Vec<u32>)> {
         let shares = (1..=count).take(connections).map(move |first| (first..=count).step_by(connections).collect());
         shares.zip(self.endpoints.iter().cycle()).map(|(share, endpoint)| (endpoint.connect_lazy(), share))
     }
 
     /// Makes a call to the leader for each of the numbers `1..=count`.
-    pub(super) async fn prepare<F>(&self, count: u32, call: impl Fn(Channel, u32) -> F) -> Result<()>
+    pub async fn prepare<F>(&self, count: u32, call: impl Fn(Channel, u32) -> F) -> Result<()>
     where
         F: Future<Output = std::result::Result<(), Status>> + Send + 'static,
     {
@@ -122,6 +134,6 @@ fn with_timeout(endpoint: &Endpoint) -> Channel {
 }
 
 /// Resident memory of all nodes together, in bytes.
-pub(super) fn resident_bytes(nodes: &LocalCluster) -> u64 {
+pub fn resident_bytes(nodes: &LocalCluster) -> u64 {
     nodes.usage().values().map(|usage| usage.resident_bytes).sum()
 }
