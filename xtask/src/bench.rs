@@ -1,6 +1,5 @@
 //! `cargo xtask bench`: builds a benchmark, checks that the machine is idle, and runs it. Each benchmark prints its own results.
 
-mod gate;
 mod machine;
 
 use std::fs;
@@ -35,7 +34,11 @@ pub(crate) enum Benchmark {
     /// The file log compared with the raw device and raft-engine
     Log(Options),
     /// Compares the allocations and system calls on hot paths with the committed baseline; works on a busy machine
-    Gate(gate::Gate),
+    Gate {
+        /// Records the counts as the new baseline
+        #[arg(long)]
+        update: bool,
+    },
 }
 
 #[derive(clap::Args)]
@@ -64,7 +67,10 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Peers(options) => measure(&[Program::Peers("cluster")], options),
         Benchmark::Consensus(options) => measure(&[Program::Peers("consensus")], options),
         Benchmark::Log(options) => measure(&[Program::Peers("log")], options),
-        Benchmark::Gate(arguments) => gate::gate(arguments),
+        Benchmark::Gate { update } => run(
+            "the gate",
+            cargo(&target()?, "run --quiet --locked -p gate -- check").args(update.then_some("--update")),
+        ),
     }
 }
 

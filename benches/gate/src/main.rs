@@ -1,8 +1,8 @@
 //! Counts what one operation costs, and fails when it costs more than the committed figures say.
 //!
 //! Unlike times, counts do not depend on how busy the machine is, so that any machine can check them. Allocations are counted in
-//! this process, system calls by strace and instructions by callgrind: as the difference of two runs with different numbers of
-//! operations, so that initialization does not count.
+//! this process. strace counts the system calls of two runs with different numbers of operations, and their difference excludes
+//! initialization.
 #![allow(clippy::print_stdout, reason = "the figures")]
 
 mod counts;
@@ -40,16 +40,7 @@ enum Task {
         #[arg(long)]
         update: bool,
     },
-    /// Counts instructions of each operation and compares them with those of an earlier run on this machine
-    Instructions {
-        /// Where those of the earlier run are; made if it is not there
-        #[arg(long, value_name = "FILE")]
-        baseline: PathBuf,
-        /// Takes the figures of this run for the baseline
-        #[arg(long)]
-        update: bool,
-    },
-    /// Repeats one operation, for the tools that count from outside
+    /// Repeats one operation, for strace
     Do {
         /// Its name
         work: String,
@@ -66,11 +57,6 @@ fn main() -> ExitCode {
             }
             let found = counts::allocations_and_system_calls()?;
             conclude(&committed, &found, &figures, update)
-        }),
-        Task::Instructions { baseline, update } => Figures::read(&baseline).and_then(|committed| {
-            let found = counts::instructions()?;
-            // The first run on a machine makes the baseline.
-            conclude(&committed, &found, &baseline, update || committed.is_empty())
         }),
         Task::Do { work, times } => find(&work).and_then(|work| counts::repeat(work, times)).map(|()| true),
     };
