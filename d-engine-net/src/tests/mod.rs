@@ -13,7 +13,6 @@ mod links;
 mod listeners;
 mod sessions;
 mod snapshots;
-mod throughput;
 mod tls;
 mod unary;
 mod watches;

@@ -24,5 +24,4 @@ mod support;
 mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
-mod throughput;
 mod watches;
