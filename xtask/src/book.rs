@@ -9,11 +9,10 @@ mod session;
 mod transcripts;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use crate::process::succeeds;
-use crate::{Failed, root, run, target};
+use crate::{Failed, installed, root, run, target};
 
 /// A page, by its path below `docs/`.
 struct Page {
@@ -53,7 +52,7 @@ pub(crate) fn check(update: bool) -> Result<(), Failed> {
 
 /// Builds the book in the target directory.
 pub(crate) fn build() -> Result<(), Failed> {
-    let program = mdbook().ok_or_else(|| "mdBook is not installed; run .ci/install manual".to_owned())?;
+    let program = installed("mdbook").ok_or_else(|| "mdBook is not installed; run .ci/install manual".to_owned())?;
     let place = target()?.join("book");
     let (source, html) = (place.join("src"), place.join("html"));
     let because = |error| Failed::Because(format!("could not write below {}: {error}", place.display()));
@@ -73,12 +72,6 @@ pub(crate) fn build() -> Result<(), Failed> {
     run("mdbook", Command::new(program).arg("build").arg(&source).arg("--dest-dir").arg(&html))?;
     println!("the book is {}", html.join("index.html").display());
     Ok(())
-}
-
-/// mdBook where `.ci/install manual` puts it, or in `PATH`.
-pub(crate) fn mdbook() -> Option<PathBuf> {
-    let candidates = [target().ok()?.join("mdbook/bin/mdbook"), PathBuf::from("mdbook")];
-    candidates.into_iter().find(|program| succeeds(Command::new(program).arg("--version")))
 }
 
 /// The Markdown files of `docs/`, in the order of their names.

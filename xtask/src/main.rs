@@ -67,6 +67,8 @@ enum Task {
     },
     /// Lints d-engine with fewer features than the default
     Features,
+    /// Checks the licences, bans and sources of the dependencies with cargo-deny
+    Deny,
     /// Type-checks all targets for macOS
     Macos,
     /// Installs the packages of the clients and etcd's test suites below the target directory; `.ci/install clients` calls it
@@ -148,6 +150,7 @@ fn main() -> ExitCode {
         Task::Simulate { arguments } => raft_example("simulate", &["--release"], &arguments),
         Task::Fuzz { target, seconds, seed } => fuzz::fuzz(target.as_deref(), seconds, seed),
         Task::Features => features::check(),
+        Task::Deny => deny(),
         Task::Macos => macos::check(),
         Task::InstallClients => install_clients(),
         Task::Python(Client { install }) => clients::PYTHON.check(install),
@@ -200,6 +203,15 @@ fn fix() -> Result<(), Failed> {
     cargo(&["fmt", "--all"])
 }
 
+fn deny() -> Result<(), Failed> {
+    let program =
+        installed("cargo-deny").ok_or_else(|| "cargo-deny is not installed; run .ci/install packages".to_owned())?;
+    run(
+        "cargo-deny",
+        Command::new(program).args(["--locked", "check", "licenses", "bans", "sources"]).current_dir(root()),
+    )
+}
+
 /// Runs an example of d-engine-raft, built with the feature that can break rules; no product has it.
 fn raft_example(example: &str, profile: &[&str], arguments: &[String]) -> Result<(), Failed> {
     let built = ["--quiet", "-p", "d-engine-raft", "--example", example, "--features", "mutants"];
@@ -237,6 +249,12 @@ fn run(title: &str, command: &mut Command) -> Result<(), Failed> {
         Ok(status) => Err(Failed::Because(format!("{title} ended with {status}"))),
         Err(error) => Err(Failed::Because(format!("could not start {title}: {error}"))),
     }
+}
+
+/// Finds a tool that `.ci/install` has put below the target directory, or that is in PATH.
+fn installed(tool: &str) -> Option<PathBuf> {
+    let candidates = [target().ok()?.join(tool).join("bin").join(tool), PathBuf::from(tool)];
+    candidates.into_iter().find(|program| process::succeeds(Command::new(program).arg("--version")))
 }
 
 /// Cargo's target directory, in which this program lies.

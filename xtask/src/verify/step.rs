@@ -30,7 +30,7 @@ pub(super) enum Lane {
     Soak,
     /// Clients in other languages, the test suites of etcd's clients, the browser and OpenTelemetry
     Clients,
-    /// Crate packages, the adaptor template, the SQLite example, the Debian package and containers; requires root
+    /// Dependency licences, crate packages, the adaptor template, the SQLite example, the Debian package and containers; requires root
     Packages,
     /// The transcripts in the manual, and its HTML build
     Manual,

@@ -8,7 +8,7 @@ use super::step::Lane::{Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soa
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
-use crate::{book, cargo_command, clients, dist, etcd, libclang, macos, upgrade};
+use crate::{cargo_command, clients, dist, etcd, installed, libclang, macos, upgrade};
 
 /// Arguments of cargo that select the members outside the product, apart from those with a step of their own.
 macro_rules! tools {
@@ -58,7 +58,7 @@ pub(super) const STEPS: &[Step] = &[
         Everyday,
         "layout",
         "rules for dependencies, lanes and wording; the tests of xtask",
-        Tests("--locked -p xtask --bins --test=dependencies --test=house --test=wording"),
+        Tests("--locked -p xtask --bins --test=house --test=wording"),
     ),
     step(
         Everyday,
@@ -193,6 +193,8 @@ pub(super) const STEPS: &[Step] = &[
         .with(HISTORY),
     // A fixed seed tries the same inputs in every run. `cargo xtask fuzz` tries new ones.
     step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed 1")).with(CXX),
+    step(Packages, "deny", "the dependencies follow the licence, ban and source rules in deny.toml", Xtask("deny"))
+        .with(CARGO_DENY),
     step(
         Packages,
         "packages",
@@ -291,7 +293,8 @@ const NODE: Tool = Tool { name: "Node.js and the client's packages", is_present:
 const GO: Tool = Tool { name: "Debian's packages of Go and gRPC", is_present: || clients::GO.is_installed() };
 const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_present: etcd::is_ready };
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
-const MDBOOK: Tool = Tool { name: "mdBook", is_present: || book::mdbook().is_some() };
+const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
+const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
 const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux and dpkg", is_present: dist::check::can_run };
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
