@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::{Failed, WITHOUT_ROCKSDB, cargo_command, root, run, target};
+use crate::{Failed, cargo_command, root, run, target};
 
 const TRIPLE: &str = "aarch64-apple-darwin";
 
@@ -13,7 +13,7 @@ pub(crate) fn check() -> Result<(), Failed> {
     let mut cargo = cargo_command();
     // The compiler from conda-forge may be one release older than the workspace requires.
     cargo.args(["check", "--locked", "--all-targets", "--keep-going", "--ignore-rust-version", "--target", TRIPLE]);
-    cargo.args(WITHOUT_ROCKSDB).env("RUSTC", rustc).env("RUSTFLAGS", "-Dwarnings");
+    cargo.args(without_rocksdb!().split_whitespace()).env("RUSTC", rustc).env("RUSTFLAGS", "-Dwarnings");
     // The build scripts of ring and SQLite compile C, which requires Apple's SDK. A type check needs none of their output.
     cargo.env("CC_aarch64_apple_darwin", "true").env("AR_aarch64_apple_darwin", "true").env("SDKROOT", "/");
     cargo.env("CARGO_TARGET_DIR", target()?.join("macos")).env("CARGO_INCREMENTAL", "0");

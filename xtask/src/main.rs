@@ -3,6 +3,13 @@
 //! `verify` checks the source tree and never writes to it; `fix` and `codegen` change it.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
+/// Arguments of cargo that select every member that builds without RocksDB. It is a macro so that `concat!` accepts it.
+macro_rules! without_rocksdb {
+    () => {
+        " --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster "
+    };
+}
+
 mod bench;
 mod book;
 mod clients;
@@ -23,10 +30,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::{Parser, Subcommand};
-
-/// Arguments of cargo that select every member that builds without RocksDB.
-const WITHOUT_ROCKSDB: [&str; 4] =
-    ["--workspace", "--exclude=d-engine-rocksdb", "--exclude=mixed-cluster", "--exclude=rocksdb-cluster"];
 
 #[derive(Parser)]
 #[command(about = "Development commands of d-engine")]
@@ -49,11 +52,7 @@ enum Task {
     },
     #[command(disable_help_flag = true)]
     /// Simulates clusters under faults from seeds, as in `simulate --seeds 100000` or `simulate --seed 7 --trace`
-    Simulate {
-        /// Passed to d-engine-raft's example `simulate`; --help lists its flags
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    Simulate(Forwarded),
     /// Runs the fuzz targets with libFuzzer; needs a C++ compiler, but neither nightly Rust nor cargo-fuzz
     Fuzz {
         /// Only this target
@@ -93,46 +92,33 @@ enum Task {
     },
     #[command(disable_help_flag = true)]
     /// Searches every state that a small cluster can reach, as in `explore` or `explore --crashes 1 --messages 2`
-    Explore {
-        /// Passed to d-engine-raft's example `explore`; --help lists its flags
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    Explore(Forwarded),
     #[command(disable_help_flag = true)]
     /// Breaks the rules of Raft one at a time and shows that the simulation notices
-    Mutants {
-        /// Passed to d-engine-raft's example `mutants`; --help lists its flags
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    Mutants(Forwarded),
     #[command(disable_help_flag = true)]
     /// Runs nodes as processes under random faults and checks every response, as in `chaos --minutes 30 --nodes 5`
-    Chaos {
-        /// Passed to the program in d-engine-chaos; --help lists its flags
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    Chaos(Forwarded),
     #[command(disable_help_flag = true)]
     /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every response
-    Upgrade {
-        /// Passed to the program in d-engine-chaos, as --json
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    Upgrade(Forwarded),
     /// Creates the packages of every library and the binary, builds them, and runs the README's program on them
     Package(package::Arguments),
     /// Builds the release artefacts: a static binary in an archive, and a Debian package
     Dist(dist::Arguments),
     #[command(disable_help_flag = true)]
     /// Sends bad traffic to three local nodes and measures what a well-behaved client observes, as in `bad-traffic --only slow`
-    BadTraffic {
-        /// Passed to the program in d-engine-chaos; --help lists its flags
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    BadTraffic(Forwarded),
     /// Runs benchmarks; requires an idle machine
     #[command(subcommand)]
     Bench(bench::Benchmark),
+}
+
+#[derive(clap::Args)]
+struct Forwarded {
+    /// Passed to the program; --help lists its flags
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<String>,
 }
 
 #[derive(clap::Args)]
@@ -147,7 +133,7 @@ fn main() -> ExitCode {
         Task::Verify(arguments) => verify::verify(&arguments),
         Task::Fix => fix(),
         Task::Codegen { check } => codegen::codegen(check).map_err(Failed::Because),
-        Task::Simulate { arguments } => raft_example("simulate", &["--release"], &arguments),
+        Task::Simulate(Forwarded { arguments }) => raft_example("simulate", &["--release"], &arguments),
         Task::Fuzz { target, seconds, seed } => fuzz::fuzz(target.as_deref(), seconds, seed),
         Task::Features => features::check(),
         Task::Deny => deny(),
@@ -159,14 +145,14 @@ fn main() -> ExitCode {
         Task::Etcd(arguments) => etcd::check(&arguments),
         Task::Book { html: true, .. } => book::build(),
         Task::Book { update, .. } => book::check(update),
-        Task::Explore { arguments } => raft_example("explore", &["--release"], &arguments),
+        Task::Explore(Forwarded { arguments }) => raft_example("explore", &["--release"], &arguments),
         // With debug assertions, which notice some breaches before they do harm.
-        Task::Mutants { arguments } => raft_example("mutants", &[], &arguments),
+        Task::Mutants(Forwarded { arguments }) => raft_example("mutants", &[], &arguments),
         Task::Package(arguments) => package::package(&arguments),
         Task::Dist(arguments) => dist::dist(&arguments),
-        Task::Upgrade { arguments } => upgrade::upgrade(&arguments),
-        Task::Chaos { arguments } => chaos("chaos", &arguments),
-        Task::BadTraffic { arguments } => chaos("bad-traffic", &arguments),
+        Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),
+        Task::Chaos(Forwarded { arguments }) => chaos("chaos", &arguments),
+        Task::BadTraffic(Forwarded { arguments }) => chaos("bad-traffic", &arguments),
         Task::Bench(benchmark) => bench::bench(&benchmark),
     };
     match done {
@@ -199,7 +185,8 @@ fn install_clients() -> Result<(), Failed> {
 }
 
 fn fix() -> Result<(), Failed> {
-    cargo(&[&["clippy", "--fix", "--all-targets", "--allow-dirty", "--allow-staged"], &WITHOUT_ROCKSDB[..]].concat())?;
+    let clippy = concat!("clippy --fix --all-targets --allow-dirty --allow-staged", without_rocksdb!());
+    cargo(&clippy.split_whitespace().collect::<Vec<_>>())?;
     cargo(&["fmt", "--all"])
 }
 

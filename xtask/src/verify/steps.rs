@@ -64,10 +64,7 @@ pub(super) const STEPS: &[Step] = &[
         Everyday,
         "lints",
         "clippy finds nothing",
-        Cargo(
-            "clippy --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
-             --all-targets --keep-going -- -D warnings",
-        ),
+        Cargo(concat!("clippy --locked", without_rocksdb!(), "--all-targets --keep-going -- -D warnings")),
     )
     .with(CLIPPY),
     step(Everyday, "features", "clippy finds nothing with other feature combinations", Xtask("features")).with(CLIPPY),
@@ -76,10 +73,11 @@ pub(super) const STEPS: &[Step] = &[
         Everyday,
         "docs",
         "rustdoc builds without warnings",
-        Cargo(
-            "doc --locked --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
-             --no-deps --keep-going --lib --example=demo --config=build.rustdocflags=['-Dwarnings']",
-        ),
+        Cargo(concat!(
+            "doc --locked",
+            without_rocksdb!(),
+            "--no-deps --keep-going --lib --example=demo --config=build.rustdocflags=['-Dwarnings']"
+        )),
     ),
     step(Everyday, "codegen", "the committed gRPC code matches proto/", Xtask("codegen --check")),
     built(
