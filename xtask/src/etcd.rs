@@ -3,11 +3,12 @@
 //! Real etcd is the reference: d-engine must pass what etcd passes, but for the tests that a suite lists with a reason. Each part
 //! of a suite gets three new nodes in network and process namespaces, so fixed ports do no harm, and no server outlives its part.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
+use crate::package::empty;
 use crate::process::{self, succeeds};
 use crate::{Failed, cargo_path, root, target};
 
@@ -90,25 +91,14 @@ struct Server {
 
 /// Runs all parts at once, since they mostly sleep.
 fn compare(suite: &Suite, servers: &[Server; 2]) -> Result<Comparison, String> {
-    renew(&cache()?.join(suite.name).join("logs"))?;
+    empty(&cache()?.join(suite.name).join("logs"))?;
     in_parallel(0..suite.parts.len(), |part| compare_part(suite, part, servers)).into_iter().collect()
 }
 
-/// A part with a failure is retried once, and reported as flaky: these third-party tests have real-time deadlines that we cannot
-/// change. The whole part is retried, because its tests depend on what earlier ones wrote.
 fn compare_part(suite: &Suite, part: usize, servers: &[Server; 2]) -> Result<Comparison, String> {
-    let mut comparison = Comparison::default();
-    for attempt in 1..=2 {
-        if attempt > 1 {
-            println!("flaky: retrying part {part} of the suite {}", suite.name);
-        }
-        let outputs = in_parallel(servers, |server| run_part(suite, part, server, attempt));
-        let outputs = outputs.into_iter().collect::<Result<Vec<_>, _>>()?;
-        comparison.add((suite.parse)(&outputs[0]), (suite.parse)(&outputs[1]));
-        if comparison.has_reference() && comparison.failures(suite.left).is_empty() {
-            break;
-        }
-    }
+    let outputs = in_parallel(servers, |server| run_part(suite, part, server));
+    let outputs = outputs.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let comparison = Comparison::new((suite.parse)(&outputs[0]), (suite.parse)(&outputs[1]));
     if !comparison.has_reference() {
         return Err(format!("{}: etcd itself passes too little of part {part} to compare with", suite.name));
     }
@@ -116,10 +106,10 @@ fn compare_part(suite: &Suite, part: usize, servers: &[Server; 2]) -> Result<Com
 }
 
 /// Returns what the tests printed.
-fn run_part(suite: &Suite, part: usize, server: &Server, attempt: u32) -> Result<String, String> {
+fn run_part(suite: &Suite, part: usize, server: &Server) -> Result<String, String> {
     let directory = cache()?.join(suite.name);
-    let logs = directory.join(format!("logs/part{part}-{}-{attempt}", server.name));
-    renew(&logs)?;
+    let logs = directory.join(format!("logs/part{part}-{}", server.name));
+    empty(&logs)?;
     let scripts = root().join("xtask/src/etcd");
     let mut command = in_namespaces();
     // Variables such as ETCDCTL_ENDPOINTS or http_proxy would send the tests elsewhere.
@@ -174,7 +164,7 @@ fn maybe_install(suite: &Suite) -> Result<(), String> {
         return Ok(());
     }
     let directory = cache()?.join(suite.name);
-    renew(&directory)?;
+    empty(&directory)?;
     let log = directory.join("install.log");
     let mut command = Command::new("sh");
     command.args(["-euc", suite.install]).current_dir(&directory).env("CARGO", cargo_path());
@@ -191,13 +181,6 @@ fn is_installed(suite: &Suite) -> bool {
 
 fn cache() -> Result<PathBuf, String> {
     Ok(target()?.join("etcd-suites"))
-}
-
-/// Leaves an empty directory.
-fn renew(directory: &Path) -> Result<(), String> {
-    // It may not exist.
-    let _ = fs::remove_dir_all(directory);
-    fs::create_dir_all(directory).map_err(|error| format!("creating {}: {error}", directory.display()))
 }
 
 /// One thread for each item; the results are in the items' order.

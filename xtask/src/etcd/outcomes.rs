@@ -8,44 +8,40 @@ pub(super) type Outcomes = BTreeMap<String, Option<String>>;
 /// A test that d-engine is known to fail, and why.
 pub(super) type Left = (&'static str, &'static str);
 
-/// The outcomes on both servers, over all attempts.
-#[derive(Default)]
+/// The outcomes on both servers.
 pub(super) struct Comparison(BTreeMap<String, Test>);
 
-/// The outputs of the attempts that passed.
+/// The output on each server, if the test passed there.
 #[derive(Default)]
 struct Test {
-    etcd: Vec<String>,
-    ours: Vec<String>,
-    has_failed: bool,
+    etcd: Option<String>,
+    ours: Option<String>,
 }
 
 impl Test {
     fn passes(&self) -> bool {
-        self.ours.iter().any(|output| self.etcd.contains(output))
+        self.etcd.is_some() && self.ours == self.etcd
     }
 
     fn fails(&self) -> bool {
-        !self.etcd.is_empty() && !self.passes()
+        self.etcd.is_some() && self.ours != self.etcd
     }
 }
 
 impl Comparison {
-    /// Adds one attempt.
-    pub(super) fn add(&mut self, etcd: Outcomes, ours: Outcomes) {
-        for (name, output) in etcd {
-            self.0.entry(name).or_default().etcd.extend(output);
-        }
+    pub(super) fn new(etcd: Outcomes, ours: Outcomes) -> Self {
+        let mut tests: BTreeMap<_, _> =
+            etcd.into_iter().map(|(name, etcd)| (name, Test { etcd, ours: None })).collect();
         for (name, output) in ours {
-            self.0.entry(name).or_default().ours.extend(output);
+            tests.entry(name).or_default().ours = output;
         }
-        self.0.values_mut().for_each(|test| test.has_failed |= test.fails());
+        Self(tests)
     }
 
     /// How many tests there are, how many etcd passes, and how many of those d-engine passes.
     pub(super) fn counts(&self) -> [usize; 3] {
         let count = |counts: fn(&&Test) -> bool| self.0.values().filter(counts).count();
-        [self.0.len(), count(|test| !test.etcd.is_empty()), count(|test| test.passes())]
+        [self.0.len(), count(|test| test.etcd.is_some()), count(|test| test.passes())]
     }
 
     /// Whether etcd passes most tests. A broken installation fails on both servers, and must not count as agreement.
@@ -58,7 +54,7 @@ impl Comparison {
     pub(super) fn failures(&self, left: &[Left]) -> Vec<String> {
         let failed = self.0.iter().filter(|(name, test)| test.fails() && reason(left, name).is_none());
         failed
-            .map(|(name, test)| match (test.etcd.last(), test.ours.last()) {
+            .map(|(name, test)| match (&test.etcd, &test.ours) {
                 (Some(etcd), Some(ours)) => format!("{name}\n    etcd:     {etcd:?}\n    d-engine: {ours:?}"),
                 _ => name.clone(),
             })
@@ -68,10 +64,10 @@ impl Comparison {
     /// What the counts do not show.
     pub(super) fn notes(&self, left: &[Left]) -> Vec<String> {
         let note = |(name, test): (&String, &Test)| match reason(left, name) {
-            _ if test.etcd.is_empty() => Some(format!("etcd fails {name}")),
+            _ if test.etcd.is_none() => Some(format!("etcd fails {name}")),
             Some(why) if test.fails() => Some(format!("left: {name}: {why}")),
             Some(_) => Some(format!("{name} passes, but is listed as left")),
-            None => (test.has_failed && test.passes()).then(|| format!("{name} passed at the second attempt")),
+            None => None,
         };
         self.0.iter().filter_map(note).collect()
     }
@@ -126,9 +122,7 @@ mod tests {
     use super::*;
 
     fn compared(parse: fn(&str) -> Outcomes, etcd: &str, ours: &str) -> Comparison {
-        let mut comparison = Comparison::default();
-        comparison.add(parse(etcd), parse(ours));
-        comparison
+        Comparison::new(parse(etcd), parse(ours))
     }
 
     #[test]
@@ -138,14 +132,6 @@ mod tests {
         assert_eq!(comparison.counts(), [4, 3, 1]);
         assert_eq!(comparison.failures(&[]), ["b", "unreached"]);
         assert_eq!(comparison.failures(&[("b", "why")]), ["unreached"]);
-    }
-
-    #[test]
-    fn a_second_attempt_counts_and_is_reported() {
-        let mut comparison = compared(libtest, "test a ... ok", "test a ... FAILED");
-        comparison.add(libtest("test a ... ok"), libtest("test a ... ok"));
-        assert!(comparison.failures(&[]).is_empty());
-        assert_eq!(comparison.notes(&[]), ["a passed at the second attempt"]);
     }
 
     #[test]

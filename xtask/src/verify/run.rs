@@ -151,10 +151,10 @@ impl Run {
     }
 }
 
-/// Selects the lines of a program's output that are shown even if it succeeds: results, and retries.
+/// Selects the lines of a program's output that are shown even if it succeeds: its results.
 fn news(line: &str) -> Option<String> {
     let is_result = line.starts_with('{') || line.ends_with("violations") || line.ends_with(" found");
-    (is_result || line.starts_with("flaky:")).then(|| line.to_owned())
+    is_result.then(|| line.to_owned())
 }
 
 fn counted_as_one(log: &Path, ended: Result<(), String>) -> (Counts, Result<(), String>) {
