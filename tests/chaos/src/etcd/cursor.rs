@@ -1,4 +1,4 @@
-//! The position of a watch across its streams, which only moves forward.
+//! Records the responses of a watch across its streams. `check` verifies their order and content.
 
 use d_engine_etcd::proto::etcdserverpb::WatchResponse;
 
@@ -8,54 +8,33 @@ pub(super) struct Cursor {
     pub(super) prefix: &'static str,
     /// The watch resumes after this revision: that of its last event or progress notification.
     pub(super) revision: i64,
-    /// The revision of the last progress notification.
-    notified: i64,
 }
 
 impl Cursor {
     pub(super) fn new(prefix: &'static str, revision: i64) -> Self {
-        Self { prefix, revision, notified: 0 }
+        Self { prefix, revision }
     }
 
     /// Records events, a progress notification, or the end of the watch. `compacted` is the highest compaction asked for so far.
     pub(super) fn accept(&mut self, response: &WatchResponse, compacted: i64, observed: &mut Observed) {
         let (prefix, after) = (self.prefix, self.revision);
-        match self.advance(response, compacted) {
-            Ok(()) if response.canceled => observed.watches_compacted += 1,
-            Ok(()) => observed.deliveries.push(Delivery {
+        if !response.canceled {
+            let progress = || response.header.as_ref().map_or(0, |header| header.revision);
+            self.revision = response.events.last().map_or_else(progress, revision_of);
+            observed.deliveries.push(Delivery {
                 prefix,
                 after,
                 through: self.revision,
                 events: response.events.clone(),
-            }),
-            Err(what) => observed.violations.push(format!("a watch of {prefix} at revision {} {what}", self.revision)),
-        }
-    }
-
-    fn advance(&mut self, response: &WatchResponse, compacted: i64) -> Result<(), String> {
-        if response.canceled {
-            if !(self.revision + 1..=compacted).contains(&response.compact_revision) {
-                return Err(format!("was canceled, with compactions up to {compacted}: {response:?}"));
-            }
+            });
+        } else if (after + 1..=compacted).contains(&response.compact_revision) {
             self.revision = response.compact_revision;
-        } else if response.events.is_empty() {
-            let revision = response.header.as_ref().map_or(0, |header| header.revision);
-            // A client resumes from a notification, and would get events again.
-            if revision < self.revision {
-                return Err(format!("was set back to {revision} by a progress notification"));
-            }
-            (self.revision, self.notified) = (revision, revision);
+            observed.watches_compacted += 1;
+        } else {
+            observed.violations.push(format!(
+                "a watch of {prefix} at revision {after} was canceled, with compactions up to {compacted}: {response:?}"
+            ));
         }
-        for revision in response.events.iter().map(revision_of) {
-            if revision <= self.notified {
-                return Err(format!("got an event of {revision} after a progress notification of {}", self.notified));
-            }
-            if revision <= self.revision {
-                return Err(format!("got an event of {revision}, repeated or out of order"));
-            }
-            self.revision = revision;
-        }
-        Ok(())
     }
 }
 
@@ -94,14 +73,6 @@ mod tests {
         let observed = observe(&[event(3), progress(3), progress(5), canceled(10), event(12)]);
         let covered: Vec<_> = observed.deliveries.iter().map(|delivery| (delivery.after, delivery.through)).collect();
         assert_eq!((covered, observed.violations), (vec![(1, 3), (3, 3), (3, 5), (10, 12)], vec![]));
-    }
-
-    #[test]
-    fn a_watch_that_goes_back_is_found() {
-        assert!(observe(&[event(3), event(3)]).violations[0].contains("repeated"));
-        assert!(observe(&[event(3), event(2)]).violations[0].contains("out of order"));
-        assert!(observe(&[progress(5), event(5)]).violations[0].contains("after a progress notification"));
-        assert!(observe(&[event(3), progress(2)]).violations[0].contains("set back"));
     }
 
     #[test]

@@ -138,6 +138,9 @@ impl Checker {
 
 fn check_delivery(delivery: &Delivery, events: &Events, end: i64) -> Result<(), String> {
     let Delivery { prefix, after, through, .. } = delivery;
+    if through < after {
+        return Err(format!("a watch of {prefix} was set back from revision {after} to {through}"));
+    }
     let covered = events.range(after + 1..through + 1).map(|(_, event)| *event);
     let expected = covered.filter(|event| event.kv.as_ref().is_some_and(|kv| kv.key.starts_with(prefix.as_bytes())));
     match first_difference(delivery.events.iter().filter(|event| revision_of(event) <= end), expected) {

@@ -86,6 +86,18 @@ fn a_progress_notification_that_skips_an_event_is_found() {
 }
 
 #[test]
+fn a_watch_that_goes_back_is_found() {
+    let then = |after, through, events| {
+        move |round: &mut Observed| round.deliveries.push(Delivery { prefix: "/", after, through, events })
+    };
+    // Revision 3 arrives after an event or a progress notification of the same revision.
+    assert_found("in place of None", then(3, 3, vec![put(created(3), None)]));
+    assert_found("set back", then(3, 2, vec![put(created(2), None)]));
+    assert_found("set back", then(3, 2, vec![]));
+    assert_found("in place of", |round| round.deliveries[0].events.swap(4, 5));
+}
+
+#[test]
 fn a_wrong_event_is_found() {
     assert_found("in place of None", |round| round.deliveries[2].events.push(put(created(2), None)));
     assert_found("does not follow", in_both_watches(|events| events[61].prev_kv = None));
