@@ -126,9 +126,6 @@ macro_rules! __state_machine_laws {
                 a_failed_write_or_sync_is_an_error
                 a_full_disk_is_clean_and_retryable
             }
-            unchecked {
-                a_newer_command_stops_the_replica: "not checked: requires a command from a newer version, which builders cannot provide"
-            }
         }
     };
 }

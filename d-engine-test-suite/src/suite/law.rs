@@ -30,15 +30,6 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
-    /// The outcome of a law that this version cannot check; the reason comes from the lists of the macros, which begin
-    /// each with "not checked: " for the test harness to print.
-    #[doc(hidden)]
-    pub fn unchecked(why: &str) -> Self {
-        Self::NotChecked { why: why.trim_start_matches("not checked: ").to_owned() }
-    }
-}
-
 /// A broken law, described for the author of the adaptor.
 #[derive(Clone)]
 pub struct Violation {

@@ -45,7 +45,6 @@ macro_rules! __tests {
         { $module:ident, $suite:ty, $builder:expr }
         laws { $($law:ident)* }
         crash_laws { $($crash_law:ident)* }
-        $( unchecked { $($unchecked:ident: $why:literal)* } )?
     ) => {
         #[cfg(test)]
         mod $module {
@@ -70,13 +69,6 @@ macro_rules! __tests {
                     $crate::check_law::<$suite, _>(stringify!($crash_law), module_path!(), || $builder);
                 }
             )*
-            $($(
-                #[test]
-                #[ignore = $why]
-                fn $unchecked() {
-                    $crate::check_law::<$suite, _>(stringify!($unchecked), module_path!(), || $builder);
-                }
-            )*)?
 
             #[test]
             #[ignore = "timed; run with --ignored on an idle machine"]
@@ -93,7 +85,6 @@ macro_rules! __laws {
         { $laws:ident }
         laws { $($law:ident)* }
         crash_laws { $($crash_law:ident)* }
-        $( unchecked { $($unchecked:ident: $why:literal)* } )?
     ) => {
         vec![
             $( $crate::suite::Law {
@@ -106,11 +97,6 @@ macro_rules! __laws {
                 is_isolated: true,
                 check: |builder, child| Box::pin($laws::$crash_law(builder, child)),
             }, )*
-            $($( $crate::suite::Law {
-                name: stringify!($unchecked),
-                is_isolated: true,
-                check: |_, _| Box::pin(async { Ok($crate::Outcome::unchecked($why)) }),
-            }, )*)?
         ]
     };
 }
