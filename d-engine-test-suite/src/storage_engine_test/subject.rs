@@ -10,6 +10,7 @@ use super::StorageEngineBuilder;
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::{Style, Subject, Unreadable};
 use crate::entries::batch;
+use crate::suite::show::Show;
 
 /// The log of an engine.
 pub(crate) struct Log<'b, B>(pub(crate) BuilderIn<'b, B>);
@@ -126,7 +127,8 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         let summary = log.summary().await?;
         if (summary.purged, summary.last.index) != (purged, last) {
             return Err(Unreadable::Inconsistent(format!(
-                "summary() is {summary:?} for a log with the range {purged}..={last}"
+                "summary() is [{}] for a log with the range {purged}..={last}",
+                summary.show()
             )));
         }
         Ok(LogState { purged, entries })
@@ -303,6 +305,6 @@ impl<B: StorageEngineBuilder> Subject for Vote<'_, B> {
     }
 
     fn describe(&self, state: &Option<HardState>) -> String {
-        format!("{state:?}")
+        state.show()
     }
 }

@@ -10,6 +10,8 @@ use std::task::Poll;
 
 use d_engine_core::Error;
 
+use super::show::Show;
+
 /// The result of checking a law.
 pub type LawResult = Result<Outcome, Violation>;
 
@@ -77,11 +79,12 @@ impl Why {
         Violation { expected: expected.into(), found: found.into(), why: self.0, remedy: None }
     }
 
-    pub(crate) fn equal<T: PartialEq + Debug>(self, what: &str, found: T, expected: T) -> Result<(), Violation> {
+    pub(crate) fn equal<T: PartialEq + Show>(self, what: &str, found: T, expected: T) -> Result<(), Violation> {
         if found == expected {
             return Ok(());
         }
-        Err(self.violation(format!("{what} is {}", brief(&expected)), brief(&found)))
+        let (found, expected) = found.show_difference(&expected);
+        Err(self.violation(format!("{what} is {expected}"), found))
     }
 
     pub(crate) fn holds(self, expected: &str, condition: bool, found: impl Into<String>) -> Result<(), Violation> {
@@ -103,7 +106,9 @@ impl Why {
     ) -> Result<(), Violation> {
         match result {
             Err(error) if accepted(&error) => Ok(()),
-            Err(error) => Err(self.violation(format!("{doing} is rejected with {wanted}"), format!("{error:?}"))),
+            Err(error) => {
+                Err(self.violation(format!("{doing} is rejected with {wanted}"), format!("the error \"{error}\"")))
+            }
             Ok(_) => Err(self.violation(format!("{doing} is rejected with {wanted}"), "the call succeeded")),
         }
     }
@@ -167,16 +172,6 @@ pub(crate) fn weigh(law: &str, known: &[(&str, &str)], result: LawResult) -> Law
         }
         (result, _) => result,
     }
-}
-
-/// Debug text that stays readable when the value is a long list.
-fn brief(value: &impl Debug) -> String {
-    let mut text = format!("{value:?}");
-    if let Some((cut, _)) = text.char_indices().nth(600) {
-        text.truncate(cut);
-        text.push_str(" …");
-    }
-    text
 }
 
 /// Runs one law as the body of a `#[test]`, on a new runtime.

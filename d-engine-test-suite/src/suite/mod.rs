@@ -6,6 +6,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod law;
 mod macros;
 mod report;
+pub(crate) mod show;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -8,6 +8,7 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, SHORT_VALUE_MAX, WriteB
 use super::{KvStoreBuilder, Pair, content, expect_content, fresh, numbered, of_every_kind, pair, puts};
 use crate::race::Race;
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
+use crate::suite::show::Show;
 
 /// A new store is empty.
 pub async fn a_new_store_is_empty<B: KvStoreBuilder>(builder: &B) -> LawResult {
@@ -108,7 +109,7 @@ fn expect_scan<S: KvStore>(
         expected.reverse();
     }
     for limit in [usize::MAX, 0, 1, 3] {
-        let doing = format!("scan({range:?}, {limit}, {direction:?})");
+        let doing = format!("scan({}, {limit}, {direction:?})", range.show());
         let found = why.ok(&doing, store.scan(range, limit, direction))?;
         why.equal(&doing, &found[..], &expected[..limit.min(expected.len())])?;
     }
@@ -263,7 +264,7 @@ fn read_until<S: KvStore>(store: &S, why: Why, race: &Race) -> Result<(), Violat
         why.holds(
             "all values returned by scan() come from the same batch",
             other.is_none(),
-            format!("{:?} and {other:?}", found[0]),
+            format!("{} and {}", found[0].show(), other.show()),
         )?;
     }
     Ok(())

@@ -8,6 +8,7 @@ use d_engine_core::{Direction, KeyRange, KvStore, WriteBatch};
 use super::{KvStoreBuilder, Pair, expect_content, fresh, reopen};
 use crate::kv_store_test::subject::{Map, apply};
 use crate::suite::law::{LawResult, Violation, Why, held};
+use crate::suite::show::Show;
 
 const HISTORIES: u64 = 8;
 const STEPS: usize = 80;
@@ -91,7 +92,7 @@ fn expect_scans<S: KvStore>(
         } else {
             (Direction::Backward, within.into_iter().rev().take(limit).collect())
         };
-        let doing = format!("{when}, scan({range:?}, {limit}, {direction:?})");
+        let doing = format!("{when}, scan({}, {limit}, {direction:?})", range.show());
         why.equal(&doing, why.ok(&doing, store.scan(range, limit, direction))?, expected)?;
         why.equal(&format!("{when}, get({start:?})"), why.ok("get()", store.get(&start))?, model.get(&start).cloned())?;
     }

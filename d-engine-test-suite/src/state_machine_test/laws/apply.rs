@@ -116,16 +116,17 @@ pub async fn chunks_do_not_matter<B: StateMachineBuilder>(builder: &B) -> LawRes
         }
         let mut values = Vec::new();
         for key in (0..13).filter_map(|n| builder.key(n)) {
-            values.push(why.ok("get()", machine.get(&key))?);
+            values.push(why.ok("get()", machine.get(&key))?.map(bytes::Bytes::from));
         }
         let answer = machine.read_at(builder.question()).ok();
         let outcome = (answers, values, machine.len(), machine.last_applied(), answer);
         let expected = first.get_or_insert_with(|| outcome.clone());
-        why.equal(
-            &format!("with a chunk size of {size} instead of 40, the outcome (results and state)"),
-            &outcome,
-            expected,
-        )?;
+        let when = format!("with a chunk size of {size} instead of 40");
+        why.equal(&format!("{when}, the result of apply()"), &outcome.0, &expected.0)?;
+        why.equal(&format!("{when}, the result of get() for each key"), &outcome.1, &expected.1)?;
+        why.equal(&format!("{when}, len()"), outcome.2, expected.2)?;
+        why.equal(&format!("{when}, last_applied()"), outcome.3, expected.3)?;
+        why.equal(&format!("{when}, the result of the query returned by question()"), &outcome.4, &expected.4)?;
     }
     held()
 }

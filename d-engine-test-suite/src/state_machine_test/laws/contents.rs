@@ -11,7 +11,7 @@ pub(super) struct Contents {
     last_applied: LogId,
     len: usize,
     /// Of the commands from 1 on.
-    values: Vec<Option<Vec<u8>>>,
+    values: Vec<Option<Bytes>>,
     /// The answer to the builder's question; some machines have none.
     digest: Option<(Bytes, LogId)>,
 }
@@ -26,7 +26,7 @@ impl Contents {
     ) -> Result<Self, Violation> {
         let mut values = Vec::new();
         for key in (1..=commands).map_while(|n| builder.key(n)) {
-            values.push(why.ok("get()", machine.get(&key))?);
+            values.push(why.ok("get()", machine.get(&key))?.map(Bytes::from));
         }
         let digest = machine.read_at(builder.question()).ok();
         Ok(Self { last_applied: machine.last_applied(), len: machine.len(), values, digest })
@@ -48,12 +48,7 @@ impl Contents {
         why.equal(&format!("{when}, last_applied()"), now.last_applied, self.last_applied)?;
         why.equal(&format!("{when}, len()"), now.len, self.len)?;
         for (n, (now, then)) in (1..).zip(now.values.iter().zip(&self.values)) {
-            let tell = |value: &Option<Vec<u8>>| match value {
-                Some(value) => format!("\"{}\"", value.escape_ascii()),
-                None => "no value".to_owned(),
-            };
-            let expected = format!("{when}, get() returns {} for the key of command {n}", tell(then));
-            why.holds(&expected, now == then, tell(now))?;
+            why.equal(&format!("{when}, get(key of command {n})"), now, then)?;
         }
         why.equal(&format!("{when}, the result of the query returned by question()"), &now.digest, &self.digest)
     }

@@ -4,6 +4,7 @@ use d_engine_core::{HardState, Identity, MetaStore, StorageEngine};
 
 use super::{StorageEngineBuilder, fresh, reopen};
 use crate::suite::law::{LawResult, Why, held, not_checked};
+use crate::suite::show::Show;
 
 fn states() -> [HardState; 5] {
     let identity = Identity::unformed(3, u128::MAX - 5);
@@ -23,7 +24,7 @@ pub async fn hard_state_comes_back_as_it_was<B: StorageEngineBuilder>(builder: &
     let meta = engine.meta_store();
     why.ok("in a new store, load_hard_state()", meta.load_hard_state())?;
     for state in states() {
-        why.ok(&format!("saving {state:?}"), meta.save_hard_state(&state))?;
+        why.ok(&format!("saving the hard state with {}", state.show()), meta.save_hard_state(&state))?;
         why.equal("the loaded hard state", why.ok("load_hard_state()", meta.load_hard_state())?, Some(state))?;
         let other = engine.meta_store().load_hard_state();
         why.equal("the hard state loaded through another handle", why.ok("load_hard_state()", other)?, Some(state))?;
@@ -40,7 +41,7 @@ pub async fn hard_state_is_durable_on_return<B: StorageEngineBuilder>(builder: &
         return not_checked("the engine is volatile");
     }
     for state in states() {
-        why.ok(&format!("saving {state:?}"), engine.meta_store().save_hard_state(&state))?;
+        why.ok(&format!("saving the hard state with {}", state.show()), engine.meta_store().save_hard_state(&state))?;
         engine = reopen(builder, why, engine).await?;
         let found = why.ok("after reopening the store, load_hard_state()", engine.meta_store().load_hard_state())?;
         why.equal("after reopening the store, the hard state", found, Some(state))?;

@@ -23,6 +23,7 @@ pub use reopen::*;
 use super::StorageEngineBuilder;
 use crate::reopen::open_again;
 use crate::suite::law::{Violation, Why};
+use crate::suite::show::Show;
 
 /// An engine whose log is empty, also where `cleanup` leaves something behind.
 async fn fresh<B: StorageEngineBuilder>(builder: &B, why: Why) -> Result<Arc<B::Engine>, Violation> {
@@ -75,16 +76,16 @@ fn expect_entries(why: Why, doing: &str, found: &[Entry], expected: &[Entry]) ->
     let count = found.len().max(expected.len());
     let Some(at) = (0..count).find(|at| found.get(*at) != expected.get(*at)) else { return Ok(()) };
     let so_far = format!("{at} of {} entries matched", expected.len());
-    let wanted = expected.get(at).map_or("no entry".to_owned(), |entry| format!("{entry:?}"));
+    let wanted = expected.get(at).map_or("no entry".to_owned(), Show::show);
     let shown = match (found.get(at), expected.get(at)) {
         (None, _) => "no entry".to_owned(),
         (Some(found), Some(expected)) if found.id() == expected.id() && found.data.len() == expected.data.len() => {
             let byte = found.data.iter().zip(&expected.data).position(|(one, other)| one != other);
             let byte =
                 byte.map_or("a different kind".to_owned(), |byte| format!("different data starting at byte {byte}"));
-            format!("{found:?} with {byte}")
+            format!("{} with {byte}", found.show())
         }
-        (Some(found), _) => format!("{found:?}"),
+        (Some(found), _) => found.show(),
     };
     Err(why.violation(format!("{doing} returns {wanted} at position {at} ({so_far})"), shown))
 }

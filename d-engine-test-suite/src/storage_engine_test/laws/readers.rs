@@ -9,6 +9,7 @@ use crate::create_test_entry;
 use crate::entries::entries;
 use crate::race::Race;
 use crate::suite::law::{LawResult, Violation, Why, held};
+use crate::suite::show::Show;
 
 /// Entries of a batch: enough that a store which shows them one by one is caught at it.
 const BATCH: u64 = 128;
@@ -66,7 +67,7 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
         let found = why.ok("calling get_entries() during concurrent writes", log.get_entries(from..=u64::MAX).await)?;
         let wrong = found.iter().zip(from..).find(|(entry, index)| **entry != create_test_entry(*index, 1));
         let expected = "get_entries() returns the entries as they were written";
-        let shown = wrong.map_or_else(String::new, |(entry, index)| format!("{entry:?} at index {index}"));
+        let shown = wrong.map_or_else(String::new, |(entry, index)| format!("{} at index {index}", entry.show()));
         why.holds(expected, wrong.is_none(), shown)?;
     }
     Ok(())
