@@ -1,6 +1,5 @@
 //! Users and their rights as the machine keeps them.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::collections::BTreeMap;
 
 use d_engine_core::command::{

@@ -1,6 +1,5 @@
 //! Random commands of every kind against a model, in any chunks, on stores with and without views.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use bytes::Bytes;
 use d_engine_core::command::{
     KeySpan, KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTest, KvTxn, LeaseChoice, LeaseMark, LeaseTime,

@@ -1,6 +1,5 @@
 //! History: earlier revisions can be read, and watched from, as long as they are kept.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvChange, KvDelete, KvRange, WatchEnd};
 use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine};

@@ -1,6 +1,5 @@
 //! Leases: virtual time, several machines that apply one log, and leaders that come and go.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! What the key-value state machine promises, on a store with views and on one without.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! Sessions: commands that are proposed more than once and applied once.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use d_engine_core::command::{KeySpan, KvDelete, SessionHeader};
 use d_engine_core::{Entry, EntryKind, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, StateMachine};
 use d_engine_kv::KvStateMachine;

@@ -1,6 +1,5 @@
 //! Snapshots of the key-value state machine.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
 //! Watches: every change once and in order, whatever the chunks, the place to begin and the speed of the watcher.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Watches end only if a change of their own keys is gone: whatever is written to others, however large, and over restarts.
 
-#[allow(dead_code, reason = "shared with the other test binaries, which use the rest")]
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
