@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::{Error, HardState, KvStore, LogStore, MetaStore, StorageEngine, WriteBatch, checksum};
 use d_engine_file::{FileKvStore, FileStorageEngine, inspect};
 
-use crate::common::{content, entries, long_entry, now, open, scratch, segments, small, try_open};
+use crate::common::{content, entries, long_entry, now, open, patch, scratch, segments, small, try_open};
 
 /// Everything in a directory: names, kinds, bytes.
 fn tree(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
@@ -89,12 +89,6 @@ fn used() -> (tempfile::TempDir, Vec<PathBuf>) {
     (dir, all)
 }
 
-fn patch(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap();
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap();
-}
-
 /// Changes every slot of a slot file and corrects its checksum.
 fn patch_slots(path: &Path, change: impl Fn(&mut [u8])) {
     patch(path, |bytes| {
@@ -130,6 +124,7 @@ fn a_path_that_is_no_directory_is_named() {
     assert!(matches!(inspect(&file), Err(Error::Io { .. })));
     assert!(matches!(inspect(dir.path()), Err(Error::Invalid { .. })), "no directory of ours");
     assert!(matches!(inspect(dir.path().join("nowhere")), Err(Error::Io { .. })));
+    assert!(try_open(&dir.path().join("a/b/c")).is_ok(), "missing parent directories are created");
 }
 
 #[test]
@@ -138,6 +133,7 @@ fn state_files_of_a_newer_version_are_refused_by_name() {
         let (dir, _) = used();
         patch_slots(&dir.path().join(name), |slot| slot[12] = 2);
         refused_as_newer(dir.path(), name);
+        assert!(refused(dir.path()).to_string().contains("version 2"));
     }
 }
 

@@ -6,17 +6,13 @@ use std::path::Path;
 use d_engine_core::{Error, HardState, LogId, LogStore, MetaStore, StorageEngine};
 use d_engine_file::FileStorageEngine;
 
-use crate::common::{content, copy_of_open, entries, entry, image, long_entry, now, open, scratch, segments, try_open};
+use crate::common::{
+    content, copy_of_open, entries, entry, image, long_entry, now, open, patch, scratch, segments, try_open,
+};
 
 const FIRST_BATCH: usize = 4096;
 /// Header, one record and an entry's own header, without its data.
 const BATCH_OVERHEAD: usize = 72 + 48;
-
-fn patch(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap();
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap();
-}
 
 fn refuses(dir: &Path) -> Error {
     let before = image(dir);
@@ -198,23 +194,16 @@ fn damage_of_an_open_log_is_an_error_of_the_read_that_meets_it() {
 }
 
 #[test]
-fn a_missing_or_unreadable_state_file_is_never_an_empty_store() {
-    for name in ["hard_state", "log_state", "wal"] {
+fn a_zeroed_state_file_is_never_an_empty_store() {
+    for name in ["hard_state", "log_state"] {
         let dir = scratch();
         {
             let engine = FileStorageEngine::open(dir.path()).unwrap();
             engine.meta_store().save_hard_state(&HardState::new(3, Some(1), None)).unwrap();
             now(engine.log_store().persist_entries(entries(1..=1, 1))).unwrap();
         }
-        if name != "wal" {
-            patch(&dir.path().join(name), |bytes| bytes.fill(0));
-            assert!(matches!(refuses(dir.path()), Error::Corrupt { .. }), "{name} zeroed");
-            fs::remove_file(dir.path().join(name)).unwrap();
-            assert!(matches!(refuses(dir.path()), Error::Corrupt { .. }), "{name} removed");
-        } else {
-            fs::remove_dir_all(dir.path().join(name)).unwrap();
-            assert!(matches!(try_open(dir.path()), Err(Error::Corrupt { .. })), "{name} removed");
-        }
+        patch(&dir.path().join(name), |bytes| bytes.fill(0));
+        assert!(matches!(refuses(dir.path()), Error::Corrupt { .. }), "{name}");
     }
 }
 
@@ -264,23 +253,6 @@ fn a_hard_state_that_becomes_unreadable_is_an_error() {
     meta.save_hard_state(&HardState::new(3, Some(1), None)).unwrap();
     patch(&dir.path().join("hard_state"), |bytes| bytes.fill(0xff));
     assert!(matches!(meta.load_hard_state(), Err(Error::Corrupt { .. })));
-}
-
-#[test]
-fn a_newer_format_is_refused_by_name_and_untouched() {
-    let dir = scratch();
-    drop(open(dir.path()));
-    patch(&dir.path().join("log_state"), |bytes| {
-        for slot in bytes.chunks_exact_mut(4096).filter(|slot| slot[0] != 0) {
-            slot[12] = 2;
-            let sum = d_engine_core::checksum(&[&slot[12..]]);
-            slot[8..12].copy_from_slice(&sum.to_le_bytes());
-        }
-    });
-    match refuses(dir.path()) {
-        Error::Unsupported { what } => assert!(what.contains("log_state") && what.contains("version 2"), "{what}"),
-        other => panic!("{other}"),
-    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use d_engine_file::vfs::sim::SimDisk;
 use d_engine_file::{Compression, FileStorageEngine, FileStorageOptions};
 
 use crate::common::{
-    Content, Model, content, copy_of_open, entries, entry, long_entry, now, open, scratch, segments, small, try_open,
+    Content, Model, content, copy_of_open, entries, entry, long_entry, now, open, scratch, segments, small,
 };
 
 #[test]
@@ -309,19 +309,6 @@ fn compressed_batches_are_read_by_a_log_that_does_not_compress() {
     let stored: u64 = segments(dir.path()).iter().map(|path| path.metadata().unwrap().len()).sum();
     let raw: usize = all.iter().map(Entry::encoded_len).sum();
     assert!((stored as usize) < raw, "{stored} bytes for {raw}");
-}
-
-#[test]
-fn a_directory_that_cannot_be_used_is_named_in_the_error() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("file");
-    std::fs::write(&file, "in the way").unwrap();
-    for path in [file.clone(), file.join("below")] {
-        let error = try_open(&path).unwrap_err();
-        assert!(error.to_string().contains(&path.display().to_string()), "{error}");
-    }
-    assert_eq!(std::fs::read(&file).unwrap(), b"in the way");
-    assert!(FileStorageEngine::open(dir.path().join("a/b/c")).is_ok());
 }
 
 #[test]

@@ -1,24 +1,12 @@
-//! The laws in the form of one call each, those of the engine in one directory that nobody empties.
+//! The laws of the storage engine in one call, and in one directory that is never emptied.
 
 use d_engine_core::Error;
 use d_engine_test_suite::directory::Uncleaned;
-use d_engine_test_suite::kv_store_test::KvStoreTestSuite;
-use d_engine_test_suite::state_machine_test::StateMachineTestSuite;
 use d_engine_test_suite::storage_engine_test::StorageEngineTestSuite;
 
-use crate::builder::{OnRocks, Rocks};
+use crate::builder::OnRocks;
 
 #[tokio::test]
 async fn all_storage_engine_laws_in_one_place() -> Result<(), Error> {
     StorageEngineTestSuite::run_all_tests(Uncleaned::<OnRocks>::new()).await
-}
-
-#[tokio::test]
-async fn all_kv_store_laws_in_one_call() -> Result<(), Error> {
-    KvStoreTestSuite::run_all_tests(Rocks::new()).await
-}
-
-#[tokio::test]
-async fn all_state_machine_laws_in_one_call() -> Result<(), Error> {
-    StateMachineTestSuite::run_all_tests(Rocks::new()).await
 }

@@ -107,6 +107,13 @@ pub fn image(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
+/// Changes the contents of a file.
+pub fn patch(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = std::fs::read(path).unwrap();
+    change(&mut bytes);
+    std::fs::write(path, bytes).unwrap();
+}
+
 /// Makes the directory look as it does after a kill: nothing that closing does has happened.
 pub fn copy_of_open(dir: &Path) -> tempfile::TempDir {
     let copy = scratch();
