@@ -1,15 +1,11 @@
-//! The key-value stores in memory and in files: how their cost grows with the number of keys, and how much a snapshot delays
-//! concurrent writes.
+//! The key-value stores in memory and in files: how their cost grows with the number of keys.
 //!
-//! `cargo bench -p d-engine-file --bench kv`; files go to `D_ENGINE_BENCH_DIR`, else to the system's temporary directory.
-//! `D_ENGINE_BENCH_KEYS` takes other numbers of keys, separated by commas. The rate of writes may fall by less than 15 %
-//! from one to ten million keys; of a million, a view takes less than a millisecond, and no write during a snapshot takes
-//! longer than ten.
+//! Run it with `cargo bench -p d-engine-file --bench kv`. Files go to `D_ENGINE_BENCH_DIR`, or else to the temporary directory.
+//! `D_ENGINE_BENCH_KEYS` is a comma-separated list of key counts.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
-use std::cell::RefCell;
 use std::hint::black_box;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::measurement::WallTime;
-use criterion::{BenchmarkGroup, BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
+use criterion::{BenchmarkGroup, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use d_engine_core::{Direction, KeyRange, KvStore, WriteBatch};
 use d_engine_file::FileKvStore;
 use d_engine_mem::MemKvStore;
@@ -120,37 +116,6 @@ fn views(group: &mut Group<'_>, store: &impl KvStore, keys: u64) {
     });
 }
 
-/// The longest time of a write while `snapshot` runs, once per iteration.
-fn longest_write(group: &mut Group<'_>, store: &impl KvStore, keys: u64, snapshot: &(dyn Fn() + Sync)) {
-    group.sampling_mode(SamplingMode::Flat);
-    group.bench_function(BenchmarkId::new("longest write beside a snapshot", keys), |b| {
-        let writer = RefCell::new(Writer::new(keys));
-        b.iter_custom(|iterations| {
-            let mut longest = Duration::ZERO;
-            for _ in 0..iterations {
-                writer.borrow_mut().write(store);
-                let done = AtomicBool::new(false);
-                thread::scope(|scope| {
-                    scope.spawn(|| {
-                        snapshot();
-                        done.store(true, Ordering::Release);
-                    });
-                    while !done.load(Ordering::Acquire) {
-                        let start = Instant::now();
-                        writer.borrow_mut().write(store);
-                        longest = longest.max(start.elapsed());
-                        // As many writes as a busy node makes, not as many as there can be.
-                        thread::sleep(Duration::from_micros(500));
-                    }
-                });
-            }
-            // Criterion divides by the number of iterations.
-            longest * u32::try_from(iterations).unwrap()
-        });
-    });
-    group.sampling_mode(SamplingMode::Auto);
-}
-
 fn in_memory(c: &mut Criterion) {
     let mut group = c.benchmark_group("kv-mem");
     group.sample_size(10);
@@ -159,21 +124,6 @@ fn in_memory(c: &mut Criterion) {
         fill(&store, keys);
         operations(&mut group, &store, keys);
         views(&mut group, &store, keys);
-        // What a snapshot does here: it reads a view from beginning to end.
-        let snapshot = || {
-            let read = store.with_view(&mut |view| {
-                let mut from = Bytes::new();
-                loop {
-                    let pairs = view.scan(KeyRange::from(&from), 1000, Direction::Forward)?;
-                    match pairs.last() {
-                        Some((last, _)) if pairs.len() == 1000 => from = last.clone(),
-                        _ => return Ok(()),
-                    }
-                }
-            });
-            assert!(read.unwrap(), "the store has views");
-        };
-        longest_write(&mut group, &store, keys, &snapshot);
     }
     group.finish();
 }
@@ -187,7 +137,6 @@ fn in_files(c: &mut Criterion) {
         fill(&store, keys);
         operations(&mut group, &store, keys);
         views(&mut group, &store, keys);
-        longest_write(&mut group, &store, keys, &|| store.flush().unwrap());
         group.throughput(Throughput::Elements(keys));
         let mut writer = Writer::new(keys);
         group.bench_function(BenchmarkId::new("checkpoint", keys), |b| {

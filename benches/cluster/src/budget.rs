@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cluster_bench::{Api, Cluster, Target, Work};
-use serde_json::{Value, json};
 use three_nodes::Result;
 
 use collector::Collector;
@@ -60,11 +59,7 @@ impl Budget {
             Work::Put => legs::of_writes(&events, leader, &samples, self.clients == 1),
             _ => legs::of_reads(&events, leader, &samples),
         };
-        if self.nodes.json {
-            println!("{}", legs.json());
-        } else {
-            print!("{}", legs.text());
-        }
+        print!("{}", legs.text());
         Ok(())
     }
 
@@ -103,13 +98,5 @@ impl Legs {
             text.push_str(&format!("{:<62} {:>10} {:>10}\n", leg.name, micros(median), micros(p99)));
         }
         text
-    }
-
-    fn json(&self) -> Value {
-        let legs = self.legs.iter().map(|leg| {
-            let (median, p99) = leg.quantiles();
-            json!({ "leg": leg.name, "median_us": median.as_secs_f64() * 1e6, "p99_us": p99.as_secs_f64() * 1e6 })
-        });
-        json!({ "calls": self.calls, "followed": self.followed, "legs": legs.collect::<Vec<_>>() })
     }
 }

@@ -63,9 +63,6 @@ struct Nodes {
     /// Keeps the nodes' data below this directory; its disk is measured
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Prints JSON instead of a table
-    #[arg(long)]
-    json: bool,
 }
 
 impl Nodes {
@@ -98,6 +95,9 @@ struct UnderLoad {
     /// Collects metrics for Prometheus meanwhile, as `d-engine serve` does
     #[arg(long)]
     metrics: bool,
+    /// Prints JSON instead of a table
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     nodes: Nodes,
 }
@@ -143,7 +143,7 @@ impl UnderLoad {
             }
         }
         cluster.stop().await?;
-        if self.nodes.json {
+        if self.json {
             println!("{}", json!({ "cluster": found.iter().map(Figures::json).collect::<Vec<_>>() }));
         } else {
             println!("{}", Figures::HEADINGS);
