@@ -49,7 +49,7 @@ pub(crate) fn codegen(check: bool) -> Result<(), String> {
 }
 
 fn write_or_check(api: &Api, check: bool) -> Result<(), String> {
-    let root = workspace_root()?;
+    let root = crate::root();
     for (name, fresh) in generate(api, &root.join(api.proto_dir))? {
         let path = root.join(api.out_dir).join(name);
         if !check {
@@ -65,11 +65,6 @@ fn write_or_check(api: &Api, check: bool) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-fn workspace_root() -> Result<PathBuf, String> {
-    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest_dir.parent().map(Path::to_path_buf).ok_or_else(|| format!("{} has no parent", manifest_dir.display()))
 }
 
 fn generate(api: &Api, proto_dir: &Path) -> Result<Vec<Generated>, String> {

@@ -138,8 +138,10 @@ pub(crate) fn empty(dir: &Path) -> Result<(), String> {
     fs::create_dir_all(dir).map_err(failed)
 }
 
+/// Writes a file, and makes the directories above it.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
-    fs::write(path, text).map_err(|error| format!("could not write {}: {error}", path.display()))
+    let above = path.parent().map_or(Ok(()), fs::create_dir_all);
+    above.and_then(|()| fs::write(path, text)).map_err(|error| format!("could not write {}: {error}", path.display()))
 }
 
 /// Copies a file, or what a link leads to, and makes the directories above it.

@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::tree::write_new;
-use crate::package::{copy, empty};
+use crate::package::{copy, empty, write};
 use crate::{Failed, root, run};
 
 /// From `deploy/` to where they are installed.
@@ -35,17 +34,17 @@ pub(super) fn package(installed: &Path, place: &Path, processor: &str, time: u64
     run("rm", Command::new("rm").args(["LICENSE-APACHE", "LICENSE-MIT"]).current_dir(&documents))?;
     let mit =
         fs::read_to_string(root().join("LICENSE-MIT")).map_err(|error| format!("reading LICENSE-MIT: {error}"))?;
-    write_new(&documents.join("copyright"), &copyright(&mit))?;
+    write(&documents.join("copyright"), &copyright(&mit))?;
     let date = Command::new("date").args(["-R", "-u", "-d"]).arg(format!("@{time}")).output();
     let date = date.map_err(|error| format!("could not start date: {error}"))?.stdout;
     let changes = format!(
         "d-engine ({version}) unstable; urgency=medium\n\n  * Version {version}.\n\n -- {MAINTAINER}  {}\n",
         String::from_utf8_lossy(&date).trim()
     );
-    write_new(&documents.join("changelog"), &changes)?;
+    write(&documents.join("changelog"), &changes)?;
     let long = ["changelog", "licences-of-dependencies"].map(|name| documents.join(name));
     run("gzip", Command::new("gzip").arg("-9n").args(long))?;
-    write_new(&tree.join("DEBIAN/conffiles"), "/etc/d-engine/d-engine.toml\n")?;
+    write(&tree.join("DEBIAN/conffiles"), "/etc/d-engine/d-engine.toml\n")?;
     run("chmod", Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
 
     let sums = "find usr etc -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums; du -sk usr etc | cut -f 1";
@@ -53,7 +52,7 @@ pub(super) fn package(installed: &Path, place: &Path, processor: &str, time: u64
     let size =
         String::from_utf8_lossy(&size.map_err(|error| format!("could not start sh: {error}"))?.stdout).into_owned();
     let size: u64 = size.lines().filter_map(|line| line.parse::<u64>().ok()).sum();
-    write_new(&tree.join("DEBIAN/control"), &control(version, architecture, size))?;
+    write(&tree.join("DEBIAN/control"), &control(version, architecture, size))?;
     let file = format!("d-engine_{version}_{architecture}.deb");
     let mut build = Command::new("dpkg-deb");
     build.args(["--root-owner-group", "-Zxz", "--build"]).arg(&tree).arg(&file);

@@ -28,7 +28,7 @@ pub(super) fn stage(binary: &Path, to: &Path, arguments: &Arguments) -> Result<(
         let script = Command::new(binary).args(["completion", shell]).output();
         let script = script.ok().filter(|script| script.status.success());
         let script = script.ok_or_else(|| format!("d-engine completion {shell} has failed"))?;
-        write_new(&to.join(path), &String::from_utf8_lossy(&script.stdout))?;
+        write(&to.join(path), &String::from_utf8_lossy(&script.stdout))?;
     }
     let documents = to.join("share/doc/d-engine");
     for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
@@ -37,11 +37,4 @@ pub(super) fn stage(binary: &Path, to: &Path, arguments: &Arguments) -> Result<(
     write(&documents.join("licences-of-dependencies"), &licences::of_dependencies(arguments)?)?;
     // Whatever the umask was when the sources were fetched.
     run("chmod", Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(to))
-}
-
-/// Writes a file, and makes the directories above it.
-pub(super) fn write_new(path: &Path, text: &str) -> Result<(), String> {
-    let above = path.parent().map_or(Ok(()), fs::create_dir_all);
-    above.map_err(|error| format!("could not make the directory of {}: {error}", path.display()))?;
-    write(path, text)
 }

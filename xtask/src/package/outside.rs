@@ -127,7 +127,6 @@ impl Outside {
                 dependencies.insert(engine.published.clone(), toml::Value::String(engine.version.clone()));
             }
             write(&manifest, &table.to_string())?;
-            fs::create_dir_all(place.join(".cargo")).map_err(|error| format!("{}: {error}", place.display()))?;
             write(&place.join(".cargo/config.toml"), &packages.patch().to_string())?;
         }
         // Last: `cargo add` removes from a lock file what is not used yet.
