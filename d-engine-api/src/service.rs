@@ -192,6 +192,10 @@ pub trait NodeService: Send + Sync + 'static {
         None
     }
 
+    /// Registers a port, which the node then reports until the listener is dropped.
+    #[doc(hidden)]
+    fn add_listener(&self, _listener: std::sync::Weak<dyn crate::Listening>) {}
+
     /// Accepts or refuses a snapshot that the leader offers.
     ///
     /// # Errors

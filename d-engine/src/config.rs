@@ -9,6 +9,8 @@ mod etcd;
 mod file;
 mod key;
 mod keys;
+#[cfg(feature = "server")]
+mod listeners;
 mod load;
 mod nearest;
 mod problem;

@@ -151,12 +151,24 @@ groups:
           description: "New client connections are refused above 75 %. Raise the limit (ulimit -n, or LimitNOFILE= in systemd)."
 
       - alert: DEngineCertificateExpires
-        expr: d_engine_net_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        # The second line covers releases that report only one certificate.
+        expr: |
+          d_engine_net_listener_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+          or on (instance, node) d_engine_net_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
         labels:
           severity: warning
         annotations:
-          summary: "the certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace the certificate files; a running node reloads them automatically. See docs/security.md."
+          summary: "the certificate {{ $labels.subject }} on node {{ $labels.node }} expires in {{ $value | humanizeDuration }}"
+          description: "Port: {{ $labels.listener }}; role: {{ $labels.role }}. Replace the file; a running node reloads it automatically. See docs/security.md."
+
+      - alert: DEngineListenerExposed
+        expr: d_engine_net_listener_exposed == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the {{ $labels.listener }} port of node {{ $labels.node }} serves data without authentication or without TLS"
+          description: "Run `d-engine doctor` for the settings that protect it. If the network is trusted, remove this rule."
 
       - alert: DEngineVersionsDiffer
         expr: count by (job) (count by (job, version) (d_engine_process_build_info)) > 1

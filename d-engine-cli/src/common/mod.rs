@@ -3,6 +3,7 @@
 pub(crate) mod child;
 pub(crate) mod client;
 pub(crate) mod engine;
+pub(crate) mod exposure;
 pub(crate) mod failure;
 pub(crate) mod inline_pem;
 pub(crate) mod input;

@@ -8,17 +8,18 @@ use std::time::Duration;
 use d_engine::cluster::inspect_host;
 use d_engine::config::Engine;
 use d_engine::{NodeConfig, StartError, StartupError, check_start, engine_of};
-use d_engine_net::{Client, NodeTls, TlsFiles};
+use d_engine_net::Client;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::disk;
 use super::finding::{Finding, Verdict};
 use super::host::{self, Subject};
+use super::{disk, security};
 
 /// A name that takes longer is not found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const RUNNING: &str = "is already running";
 
 /// Everything about this machine for a node with this configuration. `client` asks what listens on its port.
 pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
@@ -28,7 +29,7 @@ pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
     let mut findings = machine.unwrap_or_default();
     findings.push(port);
     findings.extend(names);
-    findings.extend(certificates(&config));
+    findings.extend(security::configured_certificates(&config));
     // Not at the same time as `port`: both bind the address.
     let errors = check_start(&config).await;
     let obstacles: Vec<Finding> = errors.iter().filter_map(|error| obstacle(error, &config, &findings)).collect();
@@ -39,13 +40,14 @@ pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
 fn obstacle(error: &StartupError, config: &NodeConfig, findings: &[Finding]) -> Option<Finding> {
     const CHECK: &str = "start";
     let has_problem = |check| findings.iter().any(|found| found.check == check && found.verdict == Verdict::Problem);
+    let is_running = findings.iter().any(|found| found.check == "port" && found.found.contains(RUNNING));
     match error {
         StartupError::Listen { address, .. } if config.node.listen.as_ref() == Some(address) => None,
         StartupError::Tls { .. } if has_problem("certificates") => None,
         StartupError::Storage { .. } if has_problem("directory") => None,
         // doctor is also run beside a running node, and without the flags of its `serve`.
         StartupError::Locked { path } => Some(Finding::ok(CHECK, format!("{path} is in use by a running node"))),
-        StartupError::Listen { .. } => Some(Finding::warning(CHECK, error)),
+        StartupError::Listen { .. } if is_running => None,
         StartupError::Directory(StartError::OtherNode { found, .. }) => {
             Some(Finding::warning(CHECK, error).advice(format!("start the node with --id {found}")))
         }
@@ -100,7 +102,7 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
     match error.kind() {
         ErrorKind::AddrInUse => match client.status_of(&listen).await {
             Ok(status) if status.node == config.node.id => {
-                Finding::ok(CHECK, format!("node {} is already running at {listen}", status.node))
+                Finding::ok(CHECK, format!("node {} {RUNNING} at {listen}", status.node))
             }
             found => {
                 let who = found.map_or_else(|_| "another program".to_owned(), |status| format!("node {}", status.node));
@@ -161,37 +163,4 @@ async fn names(config: &NodeConfig) -> Vec<Finding> {
         findings.push(Finding::ok(CHECK, "every host name in the configuration resolves"));
     }
     findings
-}
-
-/// Whether the node's files for TLS fit each other and its address.
-fn certificates(config: &NodeConfig) -> Vec<Finding> {
-    const CHECK: &str = "certificates";
-    let (Some(cert), Some(key), Some(ca)) = (&config.tls.cert, &config.tls.key, &config.tls.ca) else {
-        return Vec::new();
-    };
-    let mut files = TlsFiles::new(cert, key, ca);
-    files.client_ca.clone_from(&config.tls.client_ca);
-    let wrong = match NodeTls::load(files, true) {
-        Ok(tls) => tls.notices_at(&config.advertised()),
-        Err(error) => {
-            return vec![
-                Finding::problem(CHECK, error)
-                    .expected("a certificate, its private key and the CA that signed it")
-                    .advice("use a matching certificate, key and CA. To generate a set for testing:")
-                    .next(format!("d-engine certs dev certs {}", host_of(&config.advertised()))),
-            ];
-        }
-    };
-    if wrong.is_empty() {
-        return vec![Finding::ok(CHECK, "the certificate matches its key, the CA and the node's address")];
-    }
-    let finding = |why| {
-        Finding::warning(CHECK, why)
-            .expected("a certificate that is valid for at least 30 more days and covers the node's advertised name")
-    };
-    wrong.into_iter().map(finding).collect()
-}
-
-fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']))
 }

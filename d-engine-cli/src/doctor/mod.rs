@@ -1,5 +1,6 @@
 //! doctor: checks a running cluster, and a machine before a node is started on it. A verdict for each check, and what to do.
 
+mod access;
 mod clocks;
 mod cluster;
 mod disk;
@@ -57,7 +58,7 @@ pub(crate) async fn doctor(arguments: Doctor) -> Result<(), Failure> {
     let patient = ClientArguments { timeout: Some(arguments.client.timeout.unwrap_or(PATIENCE)), ..arguments.client };
     let client = patient.connect()?;
     let here = async {
-        match config {
+        match config.clone() {
             // As `serve` does.
             Some(config) => {
                 descriptors::raise_limit();
@@ -73,7 +74,8 @@ pub(crate) async fn doctor(arguments: Doctor) -> Result<(), Failure> {
         true if here.is_some() && !patient.names_endpoints() => Vec::new(),
         _ => judge(&evidence),
     };
-    report(&[here.unwrap_or_default(), of_cluster].concat(), &patient)
+    let ports = config.map(|config| access::judge_config(&config, &evidence));
+    report(&[here.unwrap_or_default(), ports.unwrap_or_default(), of_cluster].concat(), &patient)
 }
 
 impl Doctor {
@@ -123,7 +125,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(host::judge(&subjects));
     findings.extend(snapshots::judge(evidence));
     findings.extend(security::certificates(evidence));
-    findings.extend(security::access(evidence));
+    findings.extend(access::judge(evidence));
     findings
 }
 

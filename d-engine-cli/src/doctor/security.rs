@@ -1,15 +1,17 @@
-//! Who gets in: certificates, and whether a cluster is open to everybody.
+//! Checks the certificates on every port, CAs included.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use d_engine_net::{InspectedSettings, NodeView};
+use d_engine::NodeConfig;
+use d_engine_net::{ListenerStatus, NodeView};
 
 use super::evidence::Evidence;
-use super::finding::{Finding, named};
+use super::finding::Finding;
 use super::text::duration;
 
 const CERTIFICATES: &str = "certificates";
+const EXPECTED: &str = "certificates and CAs that are valid for at least 30 more days and cover the advertised names";
 const DAY_S: u64 = 24 * 60 * 60;
 /// A certificate that expires within this time is a warning.
 const SOON_S: u64 = 30 * DAY_S;
@@ -41,20 +43,17 @@ fn shown(address: &str) -> String {
 }
 
 pub(super) fn certificates(evidence: &Evidence) -> Vec<Finding> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    certificates_at(now, evidence)
-}
-
-fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
+    let now = now();
     let mut findings = Vec::new();
     let mut first_end = None;
     for node in &evidence.nodes {
         let Some(ends) = node.report.certificate_expires_at else { continue };
         first_end = Some(first_end.unwrap_or(ends).min(ends));
         let left = ends.saturating_sub(now);
+        let when = if ends < now { "has expired".to_owned() } else { format!("expires in {}", duration(left)) };
         let own = format!(
-            "its certificate expires in {}; replace the certificate files before then. The node reloads them automatically",
-            duration(left)
+            "{} {when}; replace the certificate files. The node reloads them automatically",
+            node.report.expiring_certificate()
         );
         // What the node says names the file, and what to do.
         let mut notices =
@@ -62,10 +61,11 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
         if notices.is_empty() && left < SOON_S {
             notices.push(own);
         }
-        findings.extend(notices.into_iter().map(|notice| {
+        // Two ports may use the same file.
+        findings.extend(BTreeSet::from_iter(notices).into_iter().map(|notice| {
             Finding::problem_if(left < VERY_SOON_S, CERTIFICATES, format!("node {}: {notice}", node.node))
                 .of([node.node])
-                .expected("a certificate that is valid for at least 30 more days and covers the node's advertised name")
+                .expected(EXPECTED)
         }));
     }
     let is_refused = |node: &NodeView| node.report.as_ref().is_err_and(|why| is_about_certificates(why));
@@ -77,37 +77,31 @@ fn certificates_at(now: u64, evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-const ACCESS: &str = "access";
-
-/// A cluster that lets in everybody who reaches it.
-pub(super) fn access(evidence: &Evidence) -> Vec<Finding> {
-    let settings = || evidence.told().map(|(node, told)| (node.node, &told.inspection));
-    let open = settings().filter(|(_, told)| !told.access_control && is_open(&told.settings));
-    let (nodes, listens): (Vec<u64>, Vec<&str>) = open.map(|(node, told)| (node, &*told.settings.listen)).unzip();
-    if !nodes.is_empty() {
-        let found =
-            format!("anyone who can reach {} at {} can read and modify all data", named(&nodes), listens.join(", "));
-        return vec![
-            Finding::warning(ACCESS, found)
-                .of(nodes)
-                .expected("access control or TLS client certificates, unless the network is trusted")
-                .advice("turn on access control, which prints the admin token, then create a token for each user:")
-                .next("d-engine access on"),
-        ];
-    }
-    let how = match settings().next() {
-        None => return Vec::new(),
-        Some((_, told)) if told.access_control => "clients must present a token",
-        Some((_, told)) if told.settings.tls_required && told.settings.client_certificates => {
-            "clients must present a certificate"
+/// Checks the files of a node that has not started yet.
+pub(super) fn configured_certificates(config: &NodeConfig) -> Vec<Finding> {
+    let judge = |mut port: ListenerStatus| {
+        let notices = match config.read_certificates(&mut port) {
+            Ok(notices) => notices,
+            Err(error) => return vec![unusable(&error.to_string(), &config.advertised())],
+        };
+        let Some(first) = port.first_to_expire() else { return Vec::new() };
+        if notices.is_empty() {
+            return vec![Finding::ok(CERTIFICATES, format!("the certificates for the {} port are valid", port.name))];
         }
-        Some(_) => "the nodes listen on loopback addresses only",
+        let is_urgent = first.expires_at < now() + VERY_SOON_S;
+        notices.iter().map(|notice| Finding::problem_if(is_urgent, CERTIFICATES, notice).expected(EXPECTED)).collect()
     };
-    vec![Finding::ok(ACCESS, how)]
+    config.listeners().into_iter().flat_map(judge).collect()
 }
 
-/// Whether other machines reach it, and clients need no certificate.
-fn is_open(settings: &InspectedSettings) -> bool {
-    let is_reached = settings.listen.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback());
-    is_reached && !(settings.tls_required && settings.client_certificates)
+fn unusable(why: &str, address: &str) -> Finding {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']));
+    Finding::problem(CERTIFICATES, why)
+        .expected("a certificate, its private key and the CA that signed it")
+        .advice("use a matching certificate, key and CA. To generate a set for testing:")
+        .next(format!("d-engine certs dev certs {host}"))
+}
+
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

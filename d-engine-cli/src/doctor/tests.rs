@@ -1,6 +1,9 @@
 //! What doctor says about clusters in all states.
 
-use d_engine_net::{ClusterView, MemberStatus, NodeAnswer, NodeReport, NodeStatus, Reach, TransferProgress};
+use d_engine_net::{
+    CertificateStatus, ClusterView, ListenerStatus, MemberStatus, NodeAnswer, NodeReport, NodeStatus, Reach,
+    TransferProgress,
+};
 
 use super::evidence::{Examined, Told, Untold};
 use super::*;
@@ -35,7 +38,9 @@ fn healthy() -> Vec<(NodeReport, Result<Told, Untold>)> {
         inspection.settings.snapshot_entries = 1_000_000;
         inspection.settings.listen = "127.0.0.1:9081".to_owned();
         inspection.peers = (1..=3).filter(|other| *other != id).map(|other| reached(other, 300)).collect();
-        (NodeReport::new(status), Ok(told))
+        let mut report = NodeReport::new(status);
+        report.listeners = vec![ListenerStatus::new("node", "127.0.0.1:9081")];
+        (report, Ok(told))
     };
     (1..=3).map(node).collect()
 }
@@ -210,16 +215,57 @@ fn a_log_that_no_snapshot_shortens_is_named() {
     );
 }
 
-#[test]
-fn a_cluster_that_lets_everybody_in_is_named() {
+/// A cluster whose nodes have these ports: name, address, and whether TLS and client certificates are required.
+fn listening(ports: &[(&str, &str, bool, bool)], access_control: bool) -> Evidence {
     let mut nodes = healthy();
-    for (_, told) in &mut nodes {
-        told.as_mut().unwrap().inspection.settings.listen = "0.0.0.0:9081".to_owned();
+    for (report, told) in &mut nodes {
+        told.as_mut().unwrap().inspection.access_control = access_control;
+        report.listeners.clear();
+        for &(name, address, tls, certificates) in ports {
+            let mut port = ListenerStatus::new(name, address);
+            (port.tls_required, port.client_certificates) = (tls, certificates);
+            report.listeners.push(port);
+        }
     }
-    let open = "anyone who can reach nodes 1, 2 and 3 at 0.0.0.0:9081";
-    only(&evidence(nodes.clone(), &[]), Verdict::Warning, "access", open);
-    nodes.iter_mut().for_each(|(_, told)| told.as_mut().unwrap().inspection.access_control = true);
-    assert_eq!(wrong(&evidence(nodes, &[])), []);
+    evidence(nodes, &[])
+}
+
+#[test]
+fn an_open_or_unencrypted_port_is_never_ok() {
+    let (secured, plain) = (("node", "0.0.0.0:9081", true, true), ("node", "0.0.0.0:9081", false, false));
+    let etcd = |address, tls| ("etcd", address, tls, false);
+    for (ports, access_control, found) in [
+        (&[plain][..], false, "the node port of nodes 1, 2 and 3 at 0.0.0.0:9081 can read and modify"),
+        (&[plain], true, "can pose as a node"),
+        (&[secured, etcd("0.0.0.0:2379", true)], false, "the etcd port of nodes 1, 2 and 3 at 0.0.0.0:2379 can read"),
+        (&[secured, etcd("127.0.0.1:2379", false)], false, "at 127.0.0.1:2379 can read"),
+        (&[secured, etcd("0.0.0.0:2379", false)], true, "can intercept tokens"),
+    ] {
+        only(&listening(ports, access_control), Verdict::Warning, "access", found);
+    }
+    let ports = [secured, etcd("0.0.0.0:2379", true), ("http", "0.0.0.0:80", false, false)];
+    let found = "the etcd port requires TLS and a token; the http port serves status and metrics to anyone; the node \
+                 port requires a client certificate and a user";
+    assert_eq!(access::judge(&listening(&ports, true)), [Finding::ok("access", found)]);
+}
+
+#[test]
+fn ports_are_judged_without_an_admin_token_and_not_vouched_for_on_an_older_release() {
+    let mut cluster = listening(&[("node", "0.0.0.0:9081", false, false)], true);
+    cluster.nodes.iter_mut().for_each(|node| node.told = Err(Untold::Forbidden));
+    assert!(access::judge(&cluster)[0].found.contains("can pose as a node"));
+    let mut nodes = healthy();
+    nodes[1].0.listeners.clear();
+    only(&evidence(nodes, &[]), Verdict::Warning, "access", "ports of node 2 cannot be checked");
+}
+
+#[test]
+fn an_expiring_ca_is_named_with_its_port() {
+    let (mut nodes, mut ca) = (healthy(), CertificateStatus::default());
+    (ca.role, ca.subject, ca.expires_at) = ("client_ca".to_owned(), "CN=clients".to_owned(), 1);
+    nodes[0].0.certificate_expires_at = Some(1);
+    nodes[0].0.listeners[0].certificates.push(ca);
+    only(&evidence(nodes, &[]), Verdict::Problem, "certificates", "the CA CN=clients on its node port has expired");
 }
 
 #[test]

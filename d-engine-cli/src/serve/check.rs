@@ -1,16 +1,24 @@
 //! serve --check: everything that would keep the node from starting, at once.
 
+use std::collections::BTreeSet;
+
 use d_engine::config::Engine;
 use d_engine::{NodeConfig, check_start, engine_of};
+use d_engine_net::ListenerStatus;
 
-use super::start_failure;
+use super::log::warn;
+use super::{exposure, start_failure};
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::print;
 
 /// Prints what a start would find. Nothing is started or changed.
 pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
-    let mut failures: Vec<Failure> = check_start(config).await.iter().map(start_failure).collect();
-    failures.extend(super::etcd::bind(config).await.err());
+    exposure::warn_if_maybe_open(config);
+    // check_start reports the files that cannot be read.
+    let notices = config.listeners().into_iter().filter_map(|mut port| config.read_certificates(&mut port).ok());
+    notices.flatten().collect::<BTreeSet<_>>().iter().for_each(|notice| warn(format_args!("WARNING: {notice}")));
+    let mut failures: Vec<_> = check_start(config).await.iter().map(|error| start_failure(error, config)).collect();
+    failures.extend(super::etcd::check(config).err());
     let Some(first) = failures.first() else {
         print(format_args!("node {} can start: {}", config.node.id, plan(config)));
         return Ok(());
@@ -37,6 +45,9 @@ fn plan(config: &NodeConfig) -> String {
         Some(_) => format!("in {} ({engine})", dir.display()),
         None => format!("in {}, a new directory ({engine})", dir.display()),
     };
-    let tls = config.tls.effective_mode();
-    format!("data {data}, listen address {}, TLS {tls}", config.node.listen.as_deref().unwrap_or_default())
+    let describe = |port: &ListenerStatus| match &*port.name {
+        ListenerStatus::NODE => format!(", listen address {}, TLS {}", port.address, config.tls.effective_mode()),
+        name => format!("; {name} port {}, TLS {}", port.address, if port.tls_required { "required" } else { "off" }),
+    };
+    format!("data {data}{}", config.listeners().iter().map(describe).collect::<String>())
 }

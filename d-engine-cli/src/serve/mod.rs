@@ -8,19 +8,19 @@ pub(crate) mod descriptors;
 #[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
 mod etcd;
 mod events;
+mod exposure;
 mod log;
 #[cfg(feature = "otel")]
 mod otel;
 mod supervisor;
 mod warnings;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use d_engine::config::{Engine, TlsMode};
+use d_engine::config::Engine;
 use d_engine::{Error, Node, NodeConfig, Origin, StartError, StartupError};
 use tokio::sync::watch;
 
@@ -149,14 +149,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     if is_default && arguments.config.is_none() && config.storage.engine != Some(Engine::Mem) {
         warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
     }
-    if listen.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback())
-        && let Some(why) = open_to_all(&config)
-    {
-        warn(format_args!(
-            "WARNING: {listen} is reachable from the network, and {why}: anyone who can reach it can read and modify all \
-             data. Expose this address only to a trusted network."
-        ));
-    }
+    exposure::warn_if_unencrypted(&config);
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);
     if arguments.check {
         return check::check(&config).await;
@@ -166,7 +159,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     let etcd_port = etcd::bind(&config).await?;
     supervisor::report_start();
-    let node = start(config.clone(), shutdown).await.map_err(|error| start_failure(&error))?;
+    let node = start(config.clone(), shutdown).await.map_err(|error| start_failure(&error, &config))?;
     // With port 0 the system has chosen one.
     let listen = node.listen_address().unwrap_or(&listen);
     let warnings = Warnings::new(&config.listen(listen), is_id_given);
@@ -178,8 +171,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         () = parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
         () = events::log_until_end(&node, &warnings) => {}
         () = warnings.if_join_has_no_effect(&node) => {}
-        () = warnings.if_open_to_everybody(&node) => {}
-        () = etcd::warn_if_open(&node) => {}
+        () = exposure::warn_if_open(&node) => {}
         () = supervisor::report(&node, request_timeout) => {}
     }
     supervisor::report_end();
@@ -188,16 +180,6 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let ended = node.shutdown().await;
     info(format_args!("node {id} has stopped"));
     ended.or_try(RETRY)
-}
-
-/// Why strangers are not kept out; `None`: they are.
-fn open_to_all(config: &NodeConfig) -> Option<&'static str> {
-    match config.tls.effective_mode() {
-        TlsMode::Off => Some("there is no encryption or authentication"),
-        TlsMode::Optional => Some("tls.mode = optional does not require encryption or authentication"),
-        // Who its clients are, access control may ask.
-        TlsMode::Required => None,
-    }
 }
 
 impl Serve {
@@ -253,7 +235,7 @@ async fn start(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<Node
     d_engine::open(config, shutdown).await?.start().await
 }
 
-fn start_failure(error: &StartupError) -> Failure {
+fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {
     let next = match error {
         StartupError::Config(_) => return Failure::usage(error).next("d-engine serve --help"),
         StartupError::UnsafeVoter { .. } => return Failure::usage(error).next("d-engine serve --engine file …"),
@@ -262,6 +244,12 @@ fn start_failure(error: &StartupError) -> Failure {
         }
         StartupError::NoEngine { engine } => {
             return available(*engine).err().unwrap_or_else(|| Failure::new(error).next(RETRY));
+        }
+        StartupError::Listen { address, .. } if config.etcd.listen.as_ref() == Some(address) => {
+            "d-engine serve --etcd-listen 127.0.0.1:PORT …"
+        }
+        StartupError::Listen { address, .. } if config.http.listen.as_ref() == Some(address) => {
+            "d-engine serve --set http.listen=127.0.0.1:PORT …"
         }
         StartupError::Listen { .. } => "d-engine serve --listen 127.0.0.1:PORT …",
         StartupError::Locked { .. } => "d-engine status",
@@ -308,9 +296,12 @@ mod tests {
         let damaged = StartupError::Storage { doing: "opening the log", source: Error::corrupt("x") };
         let old = StartupError::Directory(StartError::HardStateOld { term: 1, last: 2 });
         for error in [damaged, old] {
-            assert_eq!(start_failure(&error).next.unwrap(), "d-engine status --endpoints ANOTHER_NODE");
+            assert_eq!(
+                start_failure(&error, &NodeConfig::default()).next.unwrap(),
+                "d-engine status --endpoints ANOTHER_NODE"
+            );
         }
         let other = StartupError::Directory(StartError::OtherNode { found: 2, expected: 1 });
-        assert_eq!(start_failure(&other).next.unwrap(), "d-engine serve --id 2 …");
+        assert_eq!(start_failure(&other, &NodeConfig::default()).next.unwrap(), "d-engine serve --id 2 …");
     }
 }

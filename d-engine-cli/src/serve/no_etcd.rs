@@ -8,20 +8,20 @@ pub(super) struct NoPort;
 
 pub(super) fn adjust_defaults(_: &mut NodeConfig, _: &[Explained]) {}
 
-pub(super) async fn bind(config: &NodeConfig) -> Result<NoPort, Failure> {
+pub(super) fn check(config: &NodeConfig) -> Result<(), Failure> {
     match config.etcd.listen {
         Some(_) => Err(Failure::usage("etcd.listen is set, but this binary was built without the etcd API")
             .next("cargo build --release -p d-engine-cli --features etcd")),
-        None => Ok(NoPort),
+        None => Ok(()),
     }
+}
+
+pub(super) async fn bind(config: &NodeConfig) -> Result<NoPort, Failure> {
+    check(config).map(|()| NoPort)
 }
 
 pub(super) fn serve(port: NoPort, _: &Node) -> Result<NoPort, Failure> {
     Ok(port)
-}
-
-pub(super) async fn warn_if_open(_: &Node) {
-    std::future::pending().await
 }
 
 pub(super) async fn stop(_: NoPort) {}

@@ -1,9 +1,8 @@
 //! Warnings about flags and files that contradict the cluster's membership, or that found a cluster by mistake.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use d_engine::config::TlsMode;
 use d_engine::{Node, NodeConfig, NodeStatus};
 
 use super::log::warn;
@@ -24,8 +23,6 @@ pub(super) struct Warnings {
     advertise: Option<String>,
     join: Option<String>,
     is_id_given: bool,
-    /// Whether a client must have a certificate.
-    demands_certificates: bool,
 }
 
 impl Warnings {
@@ -37,7 +34,6 @@ impl Warnings {
             advertise: config.node.advertise.clone(),
             join: config.cluster.join.clone(),
             is_id_given,
-            demands_certificates: config.tls.effective_mode() == TlsMode::Required && config.tls.client_ca.is_some(),
         }
     }
 
@@ -101,20 +97,6 @@ impl Warnings {
                     self.address()
                 ));
             }
-        }
-        std::future::pending().await
-    }
-
-    /// Warns if access control is off and the node can be reached from other machines. Never completes.
-    pub(super) async fn if_open_to_everybody(&self, node: &Node) {
-        let listen = self.listen.as_deref().unwrap_or_default();
-        let is_reachable = listen.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback());
-        if is_reachable && !self.demands_certificates && !is_access_on(node).await {
-            warn(format_args!(
-                "WARNING: access control is off, and {listen} is reachable from the network: anyone who can reach it \
-                 can read and modify all data. To turn access control on, run: d-engine access on --endpoints {}",
-                self.address()
-            ));
         }
         std::future::pending().await
     }
@@ -199,16 +181,6 @@ fn may_be(known: &str, listen: &str) -> bool {
             port == listening
         }
         _ => known == listen,
-    }
-}
-
-/// Asks until there is a leader: a node that was down may not have heard that it was turned on.
-pub(super) async fn is_access_on(node: &Node) -> bool {
-    loop {
-        match node.access_list().await {
-            Ok(list) => return list.is_on,
-            Err(_) => tokio::time::sleep(POLL).await,
-        }
     }
 }
 

@@ -83,6 +83,19 @@ fn check(dir: &Path, address: &str, more: &[&str]) -> Ran {
 }
 
 #[test]
+#[cfg(feature = "etcd")]
+fn a_check_covers_every_port() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
+    check(dir.path(), &address, &["--etcd-listen", &address]).failed(1, "--etcd-listen");
+    let held = TcpListener::bind("127.0.0.1:0").unwrap();
+    let http = format!("http.listen={}", held.local_addr().unwrap());
+    check(dir.path(), &address, &["--set", &http]).failed(1, "--set http.listen");
+    let etcd = ["--etcd-listen", "127.0.0.1:0", "--etcd-cert-file", "no.pem", "--etcd-key-file", "no.key"];
+    check(dir.path(), &address, &etcd).failed(1, "no.pem");
+    assert!(check(dir.path(), &address, &etcd[..2]).ok().contains("; etcd port 127.0.0.1:0, TLS off"));
+}
+
+#[test]
 fn a_start_is_checked_without_starting_or_making_anything() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("n1");

@@ -119,6 +119,29 @@ fn a_directory_from_which_no_node_can_start_is_a_problem() {
 }
 
 #[test]
+#[cfg(feature = "etcd")]
+fn the_status_and_doctor_cover_the_etcd_port_and_its_certificates() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name: &str| directory.path().join(name).display().to_string();
+    run(&["certs", "dev", &file("")]).ok();
+    let (cert, key, ca) = (file("localhost.pem"), file("localhost.key"), file("clients-ca.pem"));
+    let tls = ["--etcd-cert-file", &cert, "--etcd-key-file", &key, "--etcd-trusted-ca-file", &ca];
+    let ports = ["--etcd-listen", "127.0.0.1:0", "--etcd-advertise", "https://other.invalid:2379"];
+    let node = Server::start(&directory.path().join("n1"), 1, &free_address(), &[&tls[..], &ports].concat());
+    node.wait_for_line("leads");
+    let status = &node.json(&["status"])["nodes"][0];
+    let [own, etcd] = &status["listeners"].as_array().unwrap()[..] else { panic!("{status}") };
+    assert_eq!((&own["address"], &own["tls_required"]), (&node.address.as_str().into(), &false.into()));
+    assert!(own["connections"].as_u64() > Some(0) && etcd["client_certificates"] == true, "{status}");
+    let certificates = etcd["certificates"].as_array().unwrap();
+    assert!(certificates.iter().any(|certificate| certificate["role"] == "client_ca"), "{status}");
+    let first = certificates.iter().filter_map(|certificate| certificate["expires_at"].as_u64()).min();
+    assert_eq!(status["certificate_expires_at"].as_u64(), first);
+    let (found, _) = findings(&["--endpoints", &node.address]);
+    assert!(of(&found, "certificates").1.contains("other.invalid"), "{found:#?}");
+}
+
+#[test]
 fn a_wrong_configuration_and_a_cluster_that_does_not_answer_are_said_as_by_other_commands() {
     run(&["doctor", "--set", "node.idd=1"]).failed(2, "did you mean node.id");
     run(&["doctor", "--endpoints", &free_address()]).failed(1, "1 problem");

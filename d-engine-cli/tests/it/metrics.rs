@@ -60,7 +60,9 @@ fn read(text: &str, metrics: &mut Metrics) {
 /// The names of the labels in braces.
 fn labels(selector: &str) -> impl Iterator<Item = &str> {
     let inside = selector.split_once('{').and_then(|(_, rest)| rest.split_once('}')).map_or("", |(inside, _)| inside);
-    inside.split(',').filter_map(|pair| pair.split_once('=')).map(|(name, _)| name.trim().trim_end_matches('!'))
+    // Every second part is a value, which may contain commas and equals signs.
+    let names = inside.split('"').step_by(2).filter_map(|part| part.split_once('='));
+    names.map(|(name, _)| name.trim_matches([',', ' ', '!']))
 }
 
 /// The tables of the page: name, type, labels, meaning.

@@ -18,15 +18,15 @@ type Look = fn(&NodeConfig) -> Result<(), StartupError>;
 
 /// Checks whether a node could start with this configuration, without starting it or changing anything.
 ///
-/// Returns the problems that can be detected before [`open`](crate::open()). The checks cover the configuration, the TLS files, the listen
-/// addresses, and the data directory: its engine, its log, the node it belongs to and whether it is in use.
+/// Returns the problems that can be detected before [`open`](crate::open()). The checks cover the configuration, the TLS files and listen
+/// address of every port, and the data directory: its engine, its log, the node it belongs to and whether it is in use.
 ///
 /// This reads the entire log.
 pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
     let config = config.clone();
     let look = move || {
-        let looks: [Look; 5] = [|config| Ok(config.check()?), voter, directory, certificates, address];
-        looks.iter().filter_map(|look| look(&config).err()).collect()
+        let looks: [Look; 3] = [|config| Ok(config.check()?), voter, directory];
+        looks.iter().filter_map(|look| look(&config).err()).chain(ports(&config)).collect()
     };
     let looked = tokio::task::spawn_blocking(look).await;
     looked
@@ -105,26 +105,20 @@ fn is_free(log: &Path) -> Result<(), Error> {
 }
 
 #[cfg(feature = "server")]
-fn certificates(config: &NodeConfig) -> Result<(), StartupError> {
-    crate::transport::tcp::certificates(config).map(drop)
-}
-
-#[cfg(feature = "server")]
-fn address(config: &NodeConfig) -> Result<(), StartupError> {
-    for address in [&config.node.listen, &config.http.listen].into_iter().flatten() {
-        let failed = |source| StartupError::Listen { address: address.clone(), source };
-        std::net::TcpListener::bind(address).map_err(failed)?;
+fn ports(config: &NodeConfig) -> Vec<StartupError> {
+    // The sockets stay open, so that two ports with the same address conflict as they would at startup.
+    let (mut errors, mut sockets) = (Vec::new(), Vec::new());
+    for mut port in config.listeners() {
+        errors.extend(config.read_certificates(&mut port).err().map(|why| StartupError::Tls { why: why.to_string() }));
+        match std::net::TcpListener::bind(&port.address) {
+            Ok(socket) => sockets.push(socket),
+            Err(source) => errors.push(StartupError::Listen { address: port.address, source }),
+        }
     }
-    Ok(())
+    errors
 }
 
 #[cfg(not(feature = "server"))]
-fn certificates(_: &NodeConfig) -> Result<(), StartupError> {
-    Ok(())
-}
-
-#[cfg(not(feature = "server"))]
-fn address(config: &NodeConfig) -> Result<(), StartupError> {
-    let setting = crate::lifecycle::start::needs_network(config);
-    setting.map_or(Ok(()), |setting| Err(StartupError::NoNetwork { setting }))
+fn ports(config: &NodeConfig) -> Option<StartupError> {
+    crate::lifecycle::start::needs_network(config).map(|setting| StartupError::NoNetwork { setting })
 }

@@ -26,7 +26,10 @@ impl NodeCore {
             found.peers = peers;
             found.settings = self.config.inspected_settings();
             found.access_control = self.access_control().is_some_and(|control| control.version() != 0);
-            found.certificate_notices = self.transport.certificate_notices(&self.config.advertised());
+            for listener in self.listeners.all() {
+                let advertised = self.config.advertised_for(&listener.status().name);
+                found.certificate_notices.extend(listener.certificate_notices(&advertised));
+            }
             found.snapshot_failure = self.snapshots.failure();
         }
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);

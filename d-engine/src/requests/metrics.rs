@@ -61,10 +61,6 @@ static WRITES_WAIT: Metric = Metric::count(
     "d_engine_storage_writes_wait",
     "1 if writes are blocked because the node is out of disk space, file descriptors or memory, otherwise 0",
 );
-static CERTIFICATE: Metric = Metric::seconds(
-    "d_engine_net_certificate_expiry_timestamp_seconds",
-    "expiry time of the node's TLS certificate, in seconds since the Unix epoch; not reported if TLS is off",
-);
 
 /// Where the metrics of a node go, and what of them was counted elsewhere.
 #[derive(Debug)]
@@ -121,9 +117,7 @@ impl NodeCore {
                 sizes.report(reporter);
             }
             self.transport.report_metrics(reporter);
-            if let Some(expires_at) = self.transport.certificate_expires_at() {
-                reporter.gauge(&CERTIFICATE, &[], expires_at as f64);
-            }
+            self.listeners.report(reporter, self.access_control().is_some_and(|control| control.version() != 0));
         }
         reporter.end_round();
         report_process();

@@ -9,6 +9,7 @@ mod health;
 #[cfg(feature = "server")]
 mod inspection;
 mod key_value;
+mod listeners;
 mod metrics;
 mod observing;
 mod service;
@@ -68,6 +69,7 @@ pub(crate) struct NodeCore {
     cluster: Mutex<ClusterState>,
     #[cfg(feature = "server")]
     space: Mutex<crate::host::space::SpaceTrend>,
+    listeners: listeners::Listeners,
     is_removed: AtomicBool,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
@@ -116,6 +118,7 @@ impl NodeCore {
             cluster: Mutex::default(),
             #[cfg(feature = "server")]
             space: Mutex::default(),
+            listeners: listeners::Listeners::default(),
             is_removed: AtomicBool::new(false),
             observed: tokio::sync::Mutex::default(),
             problems: Mutex::default(),

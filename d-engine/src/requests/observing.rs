@@ -31,7 +31,8 @@ impl NodeCore {
     pub(crate) fn node_report(&self) -> NodeReport {
         let mut report = NodeReport::new(self.status());
         let commits = self.work.commits.percentiles();
-        report.certificate_expires_at = self.transport.certificate_expires_at();
+        report.listeners = self.listeners.statuses();
+        report.certificate_expires_at = super::listeners::first_expiry(&report.listeners);
         report.writes_total = Some(self.work.writes.get());
         report.reads_total = Some(self.machine.reads().iter().sum());
         report.commit_micros_p50 = commits.map(|(p50, _)| micros(p50));

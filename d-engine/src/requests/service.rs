@@ -109,6 +109,12 @@ impl NodeService for Service {
         Ok(self.node()?.cluster_view().await)
     }
 
+    fn add_listener(&self, listener: Weak<dyn d_engine_api::Listening>) {
+        if let Ok(node) = self.node() {
+            node.listeners.add(listener);
+        }
+    }
+
     fn certificate_expires_at(&self) -> Option<u64> {
         self.node().ok()?.transport.certificate_expires_at()
     }

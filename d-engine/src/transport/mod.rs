@@ -62,12 +62,6 @@ pub(crate) trait Transport: Send + Sync {
         None
     }
 
-    /// What is wrong with this node's certificate, or will be soon.
-    #[cfg(feature = "server")]
-    fn certificate_notices(&self, _address: &str) -> Vec<String> {
-        Vec::new()
-    }
-
     /// Passes a command on to the leader, which does not pass it further.
     async fn propose(&self, _leader: NodeId, _command: Bytes, _deadline: Instant) -> Result<Attempt<Reply>> {
         Ok(Attempt::NotLeader)

@@ -157,10 +157,6 @@ impl Transport for Tcp {
         self.tls.as_ref().map(NodeTls::expires_at)
     }
 
-    fn certificate_notices(&self, address: &str) -> Vec<String> {
-        self.tls.as_ref().map(|tls| tls.notices_at(address)).unwrap_or_default()
-    }
-
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
         match self.leader(leader) {
             Some(connection) => attempt(connection.propose(command, true, deadline).await),

@@ -52,6 +52,7 @@ pub(super) async fn serve(
 async fn serve_client(listener: &Listener, mut place: Option<UndecidedPlace>, client: Client, arrival: Arrival) {
     let Client { stream, identity, common_name, wire, begun, objection } = client;
     let (shared, from) = (&listener.shared, arrival.from);
+    let _counted = Arc::clone(&listener.clients);
     // Nodes also open connections that look like clients'.
     let is_node = wire != Wire::Http1 && (identity == PeerIdentity::Node || shared.nodes.contains(from.ip()));
     let admitted = arrival.admit(is_node, &shared.limit_warnings);

@@ -10,6 +10,7 @@
 //! | `connection` | Passes the connection to the peer transport, the gRPC services, the HTTP endpoints or a [`Protocol`] |
 //! | `http1`, `http2` | HTTP settings: keep-alive, half-close, stream and header limits |
 //! | `refusal` | Tells an HTTP/2 client why its connection is rejected |
+//! | `status` | Describes the port for the status, the metrics and `doctor` |
 
 mod accept;
 mod authority;
@@ -20,6 +21,7 @@ mod http1;
 mod http2;
 pub mod protocol;
 mod refusal;
+mod status;
 pub(super) mod stream;
 
 use std::net::IpAddr;
@@ -61,10 +63,13 @@ pub(super) struct Server {
 /// The settings of one port.
 struct Listener {
     serves: Serves,
+    address: String,
     /// `None`: connections are not encrypted.
     tls: Option<NodeTls>,
     shared: Arc<Shared>,
     rejections: Rejections,
+    /// Each client connection holds a clone, so that they can be counted.
+    clients: Arc<()>,
 }
 
 /// What a port serves.
@@ -120,10 +125,13 @@ impl Server {
         Serves::Node { peers: Arc::clone(peers.shared()), services }
     }
 
-    /// Adds a port.
+    /// Adds a port, and registers it with the node for as long as it is served.
     pub(super) fn listen(&mut self, socket: TcpListener, tls: Option<NodeTls>, serves: Serves) {
-        let listener = Listener { serves, tls, shared: Arc::clone(&self.shared), rejections: Rejections::default() };
-        self.listeners.push((socket, Arc::new(listener)));
+        let address = socket.local_addr().map(|address| address.to_string()).unwrap_or_default();
+        let (shared, rejections) = (Arc::clone(&self.shared), Rejections::default());
+        let listener = Arc::new(Listener { serves, address, tls, shared, rejections, clients: Arc::default() });
+        self.shared.gate.node().add_listener(Arc::<Listener>::downgrade(&listener));
+        self.listeners.push((socket, listener));
     }
 
     /// Serves until `shutdown` completes and the connections have closed. Dropping the future closes them at once.
