@@ -34,11 +34,10 @@ const MODES: [(&str, bool, bool); 3] = [("", false, true), ("no changes: ", fals
 const FIRST_SEEDS: u64 = 300;
 
 /// Breaches that only delay others, or do no harm while everything else holds: demanded from the start.
-const HARMLESS: [Mutant; 7] = [
+const HARMLESS: [Mutant; 6] = [
     Mutant::NoCheckQuorum,
     Mutant::TransferTakesProposals,
     Mutant::OldSessionsCount,
-    Mutant::OwnTimeoutProtectsLease,
     Mutant::SilentWhileLogIsRead,
     Mutant::RemovedLeaderForgetsWrites,
     Mutant::OneTermPerRoundTrip,

@@ -25,6 +25,23 @@ impl Raft {
         self.election_at = self.now + self.protection() + Duration::from_micros(self.rng.u64(0..spread.max(1)));
     }
 
+    /// Restarts the election timer once this node's vote is durable, because only then can the election proceed.
+    ///
+    /// The other votes need an fsync too, and a new election would discard them. The timer therefore allows for disks as slow as
+    /// this node's, and backs off with each election that fails, in case the others are slower.
+    pub(crate) fn await_election_result(&mut self) {
+        if self.voted_for.is_none() || self.leader.is_some() {
+            return;
+        }
+        let is_backing_off = !self.config.breaks(Mutant::ElectionsWithoutBackoff);
+        let failed = if is_backing_off { self.votes_cast.saturating_sub(1) } else { 0 };
+        let backoff = self.config.election_timeout_max * ((1 << failed.min(8)) - 1);
+        let disk_wait =
+            if self.config.breaks(Mutant::ElectionIgnoresDiskTime) { Duration::ZERO } else { self.disk_wait() };
+        self.reset_election_timer();
+        self.election_at += (disk_wait + backoff).min(self.disk_wait_max());
+    }
+
     /// How far election timeouts are drawn apart. Candidates whose timeouts differ by less than a vote takes split the votes
     /// again and again (§3.4), so a narrow range doubles with each election that ends without a leader.
     fn election_timeout_spread(&self) -> Duration {
@@ -109,12 +126,17 @@ impl Raft {
         self.follow(None);
         self.reset_election_timer();
         self.term += 1;
-        self.voted_for = Some(self.config.node);
-        self.stage_hard_state();
+        self.vote_for(self.config.node);
         self.role = RoleState::Candidate(Ballot::default());
         let body = Body::RequestVote(VoteRequest { last: self.log.last(), transfer });
         self.once_durable(OnceDurable::OwnVote);
         self.ask_voters(|raft, to| raft.send_once_durable(to, body.clone()));
+    }
+
+    fn vote_for(&mut self, candidate: NodeId) {
+        self.voted_for = Some(candidate);
+        self.votes_cast = self.votes_cast.saturating_add(1);
+        self.stage_hard_state();
     }
 
     fn ask_voters(&mut self, mut ask: impl FnMut(&mut Self, NodeId)) {
@@ -162,8 +184,7 @@ impl Raft {
             self.send_once_durable(from, Body::VoteReply { granted: true });
         }
         if self.voted_for.is_none() {
-            self.voted_for = Some(from);
-            self.stage_hard_state();
+            self.vote_for(from);
         }
         self.role = RoleState::Follower;
         self.reset_election_timer();

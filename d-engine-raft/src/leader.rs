@@ -7,6 +7,7 @@ use bytes::Bytes;
 use d_engine_core::{EntryKind, EntryMaker, LogId};
 
 use crate::config::MAX_UNAPPLIED_ENTRIES;
+use crate::disk_health::DiskLag;
 use crate::lease::Lease;
 use crate::log::Log;
 use crate::membership::{deciding, quorum_value};
@@ -33,6 +34,7 @@ pub(crate) struct Leader {
     pub(crate) lease: Lease,
     /// Voters that were asked to take over because this leader cannot write.
     pub(crate) asked_successors: Vec<NodeId>,
+    pub(crate) disk_lag: DiskLag,
     /// Makes the entries of this term.
     pub(crate) maker: EntryMaker,
     /// No voter any more: takes nothing new, and steps down once what it has taken is committed.
@@ -45,7 +47,7 @@ impl Raft {
         assert!(matches!(self.role, RoleState::Candidate(_)), "only a candidate may become the leader");
         assert!(self.voted_for == Some(self.config.node), "a leader must have voted for itself");
         self.sessions += 1;
-        self.elections_begun = 0;
+        (self.elections_begun, self.votes_cast) = (0, 0);
         let last = self.log.last().index;
         let members = self.membership().map_or(&[][..], |membership| &membership.members);
         let session = self.sessions;
@@ -63,6 +65,7 @@ impl Raft {
             transfer: None,
             lease: Lease::default(),
             asked_successors: Vec::new(),
+            disk_lag: DiskLag::default(),
             maker: EntryMaker::default(),
             is_retiring: false,
         }));
@@ -138,6 +141,9 @@ impl Raft {
         }
         for progress in leader.peers.values_mut() {
             progress.must_send = true;
+            if progress.matched < self.commit {
+                progress.behind_since.get_or_insert(self.now);
+            }
         }
         if self.config.lease {
             leader.round += 1;
@@ -213,6 +219,7 @@ impl Raft {
             self.log.term_at(held) == Some(self.term) || self.config.breaks(Mutant::CommitOldTermByCounting);
         if held > self.commit && is_own_term {
             self.commit = held;
+            self.note_quorum_time();
             self.release_held_reads();
             self.maybe_apply();
             self.follow_configuration();

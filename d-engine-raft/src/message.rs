@@ -1,5 +1,6 @@
 //! What replicas say to each other.
 
+use bytes::Bytes;
 use d_engine_core::{Entry, LogId};
 
 /// One message. It does not name its sender: the connection that it came by does.
@@ -81,6 +82,21 @@ pub enum Body {
         counter: u64,
         /// The confirmed read index; `None`: not leading, ask elsewhere.
         index: Option<u64>,
+    },
+    /// Asks for the state machine's responses to committed commands that the sender cannot apply yet, because its disk is behind.
+    /// The runtime handles this message; the consensus core ignores it.
+    ResultsRequest {
+        /// The index of the first entry.
+        first: u64,
+        /// The index of the last entry.
+        last: u64,
+    },
+    /// A response to [`Body::ResultsRequest`]. The runtime handles this message; the consensus core ignores it.
+    Results {
+        /// The entry that the first response belongs to. The others follow it without a gap, in the same term.
+        first: LogId,
+        /// The state machine's responses.
+        responses: Vec<Bytes>,
     },
 }
 

@@ -116,6 +116,20 @@ pub enum Mutant {
     OneTermPerRoundTrip,
     /// Election timeouts that hardly differ stay as they are, however many elections fail.
     TimeoutsWithoutSpread,
+    /// A leader hands over after a slow write even if no other voter's disk is faster.
+    HandOverToEqualDisk,
+    /// A leader keeps its role although its followers commit long before its own disk.
+    OutpacedLeaderStays,
+    /// A leader hands over only if a single write is late by an election timeout.
+    LateWritesDoNotAddUp,
+    /// A leader with a stalled disk hands over only if its followers can commit without it.
+    StalledLeaderWaitsForCommit,
+    /// The election timer does not allow for the time that a vote's fsync takes.
+    ElectionIgnoresDiskTime,
+    /// The election timer does not back off after failed elections.
+    ElectionsWithoutBackoff,
+    /// Promotions and leadership transfers do not allow for the time that the target's fsync takes.
+    RequestsIgnoreDiskTime,
 }
 
 impl Mutant {
@@ -175,6 +189,13 @@ impl Mutant {
         Self::PurgedFormationIsForgotten,
         Self::OneTermPerRoundTrip,
         Self::TimeoutsWithoutSpread,
+        Self::HandOverToEqualDisk,
+        Self::OutpacedLeaderStays,
+        Self::LateWritesDoNotAddUp,
+        Self::StalledLeaderWaitsForCommit,
+        Self::ElectionIgnoresDiskTime,
+        Self::ElectionsWithoutBackoff,
+        Self::RequestsIgnoreDiskTime,
     ];
 }
 

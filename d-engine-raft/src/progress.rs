@@ -40,7 +40,9 @@ pub(crate) struct Progress {
     /// Entries in one message, at most: fewer after one that could not be read whole.
     pub(crate) max_entries: u64,
     /// When the follower last acknowledged an entry that it had not acknowledged before.
-    acknowledged_at: Option<Duration>,
+    pub(crate) acknowledged_at: Option<Duration>,
+    /// Since when the follower has lacked committed entries without acknowledging any, as of the latest heartbeat.
+    pub(crate) behind_since: Option<Duration>,
     /// While probing: the lowest index from which on the logs are known to differ, and how many probes were refused.
     differs_from: Option<u64>,
     refusals: u32,
@@ -70,6 +72,7 @@ impl Progress {
             pinned: 0,
             max_entries: u64::MAX,
             acknowledged_at: None,
+            behind_since: None,
             differs_from: None,
             refusals: 0,
         }
@@ -96,7 +99,7 @@ impl Progress {
         if matched > self.matched {
             // One large entry does not make all later messages small.
             self.max_entries = self.max_entries.saturating_mul(2);
-            self.acknowledged_at = Some(now);
+            (self.acknowledged_at, self.behind_since) = (Some(now), None);
         }
         self.matched = self.matched.max(matched);
         while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= matched) {
@@ -137,7 +140,7 @@ impl Progress {
     pub(crate) fn forget_window(&mut self) {
         self.inflight.clear();
         self.inflight_bytes = 0;
-        self.acknowledged_at = None;
+        (self.acknowledged_at, self.behind_since) = (None, None);
         (self.differs_from, self.refusals) = (None, 0);
     }
 

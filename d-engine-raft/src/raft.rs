@@ -44,6 +44,8 @@ pub struct Raft {
     pub(crate) election_at: Duration,
     /// Elections that this node has begun since it last heard a leader or led.
     pub(crate) elections_begun: u32,
+    /// Terms in which this node has voted, for itself or for another, since it last heard a leader or led.
+    pub(crate) votes_cast: u32,
     /// Highest index known to equal the present leader's log.
     pub(crate) verified: u64,
     /// Replication stream of the present leader's newest message.
@@ -111,6 +113,7 @@ impl Raft {
                 .filter(|_| hard_state.identity.is_some() && !config.breaks(crate::Mutant::VoteAtStartInsideLease)),
             election_at: now,
             elections_begun: 0,
+            votes_cast: 0,
             verified: 0,
             leader_session: 0,
             offered_levels: BTreeMap::new(),
@@ -267,6 +270,7 @@ impl Raft {
             _ => false,
         };
         match body {
+            Body::ResultsRequest { .. } | Body::Results { .. } => return,
             Body::FormationProbe => return self.on_formation_probe(from, incarnation),
             Body::FormationEmpty => return self.on_formation_empty(from, incarnation),
             Body::Formation(entry) => return self.on_formation(entry),
@@ -306,7 +310,12 @@ impl Raft {
     }
 
     fn on_persisted(&mut self, seq: u64) {
-        self.writes.persisted(seq);
+        let was_saving_hard_state = !self.writes.is_hard_state_durable();
+        self.note_own_write_time();
+        self.writes.persisted(seq, self.now);
+        if was_saving_hard_state && self.writes.is_hard_state_durable() {
+            self.await_election_result();
+        }
         self.release_held();
         self.maybe_commit();
         self.maybe_apply();

@@ -91,10 +91,15 @@ impl Raft {
         if is_idle {
             self.append_own(EntryKind::Noop, Bytes::new());
         }
-        let until = self.now + self.config.election_timeout_min;
+        let until = self.now + self.config.election_timeout_min + self.request_disk_wait();
         if let RoleState::Leader(leader) = &mut self.role {
             leader.held_change = Some(HeldChange { id, base, change: change.clone(), until });
         }
+    }
+
+    /// Extra time for a promotion or a transfer, both of which wait for an fsync on the target.
+    fn request_disk_wait(&self) -> Duration {
+        if self.config.breaks(Mutant::RequestsIgnoreDiskTime) { Duration::ZERO } else { self.disk_wait() }
     }
 
     #[cfg(feature = "simulator")]
@@ -281,7 +286,9 @@ impl Raft {
 
     /// Takes no proposals until the target leads or an election timeout has passed.
     pub(crate) fn begin_transfer(&mut self, id: Option<u64>, to: NodeId) {
-        let until = self.now + self.config.election_timeout_max;
+        // A leader that hands over because of its disk must not take that disk as a measure of the target's.
+        let disk_wait = if id.is_some() { self.request_disk_wait() } else { Duration::ZERO };
+        let until = self.now + self.config.election_timeout_max + disk_wait;
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.transfer = Some(Transfer { id, to, until, is_sent: false });
         leader.heartbeat_at = leader.heartbeat_at.min(until);

@@ -63,6 +63,8 @@ pub struct Status {
     pub failure: Option<String>,
     /// Why writes wait for space, while they do.
     pub full: Option<String>,
+    /// Since when the disk has had writes to perform without completing one, on this node's clock; `None` if it is idle.
+    pub disk_busy_since: Option<Duration>,
     /// Messages that were dropped, by kind.
     pub bad_messages: BadMessages,
     /// While unformed: founders that have not answered yet.
@@ -129,6 +131,8 @@ pub struct PeerStatus {
     pub replicating: bool,
     /// Time since its last answer; `None`: none in this term.
     pub silent_for: Option<Duration>,
+    /// How long it has lacked committed entries without storing any of them; zero while it keeps up.
+    pub stalled_for: Duration,
 }
 
 /// `node 3`, or `nodes 1 and 3`.
@@ -164,6 +168,7 @@ impl Raft {
             lease_until: self.lease_until(),
             failure: self.failure(),
             full: self.full.clone(),
+            disk_busy_since: self.writes.busy_since(),
             bad_messages: self.bad_messages,
             waiting_for: self.waiting_for(),
         }
@@ -199,6 +204,7 @@ impl Raft {
             matched: progress.matched,
             replicating: progress.flow == Flow::Replicate,
             silent_for: progress.has_answered.then(|| now.saturating_sub(progress.contact)),
+            stalled_for: progress.behind_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
         };
         leader.peers.iter().map(peer).collect()
     }

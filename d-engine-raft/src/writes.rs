@@ -40,6 +40,10 @@ pub(crate) struct Writes {
     /// The sequence number that holds the newest hard state.
     hard_state_seq: u64,
     held: VecDeque<(u64, u64, OnceDurable)>,
+    /// When the disk last completed a write.
+    completed_at: Duration,
+    /// How long the oldest write that it completed then had taken.
+    latest_write_time: Duration,
 }
 
 impl Writes {
@@ -125,7 +129,10 @@ impl Writes {
     }
 
     /// Everything up to `seq` is durable.
-    pub(crate) fn persisted(&mut self, seq: u64) {
+    pub(crate) fn persisted(&mut self, seq: u64, now: Duration) {
+        if let Some(oldest) = self.pending.front().filter(|write| write.seq <= seq) {
+            (self.completed_at, self.latest_write_time) = (now, now - oldest.since);
+        }
         while let Some(write) = self.pending.pop_front_if(|write| write.seq <= seq) {
             self.persisted_seq = write.seq;
             self.persisted_index = write.last;
@@ -179,6 +186,7 @@ impl Writes {
     pub(crate) fn number_from_zero(&mut self) -> u64 {
         let base = std::mem::take(&mut self.persisted_seq);
         self.last_seq -= base;
+        (self.completed_at, self.latest_write_time) = (Duration::ZERO, Duration::ZERO);
         self.hard_state_seq = self.hard_state_seq.saturating_sub(base);
         for write in &mut self.pending {
             (write.seq, write.since) = (write.seq - base, Duration::ZERO);
@@ -201,9 +209,22 @@ impl Writes {
         });
     }
 
-    /// When the oldest write that is not durable was handed out.
-    pub(crate) fn oldest_pending(&self) -> Option<Duration> {
-        self.pending.front().map(|write| write.since)
+    /// When the first pending write that extends the log to `index` was issued.
+    pub(crate) fn pending_since(&self, index: u64) -> Option<Duration> {
+        self.pending.get(self.pending.partition_point(|write| write.last < index)).map(|write| write.since)
+    }
+
+    /// Since when the disk has had work without completing any of it.
+    pub(crate) fn busy_since(&self) -> Option<Duration> {
+        self.pending.front().map(|write| write.since.max(self.completed_at))
+    }
+
+    pub(crate) fn completed_at(&self) -> Duration {
+        self.completed_at
+    }
+
+    pub(crate) fn latest_write_time(&self) -> Duration {
+        self.latest_write_time
     }
 }
 
@@ -224,9 +245,9 @@ mod tests {
         writes.stage_truncate(2, Duration::ZERO, 3, false);
         (2..=4).for_each(|index| writes.stage_entry(entry(index)));
         let second = writes.take_staged(Duration::ZERO, 4).unwrap();
-        writes.persisted(first.seq);
+        writes.persisted(first.seq, Duration::ZERO);
         assert_eq!(writes.persisted_index(), 1, "entries 2 and 3 have been replaced");
-        writes.persisted(second.seq);
+        writes.persisted(second.seq, Duration::ZERO);
         assert_eq!(writes.persisted_index(), 4);
     }
 
@@ -248,7 +269,7 @@ mod tests {
         assert!(writes.release(1, false).is_none());
         let write = writes.take_staged(Duration::ZERO, 1).unwrap();
         assert!(writes.release(1, false).is_none());
-        writes.persisted(write.seq);
+        writes.persisted(write.seq, Duration::ZERO);
         assert!(writes.release(1, false).is_some());
     }
 }

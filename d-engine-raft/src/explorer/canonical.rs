@@ -69,6 +69,7 @@ impl Raft {
     pub(super) fn forget(&mut self) -> u64 {
         (self.now, self.election_at, self.heard_at) = (NOW, NOW, None);
         (self.pre_vote_round, self.verified, self.leader_session, self.elections_begun) = (0, 0, 0, 0);
+        self.votes_cast = 0;
         self.rng = fastrand::Rng::with_seed(0);
         self.bad_messages = Default::default();
         self.announced_commit = 0;
@@ -84,6 +85,7 @@ impl Raft {
         match &mut self.role {
             RoleState::Leader(leader) => {
                 leader.heartbeat_at = NOW;
+                leader.disk_lag = Default::default();
                 for progress in leader.peers.values_mut() {
                     (progress.contact, progress.has_answered) = (NOW, false);
                     progress.forget_window();

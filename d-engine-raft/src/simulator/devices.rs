@@ -13,7 +13,8 @@ use crate::{Event, Input, NodeId};
 impl World {
     /// Begins to sync the pending writes, unless a sync is under way.
     pub(super) fn begin_sync(&mut self, id: NodeId) {
-        let after = self.profile.sync_time(&mut self.rng);
+        let usual = self.profile.sync_time(&mut self.rng);
+        let after = self.node(id).sync_time.or(self.extremes.sync_time.map(|slow| slow + usual)).unwrap_or(usual);
         let node = self.node_mut(id);
         if node.disk.wants_sync() {
             node.disk.begin_sync();

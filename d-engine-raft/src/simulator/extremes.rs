@@ -1,4 +1,4 @@
-//! What a seed does beyond faults that pass: nodes that are lost for good, and settings at their limits.
+//! What a seed does beyond faults that pass: nodes that are lost for good, slow disks, and settings at their limits.
 //!
 //! Drawn apart from everything else: a seed that draws nothing here is the world that it would be without this file.
 
@@ -11,6 +11,8 @@ use crate::Config;
 
 /// How long a read of the log takes at most, in microseconds, unless reads are slow.
 const READ_MAX: u64 = 2_000;
+/// The longest fsync of uniformly slow disks, in microseconds.
+const SYNC_MAX: u64 = 2_000_000;
 
 /// What one seed's world is like at its edges. Times are in microseconds.
 #[derive(Debug, Clone)]
@@ -25,6 +27,8 @@ pub(super) struct Extremes {
     pub(super) silence: Option<(u64, u64)>,
     /// How long a read of the log takes at most.
     pub(super) log_read_max: u64,
+    /// How much longer every fsync on every disk takes, even after the faults have stopped.
+    pub(super) sync_time: Option<u64>,
 }
 
 impl Extremes {
@@ -35,6 +39,7 @@ impl Extremes {
         loses_formation: false,
         silence: None,
         log_read_max: READ_MAX,
+        sync_time: None,
     };
 
     /// What `seed` draws; it changes the settings and the profile that were drawn before.
@@ -72,12 +77,22 @@ impl Extremes {
         } else {
             READ_MAX
         };
-        Self { loses_nodes, changes_settings, loses_formation, silence, log_read_max }
+        let sync_time = (rng.u8(..8) == 0 && !is_silent && !changes_settings).then(|| {
+            // A window that holds only a few entries would need an fsync for each, and take minutes to catch up.
+            let usual = Config::new(1, "");
+            config.max_inflight_messages = usual.max_inflight_messages;
+            config.max_inflight_bytes = usual.max_inflight_bytes;
+            config.max_message_bytes = usual.max_message_bytes;
+            profile.be_patient();
+            let slowest = (config.election_timeout_max.as_micros() as u64 * 2).min(SYNC_MAX);
+            rng.u64(slowest / 8..=slowest)
+        });
+        Self { loses_nodes, changes_settings, loses_formation, silence, log_read_max, sync_time }
     }
 
-    /// No more faults: what is lost stays lost, the rest is well.
+    /// No more faults: what is lost stays lost, and slow disks stay slow.
     pub(super) fn stop_faults(&mut self) {
-        *self = Self::NONE;
+        *self = Self { sync_time: self.sync_time, ..Self::NONE };
     }
 }
 

@@ -18,6 +18,7 @@ mod mask;
 mod network;
 mod node;
 mod operator;
+mod progress;
 mod quorum;
 mod relevance;
 mod report;

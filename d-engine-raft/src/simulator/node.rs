@@ -22,6 +22,8 @@ pub(super) struct Node {
     pub(super) life: u32,
     pub(super) driver: Option<Driver>,
     pub(super) disk: Disk,
+    /// How long its fsyncs take, if a scenario has set that.
+    pub(super) sync_time: Option<u64>,
     pub(super) machine: Machine,
     pub(super) shelf: Shelf,
     pub(super) is_paused: bool,
@@ -113,6 +115,7 @@ impl Node {
             life: 0,
             driver: None,
             disk: Disk::default(),
+            sync_time: None,
             machine: Machine::default(),
             shelf: Shelf::default(),
             is_paused: false,

@@ -18,7 +18,7 @@ use crate::{Change, Input, Message, NodeId, Role, Status};
 type Result<T> = std::result::Result<T, Box<Violation>>;
 
 /// Virtual time within which a cluster without faults must agree and serve again.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 impl World {
     /// A world of `nodes` nodes without faults, for a scenario by hand. Formation begins with the first step.
@@ -60,6 +60,7 @@ impl World {
                 self.demand_service(node)?;
             }
         }
+        self.demand_progress_on_slow_disks()?;
         self.demand("Convergence", SETTLE_LIMIT, Self::has_converged)?;
         if self.all_answered().is_err() {
             // A node that knows no leader gives its reads up after an election timeout.
@@ -96,7 +97,11 @@ impl World {
         Ok(())
     }
 
-    fn demand(&mut self, what: &'static str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<()> {
+    /// Runs until `holds` returns true.
+    ///
+    /// # Errors
+    /// That takes longer than `limit`, which violates the law named `what`, or another law is violated.
+    pub fn demand(&mut self, what: &'static str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<()> {
         if self.run_until(limit, |world| holds(world))? {
             return Ok(());
         }
@@ -375,6 +380,12 @@ impl World {
     /// What every node assumes of the clocks of the others, in parts per million, from its next start on.
     pub fn assume_clock_drift(&mut self, ppm: u32) {
         self.nodes.iter_mut().for_each(|node| node.config.clock_drift_ppm = ppm);
+    }
+
+    /// Sets a node's election timeouts, and a heartbeat interval that suits them, from its next start on.
+    pub fn set_election_timeout(&mut self, node: NodeId, min: Duration, max: Duration) {
+        let config = &mut self.node_mut(node).config;
+        (config.election_timeout_min, config.election_timeout_max, config.heartbeat_interval) = (min, max, min / 5);
     }
 
     /// The node's disk has no space for entries, until [`World::free_disk_space`].

@@ -81,6 +81,7 @@ pub(super) enum Says {
     ReadIndexReply,
     TimeoutNow,
     Welcome,
+    Results,
 }
 
 const NUMBERS: usize = 8;
@@ -295,6 +296,7 @@ fn numbers_of(peer: NodeId, message: &Message) -> (Says, [u64; NUMBERS]) {
             Says::TimeoutNow
         }
         Body::Welcome { .. } => Says::Welcome,
+        Body::ResultsRequest { .. } | Body::Results { .. } => Says::Results,
         Body::ReadIndexReply { counter, index, .. } => {
             fill(&[*counter, u64::from(index.is_some()), index.unwrap_or(0)]);
             Says::ReadIndexReply
@@ -425,6 +427,7 @@ fn fmt_message(f: &mut fmt::Formatter<'_>, says: Says, n: &[u64; NUMBERS]) -> fm
         Says::ReadIndex => write!(f, "ReadIndex {}", n[2]),
         Says::TimeoutNow => write!(f, "TimeoutNow in stream {}", n[2]),
         Says::Welcome => write!(f, "Welcome"),
+        Says::Results => write!(f, "Results"),
         Says::ReadIndexReply if n[3] == 0 => write!(f, "ReadIndexReply {}: not leading", n[2]),
         Says::ReadIndexReply => write!(f, "ReadIndexReply {}: {}", n[2], n[4]),
     }

@@ -19,6 +19,7 @@ mod scenarios_leases;
 mod scenarios_membership;
 mod scenarios_reads;
 mod scenarios_replication;
+mod scenarios_slow_disks;
 mod simulation;
 mod three_drivers;
 mod world;

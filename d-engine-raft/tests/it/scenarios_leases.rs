@@ -3,14 +3,8 @@
 use d_engine_raft::simulator::World;
 use d_engine_raft::{Body, Change, Mutant, Role};
 
-use crate::directed::{DIRECTED, notices};
+use crate::directed::{a_director_notices, notices};
 use crate::world::*;
-
-/// Every seed holds as it is, and some seed breaks with the rule broken.
-fn a_director_notices(mutant: Mutant) {
-    let directed = DIRECTED.iter().find(|directed| directed.breaks == mutant).unwrap();
-    notices(mutant, directed.run, directed.nodes);
-}
 
 #[test]
 fn a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold() {
@@ -20,6 +14,11 @@ fn a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold() {
 #[test]
 fn a_voter_restarted_inside_a_lease_is_asked_at_once_and_refuses() {
     a_director_notices(Mutant::VoteAtStartInsideLease);
+}
+
+#[test]
+fn voters_with_shorter_timeouts_protect_the_whole_lease() {
+    a_director_notices(Mutant::OwnTimeoutProtectsLease);
 }
 
 #[test]

@@ -94,20 +94,20 @@ fn every_machine_gives_the_same_traces() {
 }
 
 const TRACES: [u64; 6] = [
-    12557775269625181059,
-    11167438230724072032,
-    9386223016629082183,
-    191673464270671047,
-    5955423527846193739,
-    4320507984282922205,
+    29280485993211200,
+    14366873906364689955,
+    14711314545695622463,
+    10536616289766390768,
+    13045429851653028470,
+    14180089007938404036,
 ];
 const CALM_TRACES: [u64; 6] = [
-    17388226398906839113,
-    1428090661468105663,
-    11245510335963713990,
-    8482331213324073038,
-    818855241073211936,
-    11932123785615600177,
+    6700238579860281210,
+    1421071620150130860,
+    7598299061431555789,
+    9859566048283864755,
+    18143810434233298432,
+    5368413344306032099,
 ];
 
 fn first_violation(options: &Options) -> Violation {
@@ -203,6 +203,13 @@ const RARE: &[Mutant] = &[
     Mutant::PurgedFormationIsForgotten,
     Mutant::OneTermPerRoundTrip,
     Mutant::TimeoutsWithoutSpread,
+    Mutant::HandOverToEqualDisk,
+    Mutant::OutpacedLeaderStays,
+    Mutant::LateWritesDoNotAddUp,
+    Mutant::StalledLeaderWaitsForCommit,
+    Mutant::ElectionIgnoresDiskTime,
+    Mutant::ElectionsWithoutBackoff,
+    Mutant::RequestsIgnoreDiskTime,
 ];
 
 #[test]

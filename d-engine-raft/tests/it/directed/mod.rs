@@ -1,6 +1,8 @@
 //! Scenarios for rules whose breach needs a director: the tests run them, and so does `cargo xtask mutants`.
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
+pub(crate) mod slow_disks;
+
 use d_engine_raft::simulator::{Violation, World};
 use d_engine_raft::{Body, Change, Mutant, NodeId, Role};
 
@@ -20,7 +22,7 @@ pub(crate) struct Directed {
 }
 
 /// Every rule whose breach random seeds do not find.
-pub(crate) const DIRECTED: [Directed; 7] = [
+pub(crate) const DIRECTED: [Directed; 15] = [
     Directed {
         breaks: Mutant::NoStickiness,
         name: "a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold",
@@ -32,6 +34,12 @@ pub(crate) const DIRECTED: [Directed; 7] = [
         name: "a_voter_restarted_inside_a_lease_is_asked_at_once_and_refuses",
         nodes: 3,
         run: a_challenger_asks_a_voter_that_has_just_started,
+    },
+    Directed {
+        breaks: Mutant::OwnTimeoutProtectsLease,
+        name: "voters_with_shorter_timeouts_protect_the_whole_lease",
+        nodes: 3,
+        run: followers_restart_with_shorter_timeouts,
     },
     Directed {
         breaks: Mutant::ChangeBeforeOwnTermCommit,
@@ -63,6 +71,48 @@ pub(crate) const DIRECTED: [Directed; 7] = [
         nodes: 3,
         run: voters_are_replaced_behind_their_backs,
     },
+    Directed {
+        breaks: Mutant::HandOverToEqualDisk,
+        name: "equally_slow_disks_keep_their_leader",
+        nodes: 3,
+        run: slow_disks::all_disks_become_slow,
+    },
+    Directed {
+        breaks: Mutant::OutpacedLeaderStays,
+        name: "a_leader_whose_disk_stalls_hands_over_within_700_ms",
+        nodes: 3,
+        run: slow_disks::the_leaders_disk_stalls,
+    },
+    Directed {
+        breaks: Mutant::LateWritesDoNotAddUp,
+        name: "a_leader_with_the_only_slow_disk_hands_over",
+        nodes: 3,
+        run: slow_disks::only_the_leaders_disk_is_slow,
+    },
+    Directed {
+        breaks: Mutant::StalledLeaderWaitsForCommit,
+        name: "a_stalled_leader_hands_over_even_if_nothing_commits",
+        nodes: 3,
+        run: slow_disks::a_follower_needs_the_stalled_disk,
+    },
+    Directed {
+        breaks: Mutant::ElectionIgnoresDiskTime,
+        name: "slow_disks_elect_a_leader_in_one_election",
+        nodes: 3,
+        run: slow_disks::the_leader_of_slow_disks_dies,
+    },
+    Directed {
+        breaks: Mutant::ElectionsWithoutBackoff,
+        name: "elections_back_off_until_a_slow_vote_arrives",
+        nodes: 3,
+        run: slow_disks::a_fast_candidate_needs_a_slow_voter,
+    },
+    Directed {
+        breaks: Mutant::RequestsIgnoreDiskTime,
+        name: "promotions_and_transfers_wait_for_slow_disks",
+        nodes: 3,
+        run: slow_disks::an_operator_changes_a_slow_cluster,
+    },
 ];
 
 impl Directed {
@@ -75,6 +125,12 @@ impl Directed {
             Some((seed, steps, violation))
         })
     }
+}
+
+/// Runs the scenario for `mutant` with [`notices`].
+pub(crate) fn a_director_notices(mutant: Mutant) {
+    let directed = DIRECTED.iter().find(|directed| directed.breaks == mutant).unwrap();
+    notices(mutant, directed.run, directed.nodes);
 }
 
 /// Every seed holds as it is, and some seed breaks with the rule broken.
@@ -113,6 +169,22 @@ fn challenge(mut world: World, meanwhile: impl Fn(&mut World, NodeId) -> Checked
     // Must not be answered from the old leader's state.
     world.read(leader)?;
     world.run_for(millis(100))
+}
+
+/// The followers' own election timeouts become shorter than the leader's lease, and then the leader is cut off.
+fn followers_restart_with_shorter_timeouts(mut world: World) -> Checked {
+    let leader = form(&mut world);
+    for node in others(&world, leader) {
+        world.set_election_timeout(node, millis(150), millis(250));
+        world.crash(node, None)?;
+        world.restart(node)?;
+        world.run_for(millis(300))?;
+    }
+    world.split(&[leader]);
+    assert!(write_elsewhere(&mut world, leader).is_some());
+    // Must not be answered from the old leader's state.
+    world.read(leader)?;
+    world.run_for(millis(5))
 }
 
 /// Node 2 is greeted and confirms a lease while its first entry waits for the disk. It loses power, gets that entry again from
