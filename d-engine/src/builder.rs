@@ -5,6 +5,7 @@ use std::sync::Arc;
 use d_engine_core::{LogStore, MetaStore, StateMachine, StorageEngine};
 use tokio::sync::watch;
 
+use crate::disk::delay::DiskDelay;
 use crate::lifecycle::start::{Setup, Storage, start};
 use crate::node::Node;
 use crate::transport::in_process::LocalRouter;
@@ -36,6 +37,7 @@ pub struct NodeBuilder {
     machine: Option<Arc<dyn StateMachine>>,
     router: Option<LocalRouter>,
     clock: Arc<dyn Clock>,
+    pub(crate) disk_delay: DiskDelay,
 }
 
 /// An `Arc` of a state machine, including `Arc<dyn StateMachine>`. This trait is sealed.
@@ -68,7 +70,15 @@ impl NodeBuilder {
     /// running. If the sender is dropped before the node starts, the channel is ignored, and the node runs until it is shut down or
     /// dropped.
     pub fn new(config: NodeConfig, shutdown: watch::Receiver<()>) -> Self {
-        Self { config, shutdown, storage: None, machine: None, router: None, clock: Arc::new(BootClock) }
+        Self {
+            config,
+            shutdown,
+            storage: None,
+            machine: None,
+            router: None,
+            clock: Arc::new(BootClock),
+            disk_delay: DiskDelay::default(),
+        }
     }
 
     /// Sets the storage engine, which stores the log and the hard state. Required.
@@ -127,8 +137,8 @@ impl NodeBuilder {
         let machine = self.machine.ok_or(missing("state machine", "state_machine"))?;
         self.config.check()?;
         check_voter(&self.config, storage.is_volatile, storage.survives_power_loss)?;
-        let Self { config, shutdown, router, clock, .. } = self;
-        Ok(Assembled(Setup { config, shutdown, storage, machine, router, clock }))
+        let Self { config, shutdown, router, clock, disk_delay, .. } = self;
+        Ok(Assembled(Setup { config, shutdown, storage, machine, router, clock, disk_delay }))
     }
 
     /// Validates the builder and starts the node.

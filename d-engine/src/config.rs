@@ -214,6 +214,11 @@ impl NodeConfig {
         Duration::from_millis(self.limits.request_timeout_ms)
     }
 
+    /// How long a node may go without progress before it counts as stalled: two of the slowest fsyncs that the timeouts tolerate.
+    pub(crate) fn stall_limit(&self) -> Duration {
+        Duration::from_millis(self.raft.election_timeout_max_ms.max(1_000)).saturating_mul(4)
+    }
+
     /// Returns the address advertised to peers and clients: `node.advertise`, or else `node.listen`. Empty if neither is set.
     pub fn advertised(&self) -> String {
         self.node.advertise.clone().or_else(|| self.node.listen.clone()).unwrap_or_default()

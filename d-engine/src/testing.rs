@@ -1,7 +1,8 @@
 //! An in-process cluster with fault injection, for testing applications and state machines.
 //!
 //! Each node runs the production code, with its own threads and data directory. Only the network is replaced, by channels that can be
-//! partitioned and can delay or drop messages. The `wait_` methods let a test wait for a condition instead of sleeping.
+//! partitioned and can delay or drop messages. Disks can be slowed down or stalled.
+//! The `wait_` methods let a test wait for a condition instead of sleeping.
 //!
 //! The seed determines the schedule returned by [`Cluster::faults`] and which messages [`Cluster::weather`] drops. Threads and clocks are
 //! real, so two runs with the same seed inject the same faults but may interleave differently.
@@ -23,6 +24,7 @@
 //! ```
 
 mod builder;
+mod disks;
 mod error;
 mod fault;
 mod network;
@@ -39,6 +41,7 @@ use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 use tokio::time::{Instant, sleep};
 
+use crate::disk::delay::DiskDelay;
 use crate::transport::in_process::LocalRouter;
 use crate::util::sync::lock;
 use crate::{Node, StartupError};
@@ -97,6 +100,7 @@ struct Seat {
     node: Option<Node>,
     /// Its directory was new when the cluster was not: it waits to be added instead of founding one.
     joins: bool,
+    disk_delay: DiskDelay,
 }
 
 impl Cluster {
@@ -320,14 +324,14 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is already running, does not exist or cannot start.
     pub async fn restart(&self, id: NodeId) -> Result<Node, TestError> {
-        let joins = match self.seats().get(&id) {
-            Some(Seat { node: None, joins }) => *joins,
+        let (joins, disk_delay) = match self.seats().get(&id) {
+            Some(Seat { node: None, joins, disk_delay }) => (*joins, disk_delay.clone()),
             Some(_) => return Err(TestError::Running { node: id }),
             None => return Err(TestError::NotRunning { node: id }),
         };
         let started = Instant::now();
         let node = loop {
-            match self.options.start(id, self.directory(id), joins, &self.router).await {
+            match self.options.start(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
                 Ok(node) => break node,
                 // A task of its life before may hold a file for a moment longer.
                 Err(StartupError::Locked { .. }) if started.elapsed() < self.options.patience => sleep(LOOK).await,
@@ -345,7 +349,7 @@ impl Cluster {
     /// Fails if the node cannot start or is not promoted in time.
     pub async fn add(&self) -> Result<Node, TestError> {
         let id = self.ids().last().map_or(1, |last| last + 1);
-        self.seats().insert(id, Seat { node: None, joins: true });
+        self.seats().insert(id, Seat { joins: true, ..Seat::default() });
         let node = self.restart(id).await?;
         self.until_done(Operation::AddLearner { node: id, address: address(id), promote: true }).await?;
         self.until_done(Operation::Promote { node: id }).await?;

@@ -6,16 +6,18 @@
 
 pub(crate) mod machine;
 pub(crate) mod pace;
+pub(crate) mod recent;
 pub(crate) mod snapshots;
 pub(crate) mod ticks;
 mod waiters;
 pub(crate) mod worker;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use d_engine_core::{ApplyResult, Entry, EntryKind, Error, LogId, LogStore, Severity, StateMachine};
 use d_engine_raft::Input;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -24,8 +26,10 @@ use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{Applied, EventLoop, Refusal, ReplySender};
 use crate::util::poll_once::{Begun, begun, poll_once};
 use crate::util::queue::{Queue, Sleep};
+use crate::util::sync::lock;
 use crate::util::{spans, trace};
 use pace::Pace;
+use recent::RecentResults;
 use snapshots::{Built, Snapshots};
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
@@ -46,6 +50,8 @@ pub(crate) enum ApplyJob {
     ReadAt { index: u64, reply: ReplySender<()> },
     /// Apply entries `first..=last`; empty: read them from the log.
     Apply { first: u64, last: u64, entries: Vec<Entry> },
+    /// Another node has applied consecutive entries from `first`, with these results.
+    Relayed { first: LogId, responses: Vec<Bytes> },
     /// Install the received snapshot of this entry.
     Install { last_included: LogId },
     /// Remove the received snapshot of this entry.
@@ -88,9 +94,12 @@ impl ApplyJob {
             Self::Expect { reply, .. } => reply.is_closed(),
             Self::ReadAt { reply, .. } => reply.is_closed(),
             Self::Snapshot { reply } => reply.is_closed(),
-            Self::Apply { .. } | Self::Install { .. } | Self::Discard { .. } | Self::Built(_) | Self::Fail { .. } => {
-                false
-            }
+            Self::Apply { .. }
+            | Self::Relayed { .. }
+            | Self::Install { .. }
+            | Self::Discard { .. }
+            | Self::Built(_)
+            | Self::Fail { .. } => false,
         }
     }
 }
@@ -142,6 +151,9 @@ pub(crate) struct Applier {
     reads: PendingReads,
     /// Callers of the chunk that is being applied.
     decided: Vec<Decided>,
+    /// The first entry of each term in the chunk that is being applied.
+    terms: Vec<LogId>,
+    recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
     clock: Ticks,
     /// Threads that have other work may apply.
@@ -177,6 +189,8 @@ impl Applier {
             writes: PendingWrites::new(),
             reads: PendingReads::new(),
             decided: Vec::new(),
+            terms: Vec::new(),
+            recent: Arc::default(),
             snapshots,
             clock,
             pace: Pace::new(),
@@ -185,6 +199,11 @@ impl Applier {
             failed: None,
             gave_up: false,
         }
+    }
+
+    /// The latest results that no caller on this node was waiting for.
+    pub(crate) fn recent_results(&self) -> Arc<Mutex<RecentResults>> {
+        Arc::clone(&self.recent)
     }
 
     /// How the apply thread is to wait for what comes next.
@@ -281,6 +300,7 @@ impl Applier {
                 self.reads.insert(index, reply);
                 self.release_reads();
             }
+            ApplyJob::Relayed { first, responses } => self.writes.answer_relayed(first, &responses),
             ApplyJob::Apply { .. } if self.failed.is_some() => {}
             ApplyJob::Apply { first, last, entries } if may_wait => {
                 let result = self.apply_range(first, last, entries, events);
@@ -476,6 +496,8 @@ impl Applier {
         check_whole(first, last, &entries)?;
         self.writes.decide(&entries, &mut self.decided);
         self.snapshots.see(&entries);
+        self.terms.clear();
+        self.terms.extend(entries.chunk_by(|a, b| a.term == b.term).map(|run| run[0].id()));
         let term = entries.last().map(|entry| entry.term);
         entries.retain(|entry| entry.kind == EntryKind::Command);
         Ok((Chunk { first, last, term }, entries))
@@ -510,6 +532,19 @@ impl Applier {
             }
         }
         self.release_reads();
+        if results.peek().is_some() {
+            self.retain_results(results);
+        }
+    }
+
+    /// Keeps results of the chunk just applied for the node that proposed the commands.
+    fn retain_results(&self, results: impl Iterator<Item = ApplyResult>) {
+        let mut recent = lock(&self.recent);
+        for result in results {
+            if let Some(run) = self.terms.iter().rev().find(|run| run.index <= result.index) {
+                recent.push(LogId::new(run.term, result.index), result.response);
+            }
+        }
     }
 
     fn release_reads(&mut self) {

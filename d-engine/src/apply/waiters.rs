@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, LogId};
 use d_engine_raft::Rejection;
 
@@ -68,6 +69,19 @@ impl PendingWrites {
                     }
                     _ => Decided::Replaced(reply),
                 });
+            }
+        }
+    }
+
+    /// Answers callers with the results that another node got for consecutive committed entries from `first`.
+    pub(crate) fn answer_relayed(&mut self, first: LogId, responses: &[Bytes]) {
+        let start = self.waiting.partition_point(|(at, _)| at.index < first.index);
+        let end = first.index.saturating_add(responses.len() as u64);
+        for (at, reply) in self.waiting.drain(start..self.waiting.partition_point(|(at, _)| at.index < end)) {
+            if at.term == first.term {
+                reply.send(Ok(Applied { at, response: responses[(at.index - first.index) as usize].clone() }));
+            } else {
+                not_leader(reply);
             }
         }
     }
@@ -160,7 +174,6 @@ impl PendingReads {
 mod tests {
     use super::*;
     use crate::event_loop::{Bounds, Event, EventLoop, ReplyReceiver};
-    use bytes::Bytes;
 
     fn callers(count: usize) -> Vec<(ReplySender<Applied>, ReplyReceiver<Applied>)> {
         let events = EventLoop::new(Bounds { calls: count, bytes: count, messages: 1 });
@@ -219,6 +232,20 @@ mod tests {
         pending.decide(&[entry(5, 1), entry(6, 2)], &mut decided);
         assert!(matches!(decided[..], [Decided::Applied(..), Decided::Replaced(_)]));
         assert_eq!(pending.waiting.len(), 1, "the third waits on");
+    }
+
+    #[tokio::test]
+    async fn a_relayed_result_answers_only_the_caller_with_the_same_index_and_term() {
+        let mut pending = PendingWrites::new();
+        let mut answers = Vec::new();
+        for ((term, index), (reply, answer)) in [(1, 4), (1, 5), (2, 6), (1, 7)].into_iter().zip(callers(4)) {
+            pending.insert(LogId::new(term, index), reply);
+            answers.push(answer);
+        }
+        pending.answer_relayed(LogId::new(1, 5), &["five".into(), "six".into()]);
+        assert!(answers[0].is_pending() && answers[3].is_pending());
+        assert!(matches!((&mut answers[1]).await, Ok(Applied { response, .. }) if response == "five"));
+        assert!(matches!((&mut answers[2]).await, Err(Refusal::Rejected(Rejection::NotLeader { .. }))));
     }
 
     #[test]

@@ -5,20 +5,23 @@
 
 mod calls;
 mod followed;
+mod relay;
 mod round_trips;
+mod stall;
 mod status_age;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use d_engine_core::LogStore;
-use d_engine_raft::{Answer, Command, Driver, Event as CoreEvent, Input, Message, NodeId, SnapshotTask};
+use d_engine_raft::{Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, SnapshotTask};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::apply::ApplyJob;
+use crate::apply::recent::RecentResults;
 use crate::apply::worker::ApplyWorker;
 use crate::disk::DiskJob;
 use crate::disk::log_read::{LogRead, ReadReply};
@@ -34,7 +37,9 @@ use crate::util::trace;
 use crate::view::View;
 use calls::Calls;
 use followed::Followed;
+use relay::Relay;
 use round_trips::RoundTrips;
+use stall::StallDetector;
 use status_age::{STATUS_AGE_MAX, StatusAge};
 
 /// How long the loop's end waits for a read of the log before it says so.
@@ -56,6 +61,9 @@ pub(crate) struct Parts {
     /// Bytes of a snapshot sent to one replica in a second, at most.
     pub(crate) transfer_bytes_per_s: u64,
     pub(crate) work: Arc<Work>,
+    pub(crate) recent_results: Arc<Mutex<RecentResults>>,
+    /// How long the node may go without progress before it is reported as stalled.
+    pub(crate) stall_limit: Duration,
 }
 
 pub(crate) struct Consensus {
@@ -74,6 +82,8 @@ pub(crate) struct Consensus {
     pruning: Pruning,
     status_age: StatusAge,
     round_trips: RoundTrips,
+    relay: Relay,
+    stalls: StallDetector,
     followed: Followed,
     /// Nothing has been given to the apply thread since this node led.
     has_led: bool,
@@ -84,6 +94,8 @@ impl Consensus {
     pub(crate) fn new(parts: Parts) -> Self {
         Self {
             groups: Groups::new(Arc::clone(&parts.work)),
+            relay: Relay::new(Arc::clone(&parts.recent_results)),
+            stalls: StallDetector::new(parts.stall_limit),
             parts,
             events: Vec::new(),
             calls: Calls::default(),
@@ -158,13 +170,7 @@ impl Consensus {
                 }
                 return Some(*event);
             }
-            Event::Message { from, message } if self.round_trips.is_answer(&message) => {
-                if let Some(time) = self.round_trips.take(from, &message, self.parts.clock.now()) {
-                    self.parts.work.answered(from, time);
-                }
-                return None;
-            }
-            Event::Message { from, message } => Input::Message { from, message: *message },
+            Event::Message { from, message } => return self.core_message(from, *message),
             Event::Propose { command, reply } => Input::Propose { id: calls.propose(reply), command },
             Event::Read { by_lease, reply } => Input::Read { id: calls.read(reply), by_lease },
             Event::Change { change, reply } => {
@@ -177,6 +183,37 @@ impl Consensus {
             }
         };
         Some(input.into())
+    }
+
+    /// Handles a message that is meant for the runtime, or returns it as an event for the core.
+    fn core_message(&mut self, from: NodeId, message: Message) -> Option<CoreEvent> {
+        if self.round_trips.is_answer(&message) {
+            if let Some(time) = self.round_trips.take(from, &message, self.parts.clock.now()) {
+                self.parts.work.answered(from, time);
+            }
+        } else if self.stalls.is_response(&message) {
+            self.stalls.responded(from);
+        } else if matches!(message.body, Body::ResultsRequest { .. } | Body::Results { .. }) {
+            self.relay_results(from, message);
+        } else {
+            return Some(Input::Message { from, message }.into());
+        }
+        None
+    }
+
+    fn relay_results(&mut self, from: NodeId, message: Message) {
+        let status = self.parts.view.status();
+        if status.membership.member(from).is_none_or(|member| member.incarnation != message.incarnation) {
+            return;
+        }
+        match message.body {
+            Body::ResultsRequest { first, last } => self.relay.respond(&status, from, first, last, &mut self.sends),
+            Body::Results { first, responses } => {
+                self.relay.received(first, responses.len());
+                self.jobs.push(ApplyJob::Relayed { first, responses });
+            }
+            _ => {}
+        }
     }
 
     fn next_group(&mut self) -> (usize, Option<Instant>) {
@@ -252,11 +289,16 @@ impl Consensus {
     }
 
     fn publish(&mut self) {
-        let Parts { core, clock, view, transport, .. } = &self.parts;
+        let Parts { core, clock, view, transport, events, applied, .. } = &self.parts;
         let now = clock.now();
         let status = core.status(now);
         self.status_age.show(core);
         self.round_trips.maybe_ask(&status, now, &mut self.sends);
+        if events.writes() > 0 {
+            self.relay.maybe_ask(&status, now, &mut self.sends);
+        }
+        self.stalls.maybe_probe(&status, now, &mut self.sends);
+        view.set_stall(self.stalls.check(&status, status.applied.max(applied.load(Ordering::Acquire)), now));
         // What founders refuse may be added to the cluster yet: then there is something to apply.
         if let Some(why) = status.failure.as_ref().filter(|_| core.has_failed())
             && !std::mem::replace(&mut self.has_failed, true)
@@ -273,6 +315,7 @@ impl Consensus {
             Answer::Accepted { at, .. } => {
                 if let Some(reply) = self.calls.next_proposal() {
                     self.followed.accepted(at, &reply);
+                    self.relay.accepted(at.index);
                     self.jobs.push(ApplyJob::Expect { at, reply });
                 }
             }

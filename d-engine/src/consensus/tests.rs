@@ -45,6 +45,8 @@ fn consensus_by(clock: Arc<dyn Clock>, tokio: &Handle) -> Consensus {
         snapshots: recovered.snapshots,
         transfer_bytes_per_s: 1 << 20,
         work: Arc::default(),
+        recent_results: Arc::default(),
+        stall_limit: config.stall_limit(),
         tokio: tokio.clone(),
     })
 }

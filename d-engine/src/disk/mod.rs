@@ -5,6 +5,7 @@
 //! of space, file descriptors or memory is no such error if the store refused the write before its first byte: then this write is
 //! retried, and the later ones wait behind it.
 
+pub(crate) mod delay;
 pub(crate) mod log_read;
 pub(crate) mod shortage;
 pub(crate) mod writer;
@@ -16,6 +17,7 @@ use d_engine_core::{Entry, Error, LogStore, MetaStore};
 use d_engine_raft::{Input, Write};
 use tokio::runtime::Handle;
 
+use crate::disk::delay::DiskDelay;
 use crate::disk::shortage::retry_while_short;
 use crate::disk::writer::Writing;
 use crate::event_loop::EventLoop;
@@ -59,6 +61,7 @@ pub(crate) struct Disk {
     unflushed: bool,
     work: Arc<Work>,
     snapshots: Arc<SnapshotStore>,
+    delay: DiskDelay,
 }
 
 impl Disk {
@@ -68,8 +71,9 @@ impl Disk {
         runtime: Handle,
         work: Arc<Work>,
         snapshots: Arc<SnapshotStore>,
+        delay: DiskDelay,
     ) -> Self {
-        Self { log, meta, runtime, appended: Vec::new(), appended_len: 0, unflushed: false, work, snapshots }
+        Self { log, meta, runtime, appended: Vec::new(), appended_len: 0, unflushed: false, work, snapshots, delay }
     }
 
     /// Serves `queue` until it is closed and empty.
@@ -78,6 +82,7 @@ impl Disk {
         let space = self.space(queue, events);
         while queue.take_all(&mut jobs, None, Sleep::Light) {
             let Some(last) = jobs.last().map(DiskJob::seq) else { continue };
+            self.delay.wait(|| queue.is_closed());
             match self.perform(&mut jobs, &space) {
                 Ok(()) => events.report(Input::Persisted { seq: last }),
                 Err(error) => {
@@ -252,7 +257,14 @@ mod tests {
         let recorder = Arc::new(HookedLog::new(engine.log_store(), Recorder::default()));
         let log: Arc<dyn LogStore> = Arc::clone(&recorder) as _;
         let snapshots = Arc::new(SnapshotStore::temporary("unused".into(), 1));
-        let mut disk = Disk::new(log, engine.meta_store(), tokio.handle().clone(), Arc::default(), snapshots);
+        let mut disk = Disk::new(
+            log,
+            engine.meta_store(),
+            tokio.handle().clone(),
+            Arc::default(),
+            snapshots,
+            DiskDelay::default(),
+        );
         let write = |index| {
             let entries = vec![Entry::new(index, 1, EntryKind::Command, vec![0; APPENDED_LEN_MAX / 5])];
             DiskJob::Write(Write { seq: index, entries, ..Write::default() })

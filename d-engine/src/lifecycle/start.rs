@@ -22,6 +22,7 @@ use crate::apply::ticks::Ticks;
 use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
 use crate::consensus::{self, Consensus};
+use crate::disk::delay::DiskDelay;
 use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
@@ -44,6 +45,7 @@ pub(crate) struct Setup {
     pub(crate) machine: Arc<dyn StateMachine>,
     pub(crate) router: Option<LocalRouter>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk_delay: DiskDelay,
 }
 
 /// Where the log and the hard state are kept.
@@ -66,7 +68,7 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 }
 
 async fn run(setup: Setup) -> Started {
-    let Setup { mut config, shutdown, storage, machine, router, clock } = setup;
+    let Setup { mut config, shutdown, storage, machine, router, clock, disk_delay } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     if !is_volatile {
         super::marker::check(&config.node.data_dir)?;
@@ -113,7 +115,8 @@ async fn run(setup: Setup) -> Started {
     let runtime = Handle::current();
     let (disk_queue, apply_queue) = (Arc::new(DiskQueue::new()), Arc::new(ApplyQueue::new()));
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
-    let disk = Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots));
+    let disk =
+        Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
     let policy = Snapshots {
         node: node.id(),
         machine: Arc::clone(&machine),
@@ -149,6 +152,8 @@ async fn run(setup: Setup) -> Started {
         snapshots,
         transfer_bytes_per_s: node.config.snapshot.transfer_bytes_per_s,
         work,
+        recent_results: applier.recent_results(),
+        stall_limit: node.config.stall_limit(),
     });
     let threads = spawn_threads(&node, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
     let threads = threads.map_err(|error| {
@@ -242,7 +247,7 @@ fn connect(
     listener: Option<Listener>,
 ) -> Arc<dyn Transport> {
     if let Some(router) = router {
-        return Arc::new(InProcess { node: config.node.id, router });
+        return Arc::new(InProcess { node: config.node.id, router, view: Arc::clone(view) });
     }
     #[cfg(feature = "server")]
     if let Some((listener, tls)) = listener {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, MembershipError, Operated, Operation, Reason, Result};
-use d_engine_raft::{Change, ChangeError, NodeId, Rejection, Status};
+use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
 use super::{NodeCore, outcome_of_write};
@@ -65,14 +65,14 @@ impl NodeCore {
             }
             Operation::Promote { node } => self.change(Change::Promote { node }, deadline).await,
             Operation::Remove { node } => {
-                check_quorum_without(node, &status, self.silence_max())?;
+                check_quorum_without(node, &status, |peer| self.is_active(peer))?;
                 self.change(Change::Remove { node }, deadline).await
             }
             Operation::Replace { old, node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
                 let replace = Change::Replace { old, node, incarnation, address };
                 if !replace.is_done_in(&status.membership) {
-                    check_quorum_without(old, &status, self.silence_max())?;
+                    check_quorum_without(old, &status, |peer| self.is_active(peer))?;
                 }
                 let done = self.change(replace, deadline).await?;
                 self.follow_learner(&done, promote, node, incarnation);
@@ -207,10 +207,8 @@ impl NodeCore {
     /// The voter that takes over best when this node stops leading; `None`: it does not lead, or no voter can.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let status = self.view.status();
-        let silence = self.silence_max();
-        let answers = |silent: Option<Duration>| silent.is_some_and(|time| time <= silence);
         let peers = status.peers.iter().filter(|peer| {
-            peer.replicating && answers(peer.silent_for) && status.membership.voters().any(|node| node == peer.node)
+            peer.replicating && self.is_active(peer) && status.membership.voters().any(|node| node == peer.node)
         });
         let best = peers.max_by_key(|peer| peer.matched)?;
         (status.leader == Some(status.node)).then_some(best.node)
@@ -241,14 +239,18 @@ fn is_not_caught_up(error: &ClientError) -> bool {
 }
 
 /// Refuses to take a voter away if those that are left could not decide anything.
-fn check_quorum_without(node: NodeId, status: &Status, silence_max: Duration) -> Result<(), MembershipError> {
+fn check_quorum_without(
+    node: NodeId,
+    status: &Status,
+    is_active: impl Fn(&PeerStatus) -> bool,
+) -> Result<(), MembershipError> {
     if !status.membership.is_voter(node) {
         return Ok(());
     }
     let left: Vec<_> = status.membership.voters().filter(|voter| *voter != node).collect();
     let answers = |voter: NodeId| {
         let peer = status.peers.iter().find(|peer| peer.node == voter);
-        voter == status.node || peer.and_then(|peer| peer.silent_for).is_some_and(|time| time <= silence_max)
+        voter == status.node || peer.is_some_and(&is_active)
     };
     let answering = left.iter().filter(|voter| answers(**voter)).count() as u64;
     let (voters, needed) = (left.len() as u64, left.len() as u64 / 2 + 1);

@@ -1,5 +1,9 @@
 //! Whether the node can serve, for probes and load balancers.
 
+use std::time::Duration;
+
+use d_engine_raft::PeerStatus;
+
 use super::NodeCore;
 
 impl NodeCore {
@@ -11,5 +15,11 @@ impl NodeCore {
             return Err(format!("node {} is shutting down", self.id()));
         }
         status.readiness(self.view.status().cluster_commit)
+    }
+
+    /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.
+    pub(super) fn is_active(&self, peer: &PeerStatus) -> bool {
+        let silence_max = Duration::from_millis(self.config.raft.election_timeout_max_ms);
+        peer.silent_for.is_some_and(|time| time <= silence_max) && peer.stalled_for < self.config.stall_limit()
     }
 }

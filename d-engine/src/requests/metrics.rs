@@ -47,7 +47,7 @@ static PEER_LAG: Metric = Metric::count(
 );
 static PEER_ACTIVE: Metric = Metric::count(
     "d_engine_raft_peer_active",
-    "1 if a member responded within the election timeout, otherwise 0; reported only by the leader",
+    "1 if a member responded within the election timeout and is not stalled, otherwise 0; reported only by the leader",
 );
 static DROPPED: Metric =
     Metric::count("d_engine_raft_messages_dropped_total", "peer messages that were dropped, by reason");
@@ -146,12 +146,10 @@ impl NodeCore {
         let voters = members.iter().filter(|member| member.kind != MemberKind::Learner).count();
         reporter.gauge(&MEMBERS, &[("kind", "voter")], voters as f64);
         reporter.gauge(&MEMBERS, &[("kind", "learner")], (members.len() - voters) as f64);
-        let election_timeout = Duration::from_millis(self.config.raft.election_timeout_max_ms);
         for peer in &status.peers {
             let label = [("peer", &*peer.node.to_string())];
-            let is_active = peer.silent_for.is_some_and(|silent| silent <= election_timeout);
             reporter.gauge(&PEER_LAG, &label, status.last.index.saturating_sub(peer.matched) as f64);
-            reporter.gauge(&PEER_ACTIVE, &label, f64::from(u8::from(is_active)));
+            reporter.gauge(&PEER_ACTIVE, &label, f64::from(u8::from(self.is_active(peer))));
         }
     }
 

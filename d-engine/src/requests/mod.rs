@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
-use d_engine_core::{Error, StateMachine};
+use d_engine_core::{Error, KvCommand, KvRequest, StateMachine};
 use d_engine_raft::{NodeId, Rejection};
 use futures_util::TryFutureExt as _;
 use tokio::task::JoinSet;
@@ -156,10 +156,17 @@ impl NodeCore {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
+            let mut is_in_doubt = false;
             loop {
                 let attempt = match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
-                        let attempt = self.transport.propose(leader, command.clone(), deadline).await?;
+                        let attempt = match self.transport.propose(leader, command.clone(), deadline).await {
+                            Err(ClientError::Unknown) if self.is_idempotent(&command) => {
+                                is_in_doubt = true;
+                                Attempt::NotLeader
+                            }
+                            attempt => attempt?,
+                        };
                         if let Attempt::Done(reply) = &attempt {
                             spans::passed_on(leader, reply);
                         }
@@ -179,7 +186,8 @@ impl NodeCore {
                     return Ok(reply);
                 }
                 // Boxed, or the future of every call would carry the room for its timer.
-                Box::pin(self.wait_for_leader(deadline)).await?;
+                let waited = Box::pin(self.wait_for_leader(deadline)).await;
+                waited.map_err(|error| if is_in_doubt { ClientError::Unknown } else { error })?;
             }
         };
         let failed = |error: &ClientError| {
@@ -187,6 +195,12 @@ impl NodeCore {
             self.note_failure(error);
         };
         Traced::new(trace, attempts.inspect_err(failed))
+    }
+
+    /// Whether a command may be proposed again although it may already have been applied.
+    fn is_idempotent(&self, command: &Bytes) -> bool {
+        let is_keep_alive = |request: KvRequest| matches!(request.command, KvCommand::LeaseKeepAlive { .. });
+        self.check_key_value().is_ok() && KvRequest::decode_bytes(command.clone()).is_ok_and(is_keep_alive)
     }
 
     fn admit_write(&self, len: usize) -> Result<Permit<'_>> {
@@ -358,7 +372,8 @@ impl NodeCore {
 fn outcome_of_write<T>(reply: Result<T, Refusal>) -> Result<Attempt<T>> {
     match reply {
         Ok(done) => Ok(Attempt::Done(done)),
-        Err(Refusal::Rejected(Rejection::NotLeader { .. })) => Ok(Attempt::NotLeader),
+        // A transfer usually takes milliseconds, so the request waits for the next leader instead of failing.
+        Err(Refusal::Rejected(Rejection::NotLeader { .. } | Rejection::HandingOver)) => Ok(Attempt::NotLeader),
         Err(Refusal::Rejected(rejection)) => Err(rejection.into()),
         Err(Refusal::Unknown(why)) => {
             tracing::debug!(why, "the outcome of a write is unknown");

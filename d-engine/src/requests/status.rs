@@ -50,7 +50,11 @@ impl NodeCore {
             persisted: status.persisted,
             last: status.last.index.max(applied),
             members: status.membership.members.iter().map(|member| self.member_status(member, &status)).collect(),
-            failure: joined([status.failure.clone(), status.full.as_deref().map(shortage), self.trouble()]),
+            failure: joined([
+                status.failure.clone(),
+                status.full.as_deref().map(shortage),
+                self.trouble().or_else(|| self.stall()),
+            ]),
             waiting_for: status.waiting_for.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
@@ -71,6 +75,7 @@ impl NodeCore {
                 format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
             }
             _ if self.trouble().is_some() => self.trouble().unwrap_or_default(),
+            _ if status.leader.is_some() && self.stall().is_some() => self.stall().unwrap_or_default(),
             _ if !status.identity.formed && self.config.cluster.join.is_some() => {
                 format!("node {} does not belong to a cluster yet; it is waiting to be added", status.node)
             }
@@ -103,6 +108,11 @@ impl NodeCore {
             }
         });
         text
+    }
+
+    /// Why this node is not making progress, if it is not.
+    fn stall(&self) -> Option<String> {
+        self.view.stall().map(|stall| format!("node {} {stall}", self.id()))
     }
 
     fn member_status(&self, member: &Member, status: &Status) -> MemberStatus {

@@ -8,6 +8,7 @@ use d_engine_core::Error;
 use d_engine_raft::NodeId;
 
 use super::{Cluster, Seat, TestError};
+use crate::disk::delay::DiskDelay;
 use crate::transport::in_process::LocalRouter;
 use crate::{Node, NodeBuilder, NodeConfig, StartupError};
 
@@ -35,6 +36,7 @@ impl Options {
         directory: PathBuf,
         joins: bool,
         router: &LocalRouter,
+        disk_delay: DiskDelay,
     ) -> Result<Node, StartupError> {
         let config = NodeConfig::new(id, &directory)
             .advertise(address(id))
@@ -48,7 +50,7 @@ impl Options {
         };
         let config = (self.configure)(config);
         let (_, shutdown) = tokio::sync::watch::channel(());
-        let builder = match self.stores.clone() {
+        let mut builder = match self.stores.clone() {
             None => crate::open(config, shutdown).await?,
             Some(open) => {
                 const DOING: &str = "opening the node's stores";
@@ -58,6 +60,7 @@ impl Options {
                 opened.map_err(|error| StartupError::system(DOING)(std::io::Error::other(error)))??
             }
         };
+        builder.disk_delay = disk_delay;
         builder.in_process(router).start().await
     }
 }

@@ -87,10 +87,11 @@ impl Cluster {
         })));
     }
 
-    /// Removes all partitions, message loss and delays.
+    /// Removes all partitions, message loss and delays, and restores slow and stalled disks.
     pub fn heal(&self) {
         self.router.mend();
         self.router.set_weather(None);
+        self.ids().into_iter().for_each(|id| self.slow_disk(id, Duration::ZERO));
     }
 
     /// All links, in both directions.

@@ -15,10 +15,12 @@ use d_engine_core::{LogId, Member};
 use d_engine_raft::{Input, Message, NodeId};
 use tokio::time::Instant;
 
+use super::deposed::unless_deposed;
 use super::{Attempt, Transport, attempt};
 use crate::event_loop::EventLoop;
 use crate::util::sync::{read_lock, write_lock};
 use crate::util::trace;
+use crate::view::View;
 
 /// Routes messages between nodes in one process. Clones refer to the same router.
 ///
@@ -136,6 +138,7 @@ impl std::fmt::Debug for LocalRouter {
 pub(crate) struct InProcess {
     pub(crate) node: NodeId,
     pub(crate) router: LocalRouter,
+    pub(crate) view: Arc<View>,
 }
 
 #[async_trait]
@@ -175,7 +178,7 @@ impl Transport for InProcess {
 
     async fn propose(&self, leader: NodeId, command: Bytes, _deadline: Instant) -> Result<Attempt<Reply>> {
         match self.router.reach(self.node, leader) {
-            Some(leader) => attempt(leader.propose(command, true).await),
+            Some(node) => attempt(unless_deposed(&self.view, leader, node.propose(command, true)).await),
             None => Ok(Attempt::NotLeader),
         }
     }
@@ -186,7 +189,7 @@ impl Transport for InProcess {
 
     async fn operate(&self, leader: NodeId, operation: &Operation, _deadline: Instant) -> Result<Attempt<Operated>> {
         match self.router.reach(self.node, leader) {
-            Some(leader) => attempt(leader.operate(operation.clone(), true).await),
+            Some(node) => attempt(unless_deposed(&self.view, leader, node.operate(operation.clone(), true)).await),
             None => Ok(Attempt::NotLeader),
         }
     }

@@ -1,5 +1,6 @@
 //! The way to other nodes: messages, calls passed on to the leader, snapshots.
 
+mod deposed;
 pub(crate) mod in_process;
 pub(crate) mod snapshots;
 #[cfg(feature = "server")]

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::deposed::unless_deposed;
 use super::{Attempt, Transport, attempt};
 use crate::event_loop::EventLoop;
 use crate::util::sync::lock;
@@ -159,7 +160,9 @@ impl Transport for Tcp {
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
         match self.leader(leader) {
-            Some(connection) => attempt(connection.propose(command, true, deadline).await),
+            Some(connection) => {
+                attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
+            }
             None => Ok(Attempt::NotLeader),
         }
     }
@@ -170,7 +173,9 @@ impl Transport for Tcp {
 
     async fn operate(&self, leader: NodeId, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
         match self.leader(leader) {
-            Some(connection) => attempt(connection.operate(operation.clone(), true, deadline).await),
+            Some(connection) => {
+                attempt(unless_deposed(&self.view, leader, connection.operate(operation.clone(), true, deadline)).await)
+            }
             None => Ok(Attempt::NotLeader),
         }
     }

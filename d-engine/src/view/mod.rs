@@ -2,6 +2,7 @@
 
 mod events;
 mod lease_word;
+mod stall;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 use crate::util::sync::lock;
 use events::Events;
 use lease_word::LeaseWord;
+pub(crate) use stall::Stall;
 
 /// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,6 +30,7 @@ pub struct Leadership {
 
 pub(crate) struct View {
     status: Mutex<Status>,
+    stall: Mutex<Option<Stall>>,
     leadership: watch::Sender<Leadership>,
     /// The leader's id, 0 if none is known: read by every call.
     leader: AtomicU64,
@@ -53,6 +56,7 @@ impl View {
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),
+            stall: Mutex::default(),
             leader_changes: Total::default(),
             transfers: Mutex::default(),
         }
@@ -91,6 +95,22 @@ impl View {
         status.leader = None;
         status.failure.get_or_insert(why);
         self.publish(status);
+    }
+
+    /// Records why the node is not making progress, and logs any change.
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
+        if std::mem::replace(&mut *lock(&self.stall), stall) == stall {
+            return;
+        }
+        match stall {
+            Some(stall) => tracing::warn!(node = self.node(), "this node is not ready; it {stall}"),
+            None => tracing::info!(node = self.node(), "this node is no longer stalled"),
+        }
+    }
+
+    /// Why the node is not making progress, if it is not.
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        *lock(&self.stall)
     }
 
     /// How far a snapshot to `to` is; `None`: none is on its way.

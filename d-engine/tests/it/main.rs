@@ -19,6 +19,7 @@ mod overload;
 mod rebuild;
 mod released_data;
 mod single_node_file;
+mod slow_disks;
 mod snapshots;
 mod support;
 mod testing_cluster;

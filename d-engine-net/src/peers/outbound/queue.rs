@@ -68,6 +68,7 @@ pub(super) fn message_len(message: &Message) -> usize {
     let entries = match &message.body {
         Body::Append(append) => append.entries.iter().map(|entry| entry.encoded_len() + ENTRY_OVERHEAD).sum(),
         Body::Formation(entry) => entry.encoded_len() + ENTRY_OVERHEAD,
+        Body::Results { responses, .. } => responses.iter().map(|response| response.len() + ENTRY_OVERHEAD).sum(),
         _ => 0,
     };
     MESSAGE_OVERHEAD + entries

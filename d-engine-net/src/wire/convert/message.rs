@@ -70,6 +70,10 @@ fn body_to_wire(body: Body) -> Option<wire::Body> {
         Body::Welcome { cluster, receiver } => {
             wire::Body::Welcome(wire::Welcome { cluster: id_to_wire(cluster), receiver: id_to_wire(receiver) })
         }
+        Body::ResultsRequest { first, last } => wire::Body::ResultsRequest(wire::ResultsRequest { first, last }),
+        Body::Results { first, responses } => {
+            wire::Body::Results(wire::Results { first: Some(log_id_to_wire(first)), responses })
+        }
         // A kind that this crate does not know is sent as a message without a body, which receivers drop.
         _ => return None,
     })
@@ -127,6 +131,10 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
         wire::Body::ReadIndex(wire::ReadIndex { nonce, counter }) => Body::ReadIndex { nonce, counter },
         wire::Body::ReadIndexReply(wire::ReadIndexReply { nonce, counter, index }) => {
             Body::ReadIndexReply { nonce, counter, index }
+        }
+        wire::Body::ResultsRequest(wire::ResultsRequest { first, last }) => Body::ResultsRequest { first, last },
+        wire::Body::Results(wire::Results { first, responses }) => {
+            Body::Results { first: log_id_from_wire(first.unwrap_or_default()), responses }
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
@@ -218,6 +226,9 @@ mod tests {
             Just(Body::FormationEmpty),
             entry().prop_map(Body::Formation),
             Just(Body::FormationRefused),
+            any::<[u64; 2]>().prop_map(|[first, last]| Body::ResultsRequest { first, last }),
+            (log_id(), vec(vec(any::<u8>(), 0..9).prop_map(Bytes::from), 0..4))
+                .prop_map(|(first, responses)| Body::Results { first, responses }),
             (any::<[u64; 2]>(), log_id()).prop_map(|([next_term, round], last)| Body::PreVote {
                 next_term,
                 round,

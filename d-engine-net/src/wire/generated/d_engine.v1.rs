@@ -4699,7 +4699,7 @@ pub struct RaftMessage {
     pub group: u64,
     #[prost(
         oneof = "raft_message::Body",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
@@ -4835,6 +4835,25 @@ pub mod raft_message {
         #[prost(uint64, optional, tag = "3")]
         pub index: ::core::option::Option<u64>,
     }
+    /// Asks for the results of committed commands that the sender cannot apply yet, because its disk is behind.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ResultsRequest {
+        /// The index of the first entry.
+        #[prost(uint64, tag = "1")]
+        pub first: u64,
+        /// The index of the last entry.
+        #[prost(uint64, tag = "2")]
+        pub last: u64,
+    }
+    /// The state machine's responses to consecutive entries from one term.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Results {
+        /// The entry that the first response belongs to.
+        #[prost(message, optional, tag = "1")]
+        pub first: ::core::option::Option<super::LogId>,
+        #[prost(bytes = "bytes", repeated, tag = "2")]
+        pub responses: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "4")]
@@ -4867,6 +4886,10 @@ pub mod raft_message {
         TimeoutNow(TimeoutNow),
         #[prost(message, tag = "17")]
         Welcome(Welcome),
+        #[prost(message, tag = "18")]
+        ResultsRequest(ResultsRequest),
+        #[prost(message, tag = "19")]
+        Results(Results),
     }
 }
 /// Position of an entry in the log.

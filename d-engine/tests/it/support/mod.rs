@@ -142,7 +142,7 @@ pub async fn until_voter(at: &Node, id: u64) {
     until("the node votes", is_voter).await;
 }
 
-/// Repeats a call until it is answered. During an election it may be `Unknown` or `Unavailable`, during a transfer `Busy`.
+/// Repeats a call until it is answered. During an election it may be `Unknown` or `Unavailable`.
 pub async fn eventually<T, F: Future<Output = Result<T, ClientError>>>(mut call: impl FnMut() -> F) -> T {
     let answered = async {
         loop {

@@ -1,0 +1,106 @@
+//! Clusters with slow and stalled disks, and nodes that run without making progress.
+
+use std::time::Duration;
+
+use d_engine::testing::Cluster;
+use d_engine::{ClientError, Node, NodeConfig};
+use tokio::time::timeout;
+
+use crate::support::{WITHIN, eventually, show_log, stable_leader, until};
+
+/// Starts three nodes whose requests outlast the test, so that a request never ends merely because it times out.
+async fn cluster(configure: fn(NodeConfig) -> NodeConfig) -> (Cluster, Node, [Node; 2]) {
+    show_log();
+    let builder = Cluster::builder(3).configure(move |config| configure(config).request_timeout_ms(120_000));
+    let cluster = builder.start().await.unwrap();
+    cluster.wait_until_level().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let mut followers = cluster.nodes().into_iter().filter(|node| node.id() != leader.id());
+    let followers = [followers.next().unwrap(), followers.next().unwrap()];
+    (cluster, leader, followers)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disks_that_are_all_slower_than_the_election_timeout_keep_their_leader_and_stay_ready() {
+    let (cluster, leader, _) = cluster(stable_leader).await;
+    let term = leader.status().term;
+    cluster.ids().into_iter().for_each(|id| cluster.slow_disk(id, Duration::from_secs(3)));
+    leader.put("key", "value").await.unwrap();
+    for node in cluster.nodes() {
+        assert_eq!(node.get("key").await.unwrap().value.unwrap(), "value");
+        assert_eq!((node.status().term, node.readiness()), (term, Ok(())));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_a_stalled_leader_accepted_get_their_results_and_survive_its_crash() {
+    let (cluster, old, [follower, _]) = cluster(stable_leader).await;
+    cluster.stall_disk(old.id());
+    let writes = async { tokio::join!(old.put("direct", "1"), follower.put("forwarded", "2")) };
+    let (direct, forwarded) = timeout(WITHIN, writes).await.unwrap();
+    assert_eq!(direct.unwrap().revision.abs_diff(forwarded.unwrap().revision), 1);
+    let status = old.status();
+    assert!(!old.is_leader() && status.applied <= status.persisted, "nothing is applied ahead of the log: {status:?}");
+    old.put("afterwards", "3").await.unwrap();
+
+    cluster.kill(old.id()).await.unwrap();
+    cluster.heal();
+    cluster.restart(old.id()).await.unwrap();
+    assert_eq!(cluster.digests_agree().await.unwrap().keys, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_the_only_slow_disk_hands_over_without_failing_a_write() {
+    let (cluster, old, _) = cluster(stable_leader).await;
+    cluster.slow_disk(old.id(), Duration::from_millis(800));
+    let writes = async {
+        while old.is_leader() {
+            old.put("key", "value").await.unwrap();
+        }
+    };
+    timeout(WITHIN, writes).await.unwrap();
+    assert_ne!(cluster.wait_for_leader().await.unwrap().id(), old.id());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_with_a_stalled_disk_is_not_ready_and_is_not_counted_on() {
+    let (cluster, leader, [stalled, healthy]) = cluster(|config| config).await;
+    cluster.stall_disk(stalled.id());
+    eventually(|| leader.put("key", "value")).await;
+    until("the node reports its disk", || stalled.readiness().is_err_and(|why| why.contains("stalled disk"))).await;
+    assert_eq!(stalled.status().failure, stalled.readiness().err());
+    let view = healthy.cluster_view().await;
+    assert!(!view.nodes.iter().find(|node| node.node == Some(stalled.id())).unwrap().takes_part, "{view:?}");
+    assert_ne!(view.may_fail(), Some(1));
+    let refused = leader.remove(healthy.id()).await.unwrap_err();
+    assert!(matches!(refused, ClientError::Rejected { .. }), "the two that are left could not commit: {refused}");
+
+    cluster.heal();
+    until("the node is ready again", || stalled.readiness().is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready() {
+    let (cluster, _, [muted, _]) = cluster(|config| config).await;
+    cluster.ids().into_iter().for_each(|to| cluster.cut(muted.id(), to));
+    until("the node notices", || muted.readiness().is_err_and(|why| why.contains("cannot reach the leader"))).await;
+    cluster.heal();
+    until("the node is ready again", || muted.readiness().is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_requests_do_not_wait_for_a_leader_that_has_been_replaced() {
+    let (cluster, old, [follower, _]) = cluster(stable_leader).await;
+    let lease = follower.lease_grant(Duration::from_secs(600)).await.unwrap().id;
+    let last = old.status().last;
+    cluster.ids().into_iter().for_each(|id| cluster.stall_disk(id));
+    let depose = async {
+        until("the leader has accepted both requests", || old.status().last >= last + 2).await;
+        cluster.isolate(old.id());
+        cluster.ids().into_iter().for_each(|id| cluster.slow_disk(id, Duration::ZERO));
+    };
+    let requests = async { tokio::join!(follower.put("key", "value"), follower.lease_keep_alive(lease), depose) };
+    let (put, keep_alive, ()) = timeout(WITHIN, requests).await.unwrap();
+    assert_eq!(put.unwrap_err(), ClientError::Unknown, "a put must not be applied twice");
+    keep_alive.unwrap();
+}
