@@ -70,6 +70,10 @@ impl Calls {
         self.replies.push(Reply::Done(reply, Ok(())));
     }
 
+    pub(super) fn refuse_read(&mut self, reply: ReplySender<()>, why: Rejection) {
+        self.replies.push(Reply::Done(reply, Err(Refusal::Rejected(why))));
+    }
+
     pub(super) fn transferred(&mut self, id: u64) {
         if let Some(Order::Transfer(reply)) = self.take_order(id) {
             self.done(reply);

@@ -16,7 +16,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use d_engine_core::LogStore;
-use d_engine_raft::{Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, SnapshotTask};
+use d_engine_raft::{
+    Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
+};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -34,7 +36,7 @@ use crate::transport::Transport;
 use crate::transport::snapshots::Sending;
 use crate::util::clock::Clock;
 use crate::util::trace;
-use crate::view::View;
+use crate::view::{Stall, View};
 use calls::Calls;
 use followed::Followed;
 use relay::Relay;
@@ -323,6 +325,10 @@ impl Consensus {
                 if let Some(reply) = self.calls.take_read(id) {
                     if self.parts.applied.load(Ordering::Acquire) >= index {
                         self.calls.done(reply);
+                    } else if self.parts.view.stall() == Some(Stall::Disk) {
+                        // Fails at once, so that the client tries another node.
+                        let why = format!("node {} {}", self.parts.view.node(), Stall::Disk);
+                        self.calls.refuse_read(reply, Rejection::Unavailable { why });
                     } else {
                         self.jobs.push(ApplyJob::ReadAt { index, reply });
                     }
