@@ -453,6 +453,11 @@ impl StoreRange {
         Self { start: leased_key(lease, &[]), end }
     }
 
+    /// The keys of a lease from `first` on.
+    pub(crate) fn leased_from(lease: u64, first: &[u8]) -> Self {
+        Self { start: leased_key(lease, first), ..Self::leased(lease) }
+    }
+
     /// The leases with ids above `after`.
     pub(crate) fn leases(after: u64) -> Self {
         let end = Bytes::from_static(&[0, LEASE + 1]);

@@ -1,7 +1,9 @@
 //! Answers to queries, from one point in time of the store.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use d_engine_core::command::{KvLease, KvOpResult, KvRange};
+use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
 use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvView, Result};
 use sha2::{Digest, Sha256};
 
@@ -60,6 +62,7 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery) -> 
         }
         KvQuery::Digest => Ok(KvAnswer::Digest { digest: digest(view, book)?, keys: book.keys, revision }),
         KvQuery::Lease { id, keys } => Ok(KvAnswer::Lease { lease: lease(view, *id, *keys)?, revision }),
+        KvQuery::LeasesIn { ids, spans } => leases_in(view, ids, spans, revision),
         KvQuery::Leases { after, limit } => leases(view, *after, *limit, revision),
         KvQuery::Advertised { node } => {
             Ok(KvAnswer::Advertised { urls: view.get(&advertised_key(*node))?.unwrap_or_default() })
@@ -173,6 +176,30 @@ fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<KvLease>> {
         }
     }
     Ok(Some(lease))
+}
+
+fn leases_in(view: &dyn KvView, candidates: &[u64], spans: &[KeySpan], revision: u64) -> Result<KvAnswer> {
+    let mut ids = Vec::new();
+    for id in candidates.iter().copied().collect::<BTreeSet<_>>() {
+        if has_key_in(view, id, spans)? {
+            ids.push(id);
+        }
+    }
+    Ok(KvAnswer::Leases { ids, more: false, revision })
+}
+
+/// Seeks at most once per span, however many keys the lease has.
+fn has_key_in(view: &dyn KvView, lease: u64, mut spans: &[KeySpan]) -> Result<bool> {
+    while let Some(first) = spans.first() {
+        let found = Scan::new(view, StoreRange::leased_from(lease, &first.start), Direction::Forward, 1).next_pair()?;
+        let Some(Place::Leased { key, .. }) = found.as_ref().and_then(|(key, _)| Place::of(key)) else { break };
+        let passed = spans.iter().take_while(|span| span.end.as_ref().is_some_and(|end| end[..] <= *key)).count();
+        spans = &spans[passed..];
+        if spans.first().is_some_and(|span| span.contains(key)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn leases(view: &dyn KvView, after: u64, limit: u32, revision: u64) -> Result<KvAnswer> {

@@ -11,6 +11,7 @@ use d_engine_core::{KvAnswer, KvQuery, LogId, WatchSink};
 use futures_util::future::BoxFuture;
 
 use super::Caller;
+use super::leases::is_about_lease;
 use crate::{ClientError, ReadMode, Reply, Result, revision_query};
 
 impl Caller {
@@ -45,9 +46,10 @@ impl Caller {
 
     async fn ask_checked(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
         // Watches start with this query. Any user may learn the revision, but not the record.
-        let needs = if query == revision_query() { Vec::new() } else { query.needs() };
+        let mut needs = if query == revision_query() { Vec::new() } else { query.needs() };
         self.authorize(&needs, mode).await?;
         let (at, mut answer) = self.node().ask(query, mode).await?;
+        needs.retain(|need| !is_about_lease(need));
         self.check_now(&needs)?;
         let permissions = self.permissions().map_err(|why| self.refuse(why))?;
         let may_read = |key: &[u8]| permissions.as_ref().is_none_or(|permissions| permissions.may_read(key));

@@ -53,8 +53,9 @@ impl Claim {
         if let Some(Ok(token)) = waited {
             return Ok(Some(Self { store: store.clone(), queue, key, token, lease }));
         }
-        // Others must not wait for it. Where the store does not answer, its lease runs out.
-        let _ = lease.revoke().await;
+        if let Err(error) = lease.release(&key).await {
+            tracing::warn!(queue, %error, "cannot leave the queue; later waiters are delayed until the lease expires");
+        }
         waited.transpose().map(|_| None)
     }
 
@@ -118,9 +119,9 @@ impl Claim {
     /// Releases the claim to the next waiter.
     ///
     /// # Errors
-    /// Fails if the store cannot be reached. The claim is then released when its lease expires.
+    /// Fails if the store is unreachable or refuses the request. The claim is then released when its lease expires.
     pub async fn leave(self) -> Result<()> {
-        self.lease.revoke().await
+        self.lease.release(&self.key).await
     }
 }
 

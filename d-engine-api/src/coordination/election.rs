@@ -59,7 +59,7 @@ impl Elected {
     /// Gives up leadership, so that the next candidate is elected immediately.
     ///
     /// # Errors
-    /// Fails if the store cannot be reached. The next candidate is then elected when the lease expires.
+    /// Fails if the store is unreachable or refuses the request. The next candidate is then elected when the lease expires.
     pub async fn resign(self) -> Result<()> {
         self.claim.leave().await
     }

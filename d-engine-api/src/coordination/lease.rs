@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{CoordinationError, PAUSE, Result, insist, passes};
-use crate::{ClientError, KeyValue, Reason};
+use crate::{ClientError, KeyValue, Reason, Relation, Txn};
 
 /// What is known of a lease.
 #[derive(Debug, Clone, Copy)]
@@ -69,14 +70,24 @@ impl KeptLease {
         }
     }
 
-    /// Ends it now, which removes its keys.
-    pub(super) async fn revoke(mut self) -> Result<()> {
+    /// Revokes the lease, which deletes `key`. If another user has attached a key that this user may not write, only `key` is deleted,
+    /// and the lease is left to expire.
+    pub(super) async fn release(mut self, key: &Bytes) -> Result<()> {
         self.keeper.abort();
         // The error only says that it was aborted.
         let _ = (&mut self.keeper).await;
-        // Without its keeper it ends by itself in this time.
-        match timeout(self.ttl, insist(|| self.store.lease_revoke(self.id))).await {
-            Ok(Ok(_) | Err(ClientError::Rejected { why: Reason::LeaseNotFound { .. } })) => Ok(()),
+        let released = async {
+            match insist(|| self.store.lease_revoke(self.id)).await {
+                Err(ClientError::Rejected { why: Reason::Access(why) }) if why.is_about_rights() => {
+                    let delete = Txn::new().if_lease(key.clone(), Relation::Equal, self.id).then_delete(key.clone());
+                    insist(|| self.store.txn(delete.clone())).await.map(drop)
+                }
+                revoked => revoked.map(drop),
+            }
+        };
+        // Without its keeper, the lease expires in this time.
+        match timeout(self.ttl, released).await {
+            Ok(Ok(()) | Err(ClientError::Rejected { why: Reason::LeaseNotFound { .. } })) => Ok(()),
             Ok(Err(error)) => Err(CoordinationError::Store(error)),
             Err(_) => {
                 Err(ClientError::unavailable("timed out revoking the lease; it will expire when its TTL elapses")

@@ -63,7 +63,7 @@ impl Lock {
     /// Releases the lock to the next waiter.
     ///
     /// # Errors
-    /// Fails if the store cannot be reached. The lock is then released when its lease expires.
+    /// Fails if the store is unreachable or refuses the request. The lock is then released when its lease expires.
     pub async fn release(self) -> Result<()> {
         self.claim.leave().await
     }

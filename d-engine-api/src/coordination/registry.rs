@@ -50,7 +50,7 @@ impl Registration {
     /// Removes the instance from the registry immediately.
     ///
     /// # Errors
-    /// Fails if the store cannot be reached. The instance is then removed when its lease expires.
+    /// Fails if the store is unreachable or refuses the request. The instance is then removed when its lease expires.
     pub async fn deregister(mut self) -> Result<()> {
         if let Some(stop) = self.stop.take() {
             // The keeper is gone if the store refused it.
@@ -94,7 +94,7 @@ impl Entry {
         loop {
             let is_stopped = matches!(select(&mut stopped, pin!(lease.ended())).await, Either::Left(_));
             if is_stopped {
-                return lease.revoke().await;
+                return lease.release(&self.key).await;
             }
             lease = self.announce().await?;
         }

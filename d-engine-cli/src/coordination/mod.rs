@@ -129,9 +129,15 @@ async fn claim_and_run(kind: Kind, name: &str, value: Bytes, holding: Holding) -
     } else {
         held.while_running(&command, &mut signals).await
     };
-    // Without an answer it is free once the lease has run out.
-    let _ = timeout(RELEASE_TIMEOUT, held.claim.leave()).await;
-    ended
+    match held.release().await {
+        Ok(()) => ended,
+        Err(why) if command.is_empty() => ended.and(Err(Failure::new(why).next(look))),
+        // The exit code stays that of the command, so that a script does not run it again.
+        Err(why) => {
+            print_error(format_args!("warning: {why}"));
+            ended
+        }
+    }
 }
 
 /// A client that finds out within a lease's time that a node hangs.
@@ -189,6 +195,18 @@ impl Held {
         print_error(format_args!("{} was lost: {why}. Terminating {program}", self.what));
         child.end().await;
         Err(Failure::new(format!("{program} was terminated because {} was lost", self.what)).next("d-engine status"))
+    }
+
+    /// Fails with a message for the user, unless the claim was already lost.
+    async fn release(self) -> Result<(), String> {
+        let Self { what, ttl, claim, .. } = self;
+        let was_held = claim.is_certain();
+        let why = match timeout(RELEASE_TIMEOUT, claim.leave()).await {
+            Ok(Err(error)) if was_held => error.to_string(),
+            Err(_) if was_held => format!("no response within {} s", RELEASE_TIMEOUT.as_secs()),
+            _ => return Ok(()),
+        };
+        Err(format!("cannot release {what}, so it stays taken for up to {} s: {why}", ttl.as_secs_f64()))
     }
 
     /// Returns once another process may have it, and says why.

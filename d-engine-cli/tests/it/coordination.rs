@@ -130,6 +130,16 @@ fn a_command_ends_when_the_cluster_is_out_of_reach_for_longer_than_the_lease_las
 }
 
 #[test]
+fn a_failed_release_is_reported_and_the_exit_code_stays_that_of_the_command() {
+    let server = Server::temporary();
+    // The holder has no token, so it cannot release the lock once its command has turned access control on.
+    let command = [env!("CARGO_BIN_EXE_d-engine"), "access", "on", "--endpoints", &server.address];
+    let ran = ended(lock(&server, &["--ttl", "600", "l"], &command));
+    assert!(ran.err.contains("warning: cannot release lock l, so it stays taken for up to 600 s: "), "{ran:?}");
+    assert_eq!(ran.code, 0, "{ran:?}");
+}
+
+#[test]
 fn an_election_shows_the_value_of_the_elected_one() {
     let server = Server::temporary();
     let observer_log = tempfile::NamedTempFile::new().unwrap();

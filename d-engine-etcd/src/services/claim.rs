@@ -10,7 +10,7 @@ use d_engine::command::{KeySpan, KvCompare, KvDelete, KvPut, KvTest, KvTxn, KvWa
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
 use d_engine_net::admission::{Forward, Write};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::cursor::Cursor;
@@ -135,11 +135,19 @@ impl Drop for Waiting {
         let command = KvCommand::Txn(KvTxn::new(std::mem::take(&mut self.leaves_if), vec![delete], Vec::new()));
         let own = Arc::clone(&self.backend.own);
         let leave = async move {
-            let Ok(write) = own.admit(Write::Request(command.into()), usize::MAX).await else { return };
-            while own.submit(write.clone(), Forward::ToLeader).await.is_err() {
-                sleep(LEAVE_AGAIN).await;
+            let write = own.admit(Write::Request(command.into()), usize::MAX).await?;
+            let deadline = Instant::now() + LEAVE_TIMEOUT;
+            loop {
+                match own.submit(write.clone(), Forward::ToLeader).await {
+                    Err(_) if Instant::now() < deadline => sleep(LEAVE_AGAIN).await,
+                    left => return left,
+                }
             }
         };
-        self.backend.spawn(async move { timeout(LEAVE_TIMEOUT, leave).await.unwrap_or_default() });
+        self.backend.spawn(async move {
+            if let Err(error) = leave.await {
+                tracing::warn!(%error, "cannot remove a cancelled lock request; it delays others until its lease expires");
+            }
+        });
     }
 }

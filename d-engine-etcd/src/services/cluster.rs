@@ -9,12 +9,13 @@ use tonic::codegen::http::Uri;
 use crate::backend::{Call, Result, errors};
 use crate::proto::etcdserverpb as pb;
 
-/// Needs no token, as in etcd: clients find their endpoints by it before they log in.
+/// Any user may list the members, because clients discover their endpoints this way.
 pub(crate) async fn list(call: &Call, request: pb::MemberListRequest) -> Result<pb::MemberListResponse> {
     match request.linearizable {
         true => _ = call.revisions(ReadMode::Linearizable).await?,
         false => call.maybe_catch_up().await,
     }
+    call.check_locally(&[]).await?;
     Ok(pb::MemberListResponse { header: header(call), members: members(call).await? })
 }
 

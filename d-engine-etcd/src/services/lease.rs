@@ -85,8 +85,9 @@ pub(crate) async fn time_to_live(
     call: &Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
-    call.check(&[]).await?;
-    let (lease, revision) = at_leader(call, request.id.cast_unsigned(), request.keys).await?;
+    let id = request.id.cast_unsigned();
+    call.check(&KvQuery::Lease { id, keys: request.keys }.needs()).await?;
+    let (lease, revision) = at_leader(call, id, request.keys).await?;
     let ended =
         pb::LeaseTimeToLiveResponse { header: call.header(revision), id: request.id, ttl: -1, ..Default::default() };
     let Some(KvLease { ttl_ms, remaining_ms, mut keys, key_count, .. }) = lease else { return Ok(ended) };

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::sync::Arc;
 
-use d_engine::command::{KeySpan, KvRange};
+use d_engine::command::{AccessNeed, KeySpan, KvRange};
 use d_engine::{KvAnswer, Operation, ReadMode};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
@@ -22,8 +22,8 @@ use crate::snapshot_file::Writer;
 /// Bytes of a snapshot in one response.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Needs no token, as in etcd.
 pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
+    call.check_locally(&[]).await?;
     let (db_size, header, status) = (size(call).await?, call.local_header().await?, call.node.status());
     let no_leader = status.leader.is_none().then(|| Status::from(errors::NO_LEADER).message().to_owned());
     Ok(pb::StatusResponse {
@@ -48,6 +48,7 @@ pub(crate) async fn size(call: &Call) -> Result<i64> {
 
 /// The only alarm is a full disk of this node, and it ends with its cause.
 pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
+    call.check_locally(if request.action() == AlarmAction::Get { &[] } else { &[AccessNeed::Admin] }).await?;
     let is_full = call.node.status().failure.is_some_and(|why| errors::is_about_space(&why));
     let alarms = match (request.action(), is_full) {
         (AlarmAction::Get, true) => {

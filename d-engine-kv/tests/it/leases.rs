@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_core::command::{KvLease, KvPut, LeaseChoice};
+use d_engine_core::command::{KeySpan, KvLease, KvPut, LeaseChoice};
 use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, StateMachine};
 use d_engine_kv::KvStateMachine;
 use proptest::collection::vec;
@@ -111,6 +111,24 @@ impl Cluster {
 
     fn keep(&mut self, id: u64) -> KvOutcome {
         self.run(&KvCommand::LeaseKeepAlive { ids: vec![id] })
+    }
+}
+
+#[test]
+fn a_query_finds_the_leases_with_a_key_in_any_set_of_spans() {
+    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+    let subset =
+        |bits: u32| KEYS.into_iter().enumerate().filter(move |(at, _)| (bits >> at) & 1 == 1).map(|(_, key)| key);
+    for attached in 0..16 {
+        let mut cluster = Cluster::new(1);
+        let (id, next) = (cluster.grant(5_000), cluster.grant(5_000));
+        subset(attached).for_each(|key| cluster.attach(key, id));
+        cluster.attach("aa", next);
+        for asked in 0..16 {
+            let query = KvQuery::LeasesIn { ids: vec![id, next, 99], spans: subset(asked).map(KeySpan::key).collect() };
+            let KvAnswer::Leases { ids, .. } = ask(cluster.leader(), &query).0 else { panic!("{query:?}") };
+            assert_eq!(ids, Vec::from_iter((attached & asked != 0).then_some(id)), "{attached:04b} {asked:04b}");
+        }
     }
 }
 

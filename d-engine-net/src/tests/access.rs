@@ -106,9 +106,9 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
         || vec![v1::Compare { key: key.clone(), test: Some(v1::compare::Test::Exists(true)), ..Default::default() }];
     check!("tt-yyyy", "app/k", KvClient.txn(v1::TxnRequest { compares: compares(), ..Default::default() }));
     check!("ttyyyyy", "", LeaseClient.grant(v1::LeaseGrantRequest { ttl_ms: 5, ..Default::default() }));
-    check!("ttyyyyy", "", LeaseClient.revoke(v1::LeaseRevokeRequest { id: 1, session: None }));
-    check!("ttyyyyy", "", LeaseClient.keep_alive(v1::LeaseKeepAliveRequest { ids: vec![1] }));
-    check!("ttyyyyy", "", LeaseClient.time_to_live(v1::LeaseTimeToLiveRequest { id: 1, ..Default::default() }));
+    check!("tt--yyy", "app/k", LeaseClient.revoke(v1::LeaseRevokeRequest { id: 1, session: None }));
+    check!("tt--yyy", "app/k", LeaseClient.keep_alive(v1::LeaseKeepAliveRequest { ids: vec![1] }));
+    check!("tt-yyyy", "app/k", LeaseClient.time_to_live(v1::LeaseTimeToLiveRequest { id: 1, ..Default::default() }));
     check!("tt---yy", "", LeaseClient.list(v1::LeaseListRequest::default()));
     check!("ttyyyyy", "", SessionClient.open(v1::SessionOpenRequest {}));
     check!("ttyyyyy", "", SessionClient.close(v1::SessionCloseRequest { session: 1 }));

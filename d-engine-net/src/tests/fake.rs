@@ -273,6 +273,11 @@ impl NodeService for FakeNode {
                 let lease = (id <= 1_000).then(|| KvLease::new(id, 10, 9, 0));
                 KvAnswer::Lease { lease, revision }
             }
+            // Every lease has the key `app/k`.
+            KvQuery::LeasesIn { mut ids, spans } => {
+                ids.retain(|_| spans.iter().any(|span| span.contains(b"app/k")));
+                KvAnswer::Leases { ids, more: false, revision }
+            }
             KvQuery::Leases { after, .. } => KvAnswer::Leases { ids: vec![after + 1], more: false, revision },
             KvQuery::Range(KvRange { span: KeySpan { start, end }, limit, .. }) => {
                 let inside = map.range(start..).map(|(_, record)| record.clone());

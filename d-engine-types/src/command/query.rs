@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::codec::{self, ENVELOPE_LEN, Tagged as _, codec};
-use super::{AccessRole, AccessUser, KvLease, KvRange, KvRecord, KvReject};
+use super::{AccessRole, AccessUser, KeySpan, KvLease, KvRange, KvRecord, KvReject};
 use crate::Result;
 
 /// A read-only query, which `StateMachine::read_at` evaluates at one point in time.
@@ -32,6 +32,13 @@ pub enum KvQuery {
         after: u64,
         /// The maximum number of ids per page, or 0 for the default of 1,000.
         limit: u32,
+    },
+    /// Selects the leases that have at least one key in `spans`. The response is [`KvAnswer::Leases`].
+    LeasesIn {
+        /// The leases to check.
+        ids: Vec<u64>,
+        /// Disjoint spans in ascending order.
+        spans: Vec<KeySpan>,
     },
     /// Reads the access control settings in the form that clients at feature level 2 can decode: without secrets, and without the
     /// backup and monitor permissions.
@@ -155,6 +162,7 @@ codec! { enum KvQuery "{} of kind" {
     7 = History,
     8 = Advertised { node },
     9 = AccessDetails,
+    10 = LeasesIn { ids, spans },
 } }
 
 codec! { enum KvAnswer "{} of kind" {
@@ -184,6 +192,7 @@ impl KvQuery {
     /// | 6 | access | none |
     /// | 7 | history | none |
     /// | 8 | advertised | `node u64` |
+    /// | 10 | leases in | a list of `id u64`, a list of `start end?` |
     ///
     /// The option bits of a range are: 0 reverse, 1 keys only, 2 count only, 3 `after` is present, 4 `revision` is present, 5
     /// with count, 6 whole.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::codec::codec;
+use super::codec::{Item, codec};
 use super::{KvReject, MAX_KEY_LEN};
 use crate::KeyRange;
 
@@ -91,6 +91,10 @@ impl KeySpan {
 }
 
 codec! { struct KeySpan { start, end } }
+
+impl Item for KeySpan {
+    const LEN_MIN: usize = 5;
+}
 
 #[cfg(test)]
 mod tests {

@@ -83,6 +83,12 @@ async fn a_user_does_only_what_its_roles_allow_also_after_a_restart() {
             assert_eq!(error_of(&etcd, token, path, request.clone()).await, error, "{path}");
         }
     }
+    for path in ["cluster/member/list", "maintenance/status", "maintenance/alarm", "lease/grant"] {
+        for (token, error) in [("", "user name is empty"), ("app.0", "invalid auth token"), (&app, "")] {
+            assert_eq!(error_of(&etcd, token, path, json!({})).await, error, "{path}");
+        }
+    }
+    assert_eq!(error_of(&etcd, &app, "maintenance/alarm", json!({"action": "DEACTIVATE"})).await, "permission denied");
     assert!(etcd.watches(&app).await.create(watch_all(0)).await.cancel_reason.ends_with("permission denied"));
 }
 

@@ -3,6 +3,7 @@
 mod auth;
 mod http;
 mod kv;
+mod lease_permissions;
 mod leases;
 mod watches;
 

@@ -1,8 +1,6 @@
 //! What each request takes. Every match here names every kind: a new one does not compile without saying what it needs.
 
-use super::super::{
-    KeySpan, KvCommand, KvDelete, KvOp, KvPut, KvQuery, KvRange, KvTxn, KvWatch, LeaseChoice, RANDOM_LEASE_MIN,
-};
+use super::super::{KeySpan, KvCommand, KvDelete, KvOp, KvPut, KvQuery, KvRange, KvTxn, KvWatch, LeaseChoice};
 
 /// A permission that a request requires. A caller must have every permission in a list; any user satisfies an empty list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +12,8 @@ pub enum AccessNeed {
     Write(KeySpan),
     /// Write permission for every key attached to this lease, because the lease controls their lifetime.
     WriteLease(u64),
+    /// Read permission for at least one key attached to this lease, unless the lease has no keys.
+    ReadLease(u64),
     /// The caller must be an admin.
     Admin,
     /// The caller must be a cluster node.
@@ -38,10 +38,7 @@ impl KvCommand {
             Self::DeleteRange(delete) => delete_needs(delete),
             Self::Txn(txn) => txn_needs(txn),
             Self::LeaseGrant { .. } => Vec::new(),
-            // Who knows a random id may keep the lease alive; others, such as those of puts with a time to live, can be guessed.
-            Self::LeaseKeepAlive { ids } => {
-                ids.iter().filter(|id| **id < RANDOM_LEASE_MIN).map(|id| AccessNeed::WriteLease(*id)).collect()
-            }
+            Self::LeaseKeepAlive { ids } => ids.iter().copied().map(AccessNeed::WriteLease).collect(),
             Self::LeaseRevoke { id } => vec![AccessNeed::WriteLease(*id)],
             Self::Advertise { .. } | Self::LeaseExpire { .. } | Self::LeaseCheckpoint { .. } => vec![AccessNeed::Node],
             // Who knows its id may use a session, and with it see the answers that it keeps: see `SessionOpenAs`.
@@ -58,7 +55,7 @@ fn put_needs(put: &KvPut) -> Vec<AccessNeed> {
     let read = put.prev.then(|| AccessNeed::Read(span.clone()));
     // A stranger's key on a lease would keep its owner from renewing it.
     let lease = match put.lease {
-        LeaseChoice::Attach(id) if id < RANDOM_LEASE_MIN => Some(AccessNeed::WriteLease(id)),
+        LeaseChoice::Attach(id) => Some(AccessNeed::WriteLease(id)),
         _ => None,
     };
     read.into_iter().chain([AccessNeed::Write(span)]).chain(lease).collect()
@@ -94,8 +91,9 @@ impl KvQuery {
             Self::Range(range) => range_needs(range),
             // It tells whether the whole state is equal to another one.
             Self::Digest => vec![AccessNeed::Read(KeySpan::ALL)],
-            Self::Lease { .. } => Vec::new(),
-            // The ids are what a lease is kept alive with.
+            Self::Lease { id, .. } => vec![AccessNeed::ReadLease(*id)],
+            Self::LeasesIn { .. } => vec![AccessNeed::Admin],
+            // A lease without keys is protected only by its id.
             Self::Leases { .. } | Self::Access | Self::AccessDetails => vec![AccessNeed::Admin],
             Self::Advertised { .. } | Self::History => Vec::new(),
         }

@@ -51,8 +51,18 @@ impl Permissions {
         self.is_admin() || self.write.contain(key)
     }
 
-    /// Checks that the user has every permission in `needs`. Only an admin satisfies [`AccessNeed::WriteLease`] here; for other
-    /// users, the caller must look up the lease's keys.
+    /// Returns the spans of the keys that the user may read, in ascending order.
+    pub fn readable(&self) -> Vec<KeySpan> {
+        if self.is_admin() { vec![KeySpan::ALL] } else { self.read.0.clone() }
+    }
+
+    /// Returns the spans of the keys that the user may not write, in ascending order.
+    pub fn unwritable(&self) -> Vec<KeySpan> {
+        if self.is_admin() { Vec::new() } else { self.write.gaps() }
+    }
+
+    /// Checks that the user has every permission in `needs`. Only an admin satisfies a permission on a lease here; for other users,
+    /// the caller must look up the lease's keys.
     ///
     /// # Errors
     /// Returns `Denied` for the first missing permission.
@@ -68,7 +78,7 @@ impl Permissions {
             AccessNeed::Write(span) => self.write.cover(span),
             AccessNeed::Backup => self.rights.backup,
             AccessNeed::Monitor => self.rights.monitor,
-            AccessNeed::WriteLease(_) | AccessNeed::Admin => false,
+            AccessNeed::ReadLease(_) | AccessNeed::WriteLease(_) | AccessNeed::Admin => false,
         }
     }
 
@@ -78,6 +88,7 @@ impl Permissions {
             AccessNeed::Node => return AccessError::NodesOnly,
             AccessNeed::Read(span) => (format!("read on {}", shown(span)), flag("--read", span)),
             AccessNeed::Write(span) => (format!("write on {}", shown(span)), flag("--write", span)),
+            AccessNeed::ReadLease(id) => (format!("read on a key of lease {id}"), "--read PREFIX".to_owned()),
             AccessNeed::WriteLease(id) => (format!("write on every key of lease {id}"), "--write PREFIX".to_owned()),
             AccessNeed::Admin => ("admin".to_owned(), "--admin".to_owned()),
             AccessNeed::Backup => ("backup".to_owned(), "--backup".to_owned()),
@@ -141,6 +152,16 @@ impl Spans {
 
     fn contain(&self, key: &[u8]) -> bool {
         self.at(key).is_some_and(|span| span.contains(key))
+    }
+
+    fn gaps(&self) -> Vec<KeySpan> {
+        let starts = [Some(Bytes::new())].into_iter().chain(self.0.iter().map(|span| span.end.clone()));
+        let ends = self.0.iter().map(|span| Some(span.start.clone())).chain([None]);
+        starts
+            .zip(ends)
+            .filter_map(|(start, end)| Some(KeySpan::new(start?, end)))
+            .filter(|gap| !gap.is_empty())
+            .collect()
     }
 
     fn cover(&self, wanted: &KeySpan) -> bool {
@@ -249,6 +270,7 @@ mod tests {
                 let granted = grants.iter().any(|span| span.contains(&key));
                 prop_assert_eq!(user.may_write(&key), granted);
                 prop_assert_eq!(user.may_read(&key), granted);
+                prop_assert_eq!(user.unwritable().iter().any(|span| span.contains(&key)), !granted);
                 all_granted &= granted || !wanted.contains(&key);
             }
             if user.check(&[AccessNeed::Write(wanted)]).is_ok() {

@@ -276,6 +276,7 @@ fn query_and_answer_bytes_of_version_1_stay_readable() {
             (KvQuery::Range(page), "1 0 2 0u32 0 0u32 13 1u32 a"),
             (KvQuery::Range(past), "1 0 2 0u32 0 0u32 112 9u64"),
             (KvQuery::Digest, "1 0 3"),
+            (KvQuery::LeasesIn { ids: vec![5], spans: vec![KeySpan::ALL] }, "1 0 10 1u32 5u64 1u32 0u32 0"),
             (KvQuery::Lease { id: 5, keys: true }, "1 0 4 5u64 1"),
             (KvQuery::Leases { after: 5, limit: 6 }, "1 0 5 5u64 6u32"),
             (KvQuery::Access, "1 0 6"),

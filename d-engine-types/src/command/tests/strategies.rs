@@ -241,6 +241,7 @@ pub(super) fn query() -> impl Strategy<Value = KvQuery> {
         bytes().prop_map(|key| KvQuery::Get { key }),
         range().prop_map(KvQuery::Range),
         Just(KvQuery::Digest),
+        (vec(any::<u64>(), 0..3), vec(span(), 0..3)).prop_map(|(ids, spans)| KvQuery::LeasesIn { ids, spans }),
         any::<(u64, bool)>().prop_map(|(id, keys)| KvQuery::Lease { id, keys }),
         any::<(u64, u32)>().prop_map(|(after, limit)| KvQuery::Leases { after, limit }),
         Just(KvQuery::Access),
