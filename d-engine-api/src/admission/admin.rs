@@ -3,13 +3,16 @@
 
 use d_engine_core::command::{AccessError, AccessNeed};
 
+use super::audit::{Action, Audited};
 use super::{Caller, Forward};
-use crate::{Inspection, NodeReport, Operated, Operation, Result, SnapshotAnswer, SnapshotOffer, SnapshotSource};
+use crate::{
+    Inspection, NodeReport, Operated, Operation, ReadMode, Result, SnapshotAnswer, SnapshotOffer, SnapshotSource,
+};
 
 impl Caller {
     /// Returns the node's report. With `confirmed`, the node must be the leader, and a quorum confirms its status.
     pub async fn report(&self, confirmed: bool) -> Result<NodeReport> {
-        self.check_locally(&[]).await?;
+        self.permit("status", &[]).await?;
         self.node().check_caller().await?;
         let confirmed = if confirmed { Some(self.node().confirmed_status().await?) } else { None };
         let mut report = self.node().report();
@@ -19,37 +22,45 @@ impl Caller {
 
     /// Inspects the node's host and its connections to the other members.
     pub async fn inspect(&self, only_clocks: bool) -> Result<Inspection> {
-        self.check_locally(&[AccessNeed::Monitor]).await?;
+        self.permit("inspect", &[AccessNeed::Monitor]).await?;
         self.node().inspect(only_clocks).await
     }
 
     /// Changes the membership, transfers leadership or takes a snapshot.
     pub async fn operate(&self, operation: Operation, forward: Forward) -> Result<Operated> {
-        match operation {
-            Operation::MakeSnapshot => self.check_locally(&[AccessNeed::Admin]).await?,
-            _ => self.check(&[AccessNeed::Admin]).await?,
+        if operation != Operation::MakeSnapshot {
+            self.catch_up().await?;
         }
-        self.node().operate(operation, forward == Forward::Never).await
+        let verdict = self.authorize(&[AccessNeed::Admin], ReadMode::Local).await;
+        verdict.inspect_err(|error| self.audit_refusal(Action::of_operation(&operation), error))?;
+        let audited = self.audit_operation(&operation, forward);
+        let operated = self.node().operate(operation, forward == Forward::Never).await;
+        audited.finish(&operated);
+        operated
     }
 
     /// Takes a snapshot for the caller to download.
     pub async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
-        self.check_download().await?;
-        let snapshot = self.node().fetch_snapshot(local).await?;
+        let audited = self.check_download().await?;
+        let snapshot = self.node().fetch_snapshot(local).await;
         // The snapshot may include a change of the access settings.
-        self.check_download().await?;
-        Ok(snapshot)
+        let snapshot = self.check_now(&[AccessNeed::Backup]).and(snapshot);
+        audited.finish(&snapshot);
+        snapshot
     }
 
-    /// Checks that the caller may download a snapshot, in any format.
-    pub async fn check_download(&self) -> Result<()> {
-        self.check_locally(&[AccessNeed::Backup]).await
+    /// Checks that the caller may download a snapshot, in any format. Finish the audit entry before you send the first byte.
+    pub async fn check_download(&self) -> Result<Audited> {
+        const ACTION: &str = "snapshot.download";
+        self.permit(ACTION, &[AccessNeed::Backup]).await?;
+        Ok(self.audit(Action::new(ACTION)))
     }
 
     /// Accepts or refuses a snapshot from the leader.
     pub async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
         if self.is_checked() {
-            return Err(self.refuse(AccessError::NodesOnly).to_string());
+            self.audit_refusal(Action::new("snapshot.send"), &AccessError::NodesOnly.into());
+            return Err(AccessError::NodesOnly.to_string());
         }
         self.node().take_snapshot(offer).await
     }

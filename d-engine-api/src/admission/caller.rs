@@ -10,6 +10,7 @@ use d_engine_core::sync::lock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::audit::{Action, Refusals};
 use super::leases::is_about_lease;
 use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
 
@@ -28,6 +29,7 @@ struct Shared {
     changed: watch::Sender<()>,
     /// Caches a positive result of [`NodeService::has_caught_up`].
     has_caught_up: AtomicBool,
+    refusals: Refusals,
 }
 
 impl Gate {
@@ -38,7 +40,13 @@ impl Gate {
             let changed = changed.clone();
             control.on_change(move || changed.send_replace(()));
         }
-        Self(Arc::new(Shared { node, control, changed, has_caught_up: AtomicBool::new(false) }))
+        Self(Arc::new(Shared {
+            node,
+            control,
+            changed,
+            has_caught_up: AtomicBool::new(false),
+            refusals: Refusals::default(),
+        }))
     }
 
     /// Returns the node without any checks, for health probes and the server's own settings.
@@ -48,7 +56,7 @@ impl Gate {
 
     /// Returns the caller that presents `proof` from `address`. The proof is verified when the caller makes a request.
     pub fn caller(&self, proof: Proof, address: Option<SocketAddr>) -> Caller {
-        Caller { gate: self.clone(), proof, address, known: Mutex::default() }
+        Caller { gate: self.clone(), proof, address, method: "request", known: Mutex::default() }
     }
 
     fn has_caught_up(&self) -> bool {
@@ -75,11 +83,19 @@ pub struct Caller {
     gate: Gate,
     proof: Proof,
     address: Option<SocketAddr>,
+    method: &'static str,
     /// The caller's permissions, and the version of the settings that they come from.
     known: Mutex<Option<(u64, Arc<Permissions>)>>,
 }
 
 impl Caller {
+    /// Names the method that is called, for the audit log of refusals by [`check`](Caller::check) and
+    /// [`check_locally`](Caller::check_locally).
+    #[must_use]
+    pub fn calling(self, method: &'static str) -> Self {
+        Self { method, ..self }
+    }
+
     /// Returns the caller's user name, or `None` if the caller is a node, is not authenticated, or access control is off.
     pub fn user(&self) -> Option<String> {
         Some(self.permissions().ok()??.user().to_owned())
@@ -96,7 +112,7 @@ impl Caller {
     /// `Rejected` with an [`AccessError`], or `Unavailable` if the check requires a quorum and there is none.
     pub async fn check(&self, needs: &[AccessNeed]) -> Result<()> {
         self.catch_up().await?;
-        self.authorize(needs, ReadMode::Linearizable).await
+        self.authorize(needs, ReadMode::Linearizable).await.inspect_err(self.refusal_of(self.method))
     }
 
     /// Like [`check`](Caller::check), for a request that the node serves from its local state. Does not require a quorum.
@@ -104,7 +120,16 @@ impl Caller {
     /// # Errors
     /// `Rejected` with an [`AccessError`].
     pub async fn check_locally(&self, needs: &[AccessNeed]) -> Result<()> {
-        self.authorize(needs, ReadMode::Local).await
+        self.permit(self.method, needs).await
+    }
+
+    /// Checks permissions without a quorum, and logs a refusal under the name `action`.
+    pub(super) async fn permit(&self, action: &'static str, needs: &[AccessNeed]) -> Result<()> {
+        self.authorize(needs, ReadMode::Local).await.inspect_err(self.refusal_of(action))
+    }
+
+    pub(super) fn refusal_of(&self, action: &'static str) -> impl FnOnce(&ClientError) {
+        move |error| self.audit_refusal(Action::new(action), error)
     }
 
     /// Checks permissions. `mode` is the consistency with which the keys of leases are looked up.
@@ -127,17 +152,11 @@ impl Caller {
 
     /// Checks permissions against the settings that this node has applied.
     pub(super) fn check_now(&self, needs: &[AccessNeed]) -> Result<()> {
-        self.verdict(needs).map_err(|why| self.refuse(why))
+        Ok(self.verdict(needs)?)
     }
 
     fn verdict(&self, needs: &[AccessNeed]) -> Result<(), AccessError> {
         self.permissions()?.map_or(Ok(()), |permissions| permissions.check(needs))
-    }
-
-    /// Returns the error for a request that access control refuses. Every final refusal passes through here.
-    pub(super) fn refuse(&self, why: AccessError) -> ClientError {
-        tracing::debug!(address = ?self.address, "refused a request: {}", why.cause());
-        why.into()
     }
 
     /// Authenticates the caller. Returns `None` if access control does not apply to it at the moment.
@@ -172,12 +191,20 @@ impl Caller {
         self.control().is_some() && !self.gate.has_caught_up()
     }
 
-    fn control(&self) -> Option<&AccessControl> {
+    pub(super) fn control(&self) -> Option<&AccessControl> {
         self.gate.0.control.as_deref().filter(|_| !matches!(self.proof, Proof::Node))
     }
 
     pub(super) fn access_changes(&self) -> watch::Receiver<()> {
         self.gate.0.changed.subscribe()
+    }
+
+    pub(super) fn proof(&self) -> &Proof {
+        &self.proof
+    }
+
+    pub(super) fn refusals(&self) -> &Refusals {
+        &self.gate.0.refusals
     }
 
     pub(super) fn node(&self) -> &dyn NodeService {

@@ -24,14 +24,16 @@ impl Caller {
         }
         // A stale copy could show a lease without the keys that protect it.
         self.node().ask(revision_query(), mode).await?;
-        let Some(permissions) = self.permissions().map_err(|why| self.refuse(why))? else { return Ok(()) };
+        let Some(permissions) = self.permissions()? else { return Ok(()) };
         let mut written = Vec::new();
         for need in needs {
             match *need {
                 AccessNeed::WriteLease(id) => written.push(id),
-                AccessNeed::ReadLease(id) if self.first_with_key(vec![id], permissions.readable()).await?.is_none() => {
-                    if self.first_with_key(vec![id], vec![KeySpan::ALL]).await?.is_some() {
-                        return self.check_now(slice::from_ref(need));
+                AccessNeed::ReadLease(id) => {
+                    let is_readable = self.first_with_key(vec![id], permissions.readable()).await?.is_some()
+                        || self.first_with_key(vec![id], vec![KeySpan::ALL]).await?.is_none();
+                    if !is_readable {
+                        self.check_now(slice::from_ref(need))?;
                     }
                 }
                 _ => {}

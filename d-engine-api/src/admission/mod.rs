@@ -10,14 +10,18 @@
 //! | Watch | [`Caller::admit_watch`] | Key sizes, and permissions for as long as the watch lasts |
 //! | Administration | One method of [`Caller`] each | Permissions |
 //!
+//! A `Caller` also writes the audit log, to the `tracing` target [`AUDIT`].
+//!
 //! In-process calls have no caller and no size limit on responses, so they pass only [`check_write`].
 
 mod admin;
+mod audit;
 mod caller;
 mod leases;
 mod read;
 mod response_size;
 mod write;
 
+pub use audit::{AUDIT, Audited};
 pub use caller::{Caller, Gate, Proof};
 pub use write::{Admitted, Forward, ShortPuts, Write, WriteRules, check_write};

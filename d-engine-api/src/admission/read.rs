@@ -28,7 +28,7 @@ impl Caller {
             }
         }
         // Boxed to keep the future small while access control is off.
-        Box::pin(self.ask_checked(query, mode)).await
+        Box::pin(self.ask_checked(query, mode)).await.inspect_err(self.refusal_of("read"))
     }
 
     /// Like [`ask`](Caller::ask), for an encoded query to any state machine.
@@ -40,7 +40,7 @@ impl Caller {
             }
         }
         let query = KvQuery::decode_bytes(query).map_err(|error| ClientError::malformed(error.to_string()))?;
-        let (at, answer) = Box::pin(self.ask_checked(query, mode)).await?;
+        let (at, answer) = Box::pin(self.ask_checked(query, mode)).await.inspect_err(self.refusal_of("read"))?;
         Ok(Reply { at, response: answer.encode() })
     }
 
@@ -51,7 +51,7 @@ impl Caller {
         let (at, mut answer) = self.node().ask(query, mode).await?;
         needs.retain(|need| !is_about_lease(need));
         self.check_now(&needs)?;
-        let permissions = self.permissions().map_err(|why| self.refuse(why))?;
+        let permissions = self.permissions()?;
         let may_read = |key: &[u8]| permissions.as_ref().is_none_or(|permissions| permissions.may_read(key));
         match &mut answer {
             KvAnswer::Get { record, .. } => *record = record.take().filter(|record| may_read(&record.key)),
@@ -95,10 +95,10 @@ impl Caller {
         watch.check()?;
         // Subscribes first, so that no change after the check is missed.
         let (caller, needs, mut changes) = (Arc::clone(self), watch.needs(), self.access_changes());
-        self.check_locally(&needs).await?;
+        self.permit("watch", &needs).await?;
         Ok(Box::pin(async move {
             while changes.changed().await.is_ok() {
-                if let Err(refusal) = caller.check_now(&needs) {
+                if let Err(refusal) = caller.check_now(&needs).inspect_err(caller.refusal_of("watch")) {
                     return refusal;
                 }
             }
@@ -111,7 +111,7 @@ impl Caller {
     /// # Errors
     /// `Rejected` if the caller has lost the permission. Otherwise, see [`NodeService::watch`](crate::NodeService::watch).
     pub fn watch(&self, watch: &KvWatch, sink: Box<dyn WatchSink>) -> Result<()> {
-        self.check_now(&watch.needs())?;
+        self.check_now(&watch.needs()).inspect_err(self.refusal_of("watch"))?;
         self.node().watch(watch.encode(), sink)
     }
 }

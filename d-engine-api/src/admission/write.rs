@@ -7,8 +7,9 @@ use d_engine_core::command::{CHOSEN_SESSION_MIN, EncodedPut, Permissions, RANDOM
 use d_engine_core::{KvCommand, KvRequest};
 
 use super::Caller;
+use super::audit::Action;
 use super::response_size::check_response_len;
-use crate::{ClientError, NodeService, ReadMode, Reply, Result, check_has_users, check_is_for_callers};
+use crate::{ClientError, NodeService, ReadMode, Reply, Result, check_has_users, check_is_for_callers, outcome_of};
 
 /// The maximum encoded length of a put that takes the fast path. Such a put cannot exceed the limit on keys or responses.
 const SHORT_PUT_LEN: usize = 512;
@@ -79,7 +80,8 @@ impl Caller {
             check_write(node, &request.command)?;
             self.catch_up().await?;
             if self.is_checked() && !self.is_permitted_put(&request.command) {
-                self.authorize(&request.command.needs(), ReadMode::Linearizable).await?;
+                let verdict = self.authorize(&request.command.needs(), ReadMode::Linearizable).await;
+                verdict.inspect_err(|error| self.audit_refusal(Action::of_command(&request.command), error))?;
                 if let Some(command) = with_random_id(&request.command)? {
                     (request.command, encoded) = (command, None);
                 }
@@ -111,12 +113,16 @@ impl Caller {
     /// # Errors
     /// See [`NodeService::propose`].
     pub async fn submit(&self, write: Admitted, forward: Forward) -> Result<Reply> {
-        let forwarded = forward == Forward::Never;
+        let (audited, forwarded) = (self.audit_write(&write, forward), forward == Forward::Never);
         let reply = match write.is_key_value {
             true => self.node().propose_checked(write.command, forwarded),
             false => self.node().propose(write.command, forwarded),
         };
-        reply.await
+        let reply = reply.await;
+        if let Some(audited) = audited {
+            audited.finish(&reply.clone().and_then(outcome_of));
+        }
+        reply
     }
 
     /// Proposes the puts that [`ShortPuts`] has admitted as one batch, with [`Forward::Never`]. Returns the results in order.

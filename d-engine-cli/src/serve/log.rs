@@ -1,4 +1,4 @@
-//! The log of a node: messages for its operator, which no filter hides, and everything else that passes the filter.
+//! The log of a node: messages for its operator and the audit log, which no filter hides, and everything else that passes the filter.
 //!
 //! The operator's messages go to standard output, warnings and the rest to standard error, each line with its time; with
 //! `--log-json` every line of both is a JSON object. A slow reader never delays the node.
@@ -7,6 +7,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
 use std::io;
 
+use d_engine_net::admission::AUDIT;
 use serde_json::json;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
@@ -58,7 +59,8 @@ pub(super) fn begin(filter: &str, is_json: bool) -> Result<Log, Failure> {
     streams::never_wait(if is_json { lost_as_json } else { lost });
     let to_error = || Line(Stream::Error);
     // With the hint, debug and trace events cost one comparison.
-    let for_operator = filter_fn(|metadata| metadata.target() == OPERATOR).with_max_level_hint(Level::INFO);
+    let for_operator =
+        filter_fn(|metadata| [OPERATOR, AUDIT].contains(&metadata.target())).with_max_level_hint(Level::INFO);
     let registry = tracing_subscriber::registry();
     #[cfg(feature = "otel")]
     let (exported, _export) = super::otel::begin()?.unzip();
@@ -91,7 +93,7 @@ fn read_filter(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::Pars
     // The HTTP/2 library warns of each client that cancels too many calls, so any client could fill the log.
     let resets = "h2::proto::streams::recv=error,";
     let takes_warnings = !text.split(',').any(|word| QUIET.iter().any(|level| level.eq_ignore_ascii_case(word.trim())));
-    EnvFilter::try_new(format!("warn,{}{text},{OPERATOR}=off", if takes_warnings { resets } else { "" }))
+    EnvFilter::try_new(format!("warn,{}{text},{OPERATOR}=off,{AUDIT}=off", if takes_warnings { resets } else { "" }))
 }
 
 /// A word that is neither a level nor a module of this program.
@@ -168,9 +170,12 @@ mod tests {
             all.sort();
             all.join(",")
         };
-        assert_eq!(directives("d_engine=debug"), "d-engine=off,d_engine=debug,h2::proto::streams::recv=error,warn");
-        assert_eq!(directives("error"), "d-engine=off,error");
-        assert_eq!(directives("off"), "d-engine=off,off");
+        assert_eq!(
+            directives("d_engine=debug"),
+            "d-engine=off,d_engine::audit=off,d_engine=debug,h2::proto::streams::recv=error,warn"
+        );
+        assert_eq!(directives("error"), "d-engine=off,d_engine::audit=off,error");
+        assert_eq!(directives("off"), "d-engine=off,d_engine::audit=off,off");
     }
 
     #[test]

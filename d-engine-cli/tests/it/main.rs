@@ -5,6 +5,7 @@
 mod access;
 mod addresses;
 mod archives;
+mod audit;
 mod bad_input;
 mod bench;
 mod cluster;

@@ -37,7 +37,7 @@ impl Routes {
         Self { backend, client_cert_auth, calls: METHODS.iter().map(|_| Arc::default()).collect() }
     }
 
-    fn call(&self, client: Arc<PortClient>, headers: &HeaderMap) -> Call {
+    fn call(&self, client: Arc<PortClient>, headers: &HeaderMap, method: &'static str) -> Call {
         let first = |names: [&str; 2]| names.iter().find_map(|name| headers.get(*name)?.to_str().ok());
         let token = first(["token", "authorization"]).map(|token| token.trim_start_matches("Bearer ").to_owned());
         let proof = match client.common_name() {
@@ -45,7 +45,12 @@ impl Routes {
             _ => Proof::Token(token),
         };
         let needs_leader = first(["hasleader", "grpc-metadata-hasleader"]) == Some("true");
-        Call { backend: Arc::clone(&self.backend), caller: Arc::new(client.caller(proof)), client, needs_leader }
+        Call {
+            backend: Arc::clone(&self.backend),
+            caller: Arc::new(client.caller(proof).calling(method)),
+            client,
+            needs_leader,
+        }
     }
 }
 
@@ -67,15 +72,17 @@ impl Protocol for Routes {
             )
             .boxed();
         };
-        let call = self.call(client, request.headers());
+        let call = self.call(client, request.headers(), METHODS[place].name);
         grpc::answer(METHODS[place].handler, call, request, Counted::new(&self.calls[place])).boxed()
     }
 
     fn http(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         let (head, body) = request.into_parts();
-        let (call, calls) = (self.call(client, &head.headers), Arc::clone(&self.calls));
+        let found = gateway::find(head.uri.path());
+        let method = found.map_or("http", |place| METHODS[place].name);
+        let (call, calls) = (self.call(client, &head.headers, method), Arc::clone(&self.calls));
         Box::pin(async move {
-            let answered = match gateway::find(head.uri.path()) {
+            let answered = match found {
                 Some(place) if head.method == Method::POST => {
                     gateway::answer(&METHODS[place], call, body, Counted::new(&calls[place])).await
                 }

@@ -2,7 +2,7 @@
 
 use d_engine::command::{ADMIN_ROLE, AccessChange, AccessRole, AccessSecret, AccessUser, KeyGrant, RoleChange};
 use d_engine::{KvAnswer, KvCommand, KvQuery, ReadMode};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::password;
 use crate::backend::convert::{ZERO, range_end, span};
@@ -35,7 +35,9 @@ pub(crate) async fn status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::
 
 pub(crate) async fn authenticate(call: &Call, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse> {
     let header = call.header(call.revisions(ReadMode::Linearizable).await?.current);
-    Ok(pb::AuthenticateResponse { header, token: password::log_in(call, &request.name, request.password).await? })
+    let token = password::log_in(call, &request.name, request.password).await;
+    call.caller.audit_login(&request.name, token.as_ref().err().map(Status::message));
+    Ok(pb::AuthenticateResponse { header, token: token? })
 }
 
 pub(crate) async fn user_add(call: &Call, request: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse> {

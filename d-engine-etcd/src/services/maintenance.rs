@@ -131,7 +131,7 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
 
 async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
     let revision = call.revisions(ReadMode::Linearizable).await?.current;
-    call.caller.check_download().await.map_err(|error| call.status_of(error))?;
+    let audited = call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     // The backup permission covers every key and lease, although it allows no other read.
     let call = &Call { caller: Arc::clone(&call.own), ..call.clone() };
     let leases = lease::all(call).await?;
@@ -149,7 +149,9 @@ async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
         writer = on_disk(call, move || page.iter().try_for_each(|kv| writer.key(kv)).map(|()| writer)).await?;
     }
     leases.into_iter().for_each(|(id, seconds)| writer.lease(id, seconds));
-    Ok((on_disk(call, move || writer.finish(etcd_revision(revision))).await?, revision))
+    let file = on_disk(call, move || writer.finish(etcd_revision(revision))).await?;
+    audited.finish(&Ok(()));
+    Ok((file, revision))
 }
 
 async fn on_disk<T: Send + 'static>(call: &Call, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {

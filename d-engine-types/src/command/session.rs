@@ -99,6 +99,14 @@ impl KvRequest {
         out.into()
     }
 
+    /// Returns whether an encoded request changes the access settings or the history. Reads only the envelope.
+    pub fn is_administrative(bytes: &[u8]) -> bool {
+        const ACCESS: u8 = 15;
+        const HISTORY_LIMIT: u8 = 17;
+        const COMPACT: u8 = 18;
+        matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT, ..])
+    }
+
     /// Decodes the output of [`encode`](KvRequest::encode) or [`KvCommand::encode`]. Keys and values are slices of `bytes`.
     ///
     /// # Errors

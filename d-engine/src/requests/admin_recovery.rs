@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
+use d_engine_api::admission::Audited;
 use d_engine_api::{AccessToken, ClientError, KvCalls, Reason, Result};
 use d_engine_core::KvCommand;
-use d_engine_core::command::{
-    AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, shown_name, unix_time_ms,
-};
+use d_engine_core::command::{AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, unix_time_ms};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -71,17 +70,14 @@ pub(super) async fn serve(node: Weak<NodeCore>, dir: PathBuf) {
         let request = spawn_blocking(move || take_request(&path)).await;
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let Ok(Some((user, sha256))) = request else { continue };
-        let result = match node.make_admin(&user, sha256).await {
+        let audited = Audited::recovery(&user);
+        let result = node.make_admin(&user, sha256).await;
+        audited.finish(&result);
+        let result = match result {
             Ok(()) => DONE.to_vec(),
             Err(ClientError::Unknown) => UNKNOWN.to_vec(),
             Err(error) => error.to_string().into_bytes(),
         };
-        tracing::warn!(
-            node = node.id(),
-            user = %shown_name(&user),
-            result = %String::from_utf8_lossy(&result),
-            "handled a request in the data directory to replace an admin's token"
-        );
         drop(node);
         let path = dir.join(RESPONSE);
         // Without a response, the caller reports an unknown outcome.

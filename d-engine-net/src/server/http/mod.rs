@@ -114,7 +114,7 @@ impl Http {
         match (route, allowed) {
             (Some(route), _) if route.is_health => {}
             (Some(_), Allowed::ByToken) => {
-                let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from));
+                let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from)).calling("http");
                 if let Err(error) = caller.check_locally(&[]).await {
                     return refuse_caller(&error, &head.headers);
                 }

@@ -1,0 +1,122 @@
+//! Descriptions of requests for the audit log.
+
+use d_engine_core::KvCommand;
+use d_engine_core::command::{AccessChange, AccessRights, KeyGrant, RoleChange};
+
+use crate::Operation;
+
+/// What a request does, and to what.
+pub(in crate::admission) struct Action {
+    pub(super) name: &'static str,
+    /// A user name, a role name or a node id.
+    pub(super) subject: Option<String>,
+    pub(super) detail: Option<String>,
+}
+
+impl Action {
+    pub(in crate::admission) fn new(name: &'static str) -> Self {
+        Self { name, subject: None, detail: None }
+    }
+
+    pub(super) fn on(self, subject: impl ToString) -> Self {
+        Self { subject: Some(subject.to_string()), ..self }
+    }
+
+    fn with(self, detail: impl ToString) -> Self {
+        Self { detail: Some(detail.to_string()), ..self }
+    }
+
+    pub(in crate::admission) fn of_command(command: &KvCommand) -> Self {
+        match command {
+            KvCommand::Access(change) => Self::of_access(change),
+            KvCommand::HistoryLimit { keep_ms: None } => Self::new("history.off"),
+            KvCommand::HistoryLimit { keep_ms: Some(0) } => Self::new("history.keep").with("until compacted"),
+            KvCommand::HistoryLimit { keep_ms: Some(ms) } => Self::new("history.keep").with(format!("{ms} ms")),
+            KvCommand::Compact { revision } => Self::new("history.compact").with(format!("revision {revision}")),
+            _ => Self::new("write"),
+        }
+    }
+
+    fn of_access(change: &AccessChange) -> Self {
+        match change {
+            AccessChange::On { user, .. } | AccessChange::Enable { user } => Self::new("access.on").on(user),
+            AccessChange::Off => Self::new("access.off"),
+            AccessChange::Add { user, .. } => Self::new("user.add").on(user),
+            AccessChange::Remove { user } => Self::new("user.remove").on(user),
+            AccessChange::Grant { user, rights, .. } => Self::new("user.grant").on(user).with(listed(rights)),
+            AccessChange::Revoke { user, rights } => Self::new("user.revoke").on(user).with(listed(rights)),
+            AccessChange::SetSecrets { user, .. } => Self::new("user.credentials").on(user),
+            AccessChange::RotateSecret { user, overlap_ms, .. } => {
+                Self::new("user.credentials").on(user).with(format!("overlap of {overlap_ms} ms"))
+            }
+            AccessChange::Role { role, change } => Self::of_role(change).on(role),
+            _ => Self::new("access.change"),
+        }
+    }
+
+    fn of_role(change: &RoleChange) -> Self {
+        match change {
+            RoleChange::Add => Self::new("role.add"),
+            RoleChange::Remove => Self::new("role.remove"),
+            RoleChange::Grant(grant) => Self::new("role.grant").with(grant),
+            RoleChange::Revoke(span) => {
+                Self::new("role.revoke").with(format!("leaves {}", KeyGrant::new(span.clone(), false, false)))
+            }
+            RoleChange::Assign(user) => Self::new("role.assign").with(user),
+            RoleChange::Unassign(user) => Self::new("role.unassign").with(user),
+            _ => Self::new("role.change"),
+        }
+    }
+
+    pub(in crate::admission) fn of_operation(operation: &Operation) -> Self {
+        match operation {
+            Operation::AddLearner { node, address, promote } => {
+                Self::new("member.add").on(node).with(format!("{} at {address}", kind(*promote)))
+            }
+            Operation::Promote { node } => Self::new("member.promote").on(node),
+            Operation::Remove { node } => Self::new("member.remove").on(node),
+            Operation::Replace { old, node, address, promote } => {
+                Self::new("member.replace").on(old).with(format!("by {} {node} at {address}", kind(*promote)))
+            }
+            Operation::Move { node, address } => Self::new("member.move").on(node).with(address),
+            Operation::Transfer { to } => Self::new("leader.transfer").on(to),
+            Operation::MakeSnapshot => Self::new("snapshot.make"),
+        }
+    }
+}
+
+fn kind(promote: bool) -> &'static str {
+    if promote { "voter" } else { "learner" }
+}
+
+fn listed(rights: &AccessRights) -> String {
+    let flags = [(rights.admin, "admin"), (rights.backup, "backup"), (rights.monitor, "monitor")];
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned());
+    let parts: Vec<_> = flags.chain(rights.grants.iter().map(KeyGrant::to_string)).collect();
+    if parts.is_empty() { "no permissions".to_owned() } else { parts.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::KvRequest;
+    use d_engine_core::command::SessionHeader;
+
+    use super::*;
+
+    #[test]
+    fn the_commands_with_an_action_are_recognized_without_decoding() {
+        let commands = [
+            KvCommand::Access(AccessChange::Off),
+            KvCommand::HistoryLimit { keep_ms: None },
+            KvCommand::Compact { revision: 1 },
+            KvCommand::SessionOpenAs { id: 1 },
+            KvCommand::Delete { key: "k".into() },
+        ];
+        for command in commands {
+            for session in [None, Some(SessionHeader { session: 1, sequence: 1, lowest: 1 })] {
+                let encoded = KvRequest::new(command.clone(), session).encode();
+                assert_eq!(KvRequest::is_administrative(&encoded), Action::of_command(&command).name != "write");
+            }
+        }
+    }
+}
