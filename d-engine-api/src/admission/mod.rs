@@ -1,7 +1,8 @@
 //! The checks that every request passes before it reaches a node, whichever protocol carries it.
 //!
-//! A server creates one [`Gate`] for its node, and a [`Caller`] for each call or stream. A `Caller` does not expose the node, and it
-//! submits only [`Admitted`] writes, so a protocol cannot skip a check.
+//! A server creates one [`Gate`] for its node, and hands its protocols a [`Caller`] for each call or stream. A `Caller` does not expose
+//! the node and accepts only admitted writes and watches, so no request through it can skip a check. A protocol that also uses the node
+//! directly must call [`Caller::check`] before it reveals what it finds.
 //!
 //! | Request | Admitted by | Checks |
 //! |---|---|---|
@@ -24,4 +25,5 @@ mod write;
 
 pub use audit::{AUDIT, Audited};
 pub use caller::{Caller, Gate, Proof};
+pub use read::AdmittedWatch;
 pub use write::{Admitted, Forward, ShortPuts, Write, WriteRules, check_write};

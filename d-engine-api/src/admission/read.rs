@@ -86,33 +86,47 @@ impl Caller {
         self.node().check_leads()
     }
 
-    /// Checks a watch. Returns a future that completes, with the reason, when the caller loses the permission for it.
+    /// Checks a watch. The returned future completes, with the reason, when the caller loses the permission. The protocol must then
+    /// end the watch.
     ///
     /// # Errors
     /// `Rejected` if the watch is invalid or the caller lacks the permission.
-    pub async fn admit_watch(self: &Arc<Self>, watch: &KvWatch) -> Result<BoxFuture<'static, ClientError>> {
+    pub async fn admit_watch(
+        self: &Arc<Self>,
+        watch: KvWatch,
+    ) -> Result<(AdmittedWatch, BoxFuture<'static, ClientError>)> {
         self.node().check_key_value()?;
         watch.check()?;
         // Subscribes first, so that no change after the check is missed.
         let (caller, needs, mut changes) = (Arc::clone(self), watch.needs(), self.access_changes());
         self.permit("watch", &needs).await?;
-        Ok(Box::pin(async move {
+        let refused = async move {
             while changes.changed().await.is_ok() {
                 if let Err(refusal) = caller.check_now(&needs).inspect_err(caller.refusal_of("watch")) {
                     return refusal;
                 }
             }
             ClientError::ShuttingDown
-        }))
+        };
+        Ok((AdmittedWatch { caller: Arc::clone(self), watch }, Box::pin(refused)))
     }
+}
 
-    /// Starts a watch that [`admit_watch`](Caller::admit_watch) has admitted.
+/// A watch that has passed every check.
+pub struct AdmittedWatch {
+    caller: Arc<Caller>,
+    watch: KvWatch,
+}
+
+impl AdmittedWatch {
+    /// Starts or restarts the watch at `from_revision`.
     ///
     /// # Errors
     /// `Rejected` if the caller has lost the permission. Otherwise, see [`NodeService::watch`](crate::NodeService::watch).
-    pub fn watch(&self, watch: &KvWatch, sink: Box<dyn WatchSink>) -> Result<()> {
-        self.check_now(&watch.needs()).inspect_err(self.refusal_of("watch"))?;
-        self.node().watch(watch.encode(), sink)
+    pub fn start(&mut self, from_revision: u64, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.watch.from_revision = from_revision;
+        self.caller.check_now(&self.watch.needs()).inspect_err(self.caller.refusal_of("watch"))?;
+        self.caller.node().watch(self.watch.encode(), sink)
     }
 }
 

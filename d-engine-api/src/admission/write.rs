@@ -74,6 +74,7 @@ impl Caller {
                     if !self.is_checked() {
                         return Ok(Admitted { command, is_key_value: false });
                     }
+                    self.permit("write", &[]).await?;
                     decode(command)?
                 }
             };
@@ -83,6 +84,7 @@ impl Caller {
                 let verdict = self.authorize(&request.command.needs(), ReadMode::Linearizable).await;
                 verdict.inspect_err(|error| self.audit_refusal(Action::of_command(&request.command), error))?;
                 if let Some(command) = with_random_id(&request.command)? {
+                    node.check_members_read(&command)?;
                     (request.command, encoded) = (command, None);
                 }
             }

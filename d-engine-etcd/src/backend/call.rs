@@ -35,11 +35,13 @@ impl Call {
     }
 
     async fn try_propose(&self, command: KvCommand) -> Result<KvOutcome, ClientError> {
-        // etcd's clients accept responses of any size.
-        let write = self.caller.admit(Write::Request(command.into()), usize::MAX).await?;
-        let mut deadline = None;
+        let (mut write, mut deadline) = (Write::Request(command.into()), None);
         loop {
-            let answer = self.caller.submit(write.clone(), Forward::ToLeader).await;
+            // etcd's clients accept responses of any size.
+            let admitted = self.caller.admit(write, usize::MAX).await?;
+            // A retry is admitted again, because the caller may lose a permission while it waits.
+            write = Write::Encoded(admitted.command().clone());
+            let answer = self.caller.submit(admitted, Forward::ToLeader).await;
             // A leader is busy while it hands over, and etcd's clients do not repeat a write.
             if answer == Err(ClientError::Busy)
                 && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + self.election_timeout())

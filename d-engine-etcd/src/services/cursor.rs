@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use d_engine::command::{KvWatch, WatchEnd, WatchMessage};
 use d_engine::{ClientError, KvChange};
+use d_engine_net::admission::AdmittedWatch;
 use d_engine_net::{WatchProgress, WatchStream, watch_queue_with_progress};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -22,7 +23,7 @@ const BATCH_BYTES: usize = 64 << 10;
 
 pub(super) struct Cursor {
     backend: Arc<Backend>,
-    watch: KvWatch,
+    watch: AdmittedWatch,
     messages: WatchStream,
     progress: WatchProgress,
     /// Completes when the right to watch is taken away.
@@ -54,14 +55,15 @@ pub(super) enum End {
 impl Cursor {
     /// `watch` names its first revision.
     pub(super) async fn open(call: &Call, watch: KvWatch) -> Result<Self> {
-        let refused = call.caller.admit_watch(&watch).await.map_err(|error| call.status_of(error))?;
+        let from_revision = watch.from_revision;
+        let (mut watch, refused) = call.caller.admit_watch(watch).await.map_err(|error| call.status_of(error))?;
         // Unconstrained: a task that has used up its budget must still see the refusal before the events behind it.
         let refused = tokio::task::unconstrained(refused).boxed();
         let counted = call.client.count_watch().map_err(|why| errors::own(Code::ResourceExhausted, why))?;
-        let (messages, progress) = begin(call, &watch);
+        let (messages, progress) = begin(&mut watch, from_revision);
         Ok(Self {
             backend: Arc::clone(&call.backend),
-            through: watch.from_revision - 1,
+            through: from_revision - 1,
             watch,
             messages,
             progress,
@@ -126,8 +128,7 @@ impl Cursor {
             // etcd ends no watch for slowness. The next revision is in history, or the new watch says that it is compacted.
             WatchMessage::Ended(WatchEnd::Slow { next_revision }) if !self.has_reopened => {
                 self.partial.clear();
-                self.watch.from_revision = next_revision.max(self.through + 1);
-                (self.messages, self.progress) = begin(&self.backend, &self.watch);
+                (self.messages, self.progress) = begin(&mut self.watch, next_revision.max(self.through + 1));
                 self.has_reopened = true;
             }
             WatchMessage::Ended(WatchEnd::Compacted { first_revision }) => {
@@ -173,10 +174,10 @@ pub(super) fn revision_of(event: &Event) -> u64 {
     event.kv.as_ref().and_then(|kv| machine_revision(kv.mod_revision)).unwrap_or(0)
 }
 
-fn begin(backend: &Backend, watch: &KvWatch) -> (WatchStream, WatchProgress) {
+fn begin(watch: &mut AdmittedWatch, from_revision: u64) -> (WatchStream, WatchProgress) {
     let (sink, messages, progress) = watch_queue_with_progress();
-    // An error: the node does not serve. It drops the sink, and the messages end with `Stopped`.
-    let _ = backend.own.watch(watch, sink);
+    // An error drops the sink, so the messages end with `Stopped`. If it is a refusal, `refused` reports that instead.
+    let _ = watch.start(from_revision, sink);
     (messages, progress)
 }
 

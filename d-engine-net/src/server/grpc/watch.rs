@@ -28,9 +28,10 @@ impl WatchService {
 
     async fn begin(&self, request: v1::WatchRequest, caller: Arc<Caller>) -> Result<Responses> {
         let watch = watch_from_wire(request);
-        let refused = caller.admit_watch(&watch).await?;
+        let from_revision = watch.from_revision;
+        let (mut watch, refused) = caller.admit_watch(watch).await?;
         let (mut stop, mut ending) = (self.stop.clone(), self.stop.clone());
-        if watch.from_revision == 0 {
+        if from_revision == 0 {
             // This node's own copy may lack writes that were answered before: the watch would report them as new.
             let present = tokio::select! {
                 biased;
@@ -40,7 +41,7 @@ impl WatchService {
             present?;
         }
         let (sink, messages) = watch_queue();
-        caller.watch(&watch, sink)?;
+        watch.start(from_revision, sink)?;
         let stopping = Box::pin(async move { stop.reached(Phase::Stopping).await });
         Ok(Responses { messages, stopping, refused, has_ended: false })
     }
