@@ -63,7 +63,10 @@ impl Ports {
 
     /// Starts with a large value in the key `k`.
     async fn with_value() -> Self {
-        let ports = Self::start(ServerLimits::default()).await;
+        let mut limits = ServerLimits::default();
+        // This is also the limit on cancelled calls that the server has read but not started.
+        limits.streams_per_connection = 2_000;
+        let ports = Self::start(limits).await;
         let client = Client::new([ports.server.address.clone()]).unwrap();
         steadily(client.put("k", vec![7; VALUE_LEN_MAX])).await.unwrap();
         ports
@@ -149,9 +152,9 @@ async fn the_connection_limit_rejects_everything_but_health_checks() {
 async fn cancelled_calls_do_not_close_the_connection() {
     let ports = Ports::with_value().await;
     let cancelled = |stream| [get(stream, "-"), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat();
-    let frames: Vec<u8> = (1..4_001).step_by(2).flat_map(cancelled).chain(get(4_001, "k")).collect();
+    let frames: Vec<u8> = (1..8_001).step_by(2).flat_map(cancelled).chain(get(8_001, "k")).collect();
     for address in ports.grpc() {
-        read_value(&mut http2(address, &frames).await, 4_001).await.unwrap();
+        read_value(&mut http2(address, &frames).await, 8_001).await.unwrap();
     }
 }
 

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -43,7 +44,7 @@ const EARLY_RESETS_MIN: usize = 1_024;
 /// task of its own: it may stream or compute for a long time, while the connection must answer pings.
 pub(super) async fn serve<F, B>(
     shared: &Shared,
-    stream: ClientStream,
+    mut stream: ClientStream,
     is_short: impl Fn(&str) -> bool,
     answer: impl Fn(Request<Body>) -> F,
 ) where
@@ -73,12 +74,14 @@ pub(super) async fn serve<F, B>(
         lock(accepted).is_next_short = may_share && is_grpc(request.headers()) && is_short(request.uri().path());
         answer(request.map(Body::new))
     });
+    let is_paused = stream.pause_after_turn();
     let stream = Watched::until_silent(stream, SILENT_TICKS_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut stop = shared.stop.clone();
     let mut stopping = pin!(stop.reached(Phase::Stopping).fuse());
     let mut calls = FuturesUnordered::new();
     poll_fn(|context| {
+        is_paused.store(false, Ordering::Relaxed);
         if stopping.as_mut().poll(context).is_ready() {
             connection.as_mut().graceful_shutdown();
         }

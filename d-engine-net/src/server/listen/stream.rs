@@ -33,6 +33,8 @@ pub(crate) struct ClientStream {
     reader: Arc<Reader>,
     /// Bytes read in this turn.
     turn: usize,
+    /// See [`ClientStream::pause_after_turn`].
+    is_paused: Option<Arc<AtomicBool>>,
     /// It speaks HTTP/2, and nothing has been written yet.
     is_new_http2: bool,
     /// See [`ClientStream::fail_on_close`].
@@ -53,7 +55,18 @@ impl ClientStream {
     ) -> Self {
         let (begun, is_new_http2) = (begun.into(), wire == Wire::Http2);
         let scanner = is_new_http2.then(Box::default);
-        Self { socket, begun, identity, reader, turn: 0, is_new_http2, scanner, fails_on_close: None, _held: held }
+        Self {
+            socket,
+            begun,
+            identity,
+            reader,
+            turn: 0,
+            is_paused: None,
+            is_new_http2,
+            scanner,
+            fails_on_close: None,
+            _held: held,
+        }
     }
 
     /// Accepts any `:authority` in HTTP/2 requests, at the cost of scanning every header block.
@@ -67,6 +80,12 @@ impl ClientStream {
     /// while it waits for a response, but it flushes whenever it is polled.
     pub(super) fn fail_on_close(&mut self) -> Arc<AtomicBool> {
         Arc::clone(self.fails_on_close.get_or_insert_default())
+    }
+
+    /// Returns a flag that is set when the connection has used up its turn, and blocks reads until the caller clears it. hyper polls
+    /// the stream again for each call that it accepts, so it would otherwise read calls much faster than it starts them.
+    pub(super) fn pause_after_turn(&mut self) -> Arc<AtomicBool> {
+        Arc::clone(self.is_paused.get_or_insert_default())
     }
 
     pub(super) fn socket(&self) -> &TcpStream {
@@ -106,8 +125,9 @@ impl ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.turn >= TURN_LEN {
+        if this.turn >= TURN_LEN || this.is_paused.as_ref().is_some_and(|paused| paused.load(Ordering::Relaxed)) {
             this.turn = 0;
+            this.is_paused.iter().for_each(|paused| paused.store(true, Ordering::Relaxed));
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
