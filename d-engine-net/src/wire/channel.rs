@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::tls::{Security, Stream};
 use crate::wire::dial::{Dialling, Reached};
-use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched};
+use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched, require_progress};
 use crate::wire::names::Names;
 use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
@@ -67,6 +67,7 @@ pub(crate) async fn connect(address: &str) -> Result<(String, TcpStream), String
     let Reached { given, socket } = Dialling::new(Names::of_system(), [address.to_owned()]).next().await?;
     // Without this option, small requests wait until the ones before are acknowledged.
     socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    require_progress(&socket);
     Ok((given, socket))
 }
 

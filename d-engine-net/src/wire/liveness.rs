@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 /// Ticks are counted instead of time, so that a process that was suspended does not blame the other side.
@@ -24,6 +25,15 @@ const BACKLOG_MAX: usize = 48 * BYTES_PER_TICK;
 pub(crate) const SILENT_TICKS: u32 = 3;
 /// Turns off hyper's own timeout, which counts only the response to its ping.
 pub(crate) const NO_PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Makes the kernel close the connection if the other host accepts none of the sent data for 30 s. A slow link keeps acknowledging,
+/// so this shortens the extended timeout only for a host that is dead or has stopped reading.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has TCP_USER_TIMEOUT"))]
+pub(crate) fn require_progress(socket: &TcpStream) {
+    // On failure, the keep-alive timer still applies.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(Duration::from_secs(30)));
+}
 
 /// The timer that watches one connection.
 pub(crate) struct KeepAlive {

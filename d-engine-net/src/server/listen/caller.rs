@@ -14,6 +14,7 @@ use crate::peers::inbound;
 use crate::server::identity::PeerIdentity;
 use crate::tls::{self, Encrypted, NodeTls, Purpose, Secured, Stream, Unsecured};
 use crate::wire::frame::{PREAMBLE, send_last};
+use crate::wire::liveness::require_progress;
 use crate::wire::pipeline_frame::is_framed;
 
 /// Time for the first bytes. In every protocol, the side that dials sends first.
@@ -55,6 +56,7 @@ pub(super) enum Wire {
 pub(super) async fn identify(listener: &Listener, socket: TcpStream, from: IpAddr) -> Option<Caller> {
     // Without this option, small responses wait until the previous ones are acknowledged.
     socket.set_nodelay(true).ok()?;
+    require_progress(&socket);
     let mut first = [0];
     let Ok(Ok(1)) = timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut first)).await else { return None };
     if first[0] == tls::HANDSHAKE {

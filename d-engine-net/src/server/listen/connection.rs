@@ -22,7 +22,11 @@ use crate::server::grpc::{framed, services};
 use crate::server::http::Allowed;
 use crate::server::identity::PeerIdentity;
 use crate::sync::Phase;
+use crate::wire::HTTP2_FRAME_LEN;
 use crate::wire::convert::{lasting_refusal, refusal};
+
+/// HTTP/2's default. A frame is buffered before the limits count it, and only our own clients gain from larger ones.
+const DEFAULT_FRAME_LEN: u32 = 16 << 10;
 
 /// Serves one connection. If it exceeds a limit, it holds `place` until it is admitted or its socket is closed.
 pub(super) async fn serve(
@@ -91,7 +95,7 @@ fn answer(listener: &Listener, stream: ClientStream, wire: Wire, common_name: Op
                 request.extensions_mut().insert(info.clone());
                 services.call(request)
             };
-            http2::serve(shared, stream, services::is_short, answer).boxed()
+            http2::serve(shared, stream, HTTP2_FRAME_LEN, services::is_short, answer).boxed()
         }
         (Serves::Node { .. }, Wire::Http1) => endpoints(shared, stream, Allowed::ByToken).boxed(),
         (Serves::Http, _) => endpoints(shared, stream, Allowed::All).boxed(),
@@ -100,7 +104,9 @@ fn answer(listener: &Listener, stream: ClientStream, wire: Wire, common_name: Op
                 Arc::new(PortClient { shared: Arc::clone(shared), protocol: Arc::clone(protocol), info, common_name });
             let answer = move |request| Arc::clone(&client).answer(request);
             match wire {
-                Wire::Http2 => http2::serve(shared, stream, |path| !protocol.is_lasting(path), answer).boxed(),
+                Wire::Http2 => {
+                    http2::serve(shared, stream, DEFAULT_FRAME_LEN, |path| !protocol.is_lasting(path), answer).boxed()
+                }
                 _ => http1::serve(shared, stream, true, |path| protocol.waits(path), answer).boxed(),
             }
         }

@@ -28,8 +28,8 @@ use super::Shared;
 use super::stream::ClientStream;
 use crate::server::http::is_grpc;
 use crate::sync::{Phase, lock};
+use crate::wire::WINDOW_LEN;
 use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched};
-use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
 /// An idle client is pinged at this interval.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,6 +45,7 @@ const EARLY_RESETS_MIN: usize = 1_024;
 pub(super) async fn serve<F, B>(
     shared: &Shared,
     mut stream: ClientStream,
+    frame_len_max: u32,
     is_short: impl Fn(&str) -> bool,
     answer: impl Fn(Request<Body>) -> F,
 ) where
@@ -60,7 +61,7 @@ pub(super) async fn serve<F, B>(
         .keep_alive_timeout(NO_PING_TIMEOUT)
         .initial_stream_window_size(WINDOW_LEN)
         .initial_connection_window_size(WINDOW_LEN)
-        .max_frame_size(HTTP2_FRAME_LEN)
+        .max_frame_size(frame_len_max)
         .max_header_list_size(shared.allowed.header_bytes)
         .max_concurrent_streams(streams)
         // A client may cancel all of its calls at once, for example when their deadlines pass while the node is stalled.

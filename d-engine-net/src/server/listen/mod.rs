@@ -137,6 +137,8 @@ impl Server {
     /// Serves until `shutdown` completes and the connections have closed. Dropping the future closes them at once.
     pub(super) async fn run(self, shutdown: BoxFuture<'static, ()>) {
         let Self { listeners, shared, phase } = self;
+        let addresses: Vec<_> = listeners.iter().map(|(_, listener)| &*listener.address).collect();
+        let address = addresses.join(", ");
         let accepting = listeners.into_iter().map(|(socket, listener)| accept::accept(socket, listener));
         let mut serving = pin!(async {
             tokio::select! {
@@ -154,7 +156,7 @@ impl Server {
                 return;
             }
         }
-        tracing::warn!("dropping connections that did not close in time");
+        tracing::warn!(%address, "dropping connections that did not close in time");
     }
 }
 
