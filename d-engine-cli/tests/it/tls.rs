@@ -99,13 +99,13 @@ fn one_ca_needs_node_names_and_its_revocation_list_applies_to_both_ports() {
     let server = Server::start(&path("data"), 1, &address, &strs(&flags));
     server.wait_for_line("leads");
     let app = [file("tls-ca", "ca"), file("tls-cert", "app"), file("tls-key", "app")];
-    let put = || server.run(&[&["put", "k", "v"], &strs(&app)[..]].concat());
+    let put = |timeout| server.run(&[&["put", "k", "v", "--timeout", timeout], &strs(&app)[..]].concat());
     let (target, of_etcd) = (Server::temporary(), [file("cacert", "ca"), file("cert", "app"), file("key", "app")]);
     let import = || target.run(&[&["import", "etcd", "--dry-run", "--from", &etcd], &strs(&of_etcd)[..]].concat());
-    put().ok();
+    put("60").ok();
     import().ok();
     revoke(2);
-    eventually("the main port refuses the certificate", || put().err.contains("has been revoked"));
+    eventually("the main port refuses the certificate", || put("1").err.contains("has been revoked"));
     eventually("the etcd port refuses the certificate", || import().code != 0);
 }
 

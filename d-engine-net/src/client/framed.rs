@@ -51,7 +51,8 @@ impl Framed {
         match timeout(OPEN_TIMEOUT, answer).await {
             Ok(Some((BATCH, _))) => Ok(Self(stream)),
             Ok(Some((END, why))) => Err(NotOpened::Failed(end(&why))),
-            Ok(_) => Err(NotOpened::OnlyGrpc),
+            // A rejected certificate would fail again over gRPC, where hyper often loses the reason.
+            Ok(_) => Err(stream.refusal().map_or(NotOpened::OnlyGrpc, NotOpened::Failed)),
             Err(_) => Err(NotOpened::Silent),
         }
     }

@@ -247,6 +247,18 @@ async fn matrix_of_certificates_and_what_each_may_open() {
     misnamed.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_always_learns_why_its_certificate_was_rejected() {
+    let files = Files::new();
+    let server = Node::start(1, Some(files.node(true))).await.server;
+    for _ in 0..20 {
+        let connection = Connection::with_tls(&server.address, files.client("node")).unwrap();
+        let why = connection.status(tokio::time::Instant::now() + HANG_GUARD).await.unwrap_err().to_string();
+        assert!(why.contains("not signed by a CA that the remote side trusts"), "{why}");
+    }
+    server.stop().await;
+}
+
 #[tokio::test]
 async fn a_peer_without_tls_reads_why_it_is_refused() {
     let files = Files::new();

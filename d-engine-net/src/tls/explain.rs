@@ -61,7 +61,7 @@ pub(super) fn refused(
         }
         Cause::CertNotValidForName(context) => {
             let (names, expected) = (leaf.hosts(), context.expected.to_str());
-            let why = match names.iter().find(|name| unsupported::is_bad_wildcard(name)) {
+            let why = match unsupported::wildcard_for(&names, &expected) {
                 Some(name) => format!("{who} is not valid for {expected}: it {}", unsupported::wildcard(name)),
                 None => format!(
                     "{who} is valid for {}, not {expected}; issue a certificate for {expected}, or connect using a \
@@ -156,13 +156,13 @@ pub(super) fn accepting(error: &io::Error) -> String {
     }
 }
 
-/// Why an open connection has ended, if TLS is the cause: the other side checks this side's certificate only then.
-pub(super) fn ending(error: io::Error) -> io::Error {
-    let why = tls_error(&error).map(of_connection);
-    why.map_or(error, io::Error::other)
+/// Why an open connection has ended, if TLS is the cause. In TLS 1.3, the server checks the client's certificate after
+/// the client has completed its handshake.
+pub(super) fn why_ended(error: &io::Error) -> Option<String> {
+    tls_error(error).map(of_connection)
 }
 
-fn of_connection(error: &Error) -> String {
+pub(super) fn of_connection(error: &Error) -> String {
     match error {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server requires a client certificate; specify a certificate and its key (--tls-cert and --tls-key)"

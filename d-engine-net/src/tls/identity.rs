@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
 
 use super::certificate::Certificate;
@@ -30,8 +31,11 @@ impl Identity {
         now: u64,
     ) -> Result<Self, String> {
         let found = certificates.certificates()?;
-        let loaded: Vec<_> =
-            keys.keys()?.into_iter().map(|key| provider().key_provider.load_private_key(key).ok()).collect();
+        let load = |key: PrivateKeyDer<'static>| provider().key_provider.load_private_key(key).ok();
+        let load = |key: &PrivateKeyDer<'static>| {
+            load(key.clone_key()).or_else(|| found.iter().find_map(|leaf| load(leaf.key.complete(key)?)))
+        };
+        let loaded: Vec<_> = keys.keys()?.iter().map(load).collect();
         let mut candidates = Vec::new();
         for (index, key) in loaded.iter().flatten().enumerate() {
             let public = key.public_key().and_then(|public| PublicKey::parse(&public));
@@ -117,8 +121,8 @@ fn mismatch(certificates: &PemFile<'_>, keys: &PemFile<'_>, found: &[Certificate
     match unsupported::key(leaf) {
         Some(why) => format!("{who} {why}"),
         None if has_unusable_key => keys.error(format_args!(
-            "contains a key that is damaged or not supported; use {}. Issue a new certificate for a key generated \
-             with: {}",
+            "contains a key that does not fit {who}, is damaged, or is not supported; use {} and a public exponent of \
+             at least 65537. Issue a new certificate for a key generated with: {}",
             unsupported::KEY_TYPES,
             unsupported::NEW_KEY
         )),

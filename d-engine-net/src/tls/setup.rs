@@ -162,7 +162,7 @@ impl Setup {
             return None;
         }
         let refusal = format!("this node advertises {host}. Other nodes and clients will refuse to connect");
-        Some(match names.iter().find(|name| unsupported::is_bad_wildcard(name)) {
+        Some(match unsupported::wildcard_for(&names, host) {
             Some(name) => format!("{refusal}: {whose} {}", unsupported::wildcard(name)),
             None => format!(
                 "{whose} is valid for {}, but {refusal}; issue a certificate for {host}, or advertise a name listed \

@@ -3,11 +3,11 @@
 //! Fields are split here and decoded one at a time, because x509-cert rejects a whole certificate for details that
 //! other TLS libraries tolerate, such as a long serial number, and cannot decode version 1 revocation lists.
 
-use rustls::pki_types::SignatureVerificationAlgorithm;
+use rustls::pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm};
 use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
 use x509_cert::der::oid::db::DB;
 use x509_cert::der::oid::db::rfc5912::{ID_EC_PUBLIC_KEY, RSA_ENCRYPTION};
-use x509_cert::der::{Decode as _, Reader as _, SliceReader};
+use x509_cert::der::{Decode as _, Encode as _, Reader as _, SliceReader};
 use x509_cert::name::Name;
 use x509_cert::time::Time;
 
@@ -47,7 +47,10 @@ impl Signed {
 
     /// The name of the signature algorithm, if it is not supported.
     pub(super) fn unsupported(&self) -> Option<String> {
-        self.algorithms().next().is_none().then(|| algorithm_name(&self.algorithm))
+        self.algorithms().next().is_none().then(|| match algorithm_name(&self.algorithm) {
+            name if name == "id-RSASSA-PSS" => "RSA-PSS using an unusual hash or salt length".to_owned(),
+            name => name,
+        })
     }
 
     fn algorithms(&self) -> impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm> {
@@ -68,6 +71,24 @@ impl PublicKey {
     pub(super) fn parse(der: &[u8]) -> Option<Self> {
         let [algorithm, key] = fields(der)?[..] else { return None };
         Some(Self { algorithm: content(algorithm)?.to_vec(), bits: bits(key)? })
+    }
+
+    /// Encodes an ECDSA private key again, as SEC1 with this public key, and without curve parameters.
+    ///
+    /// ring rejects a key without its public part, as Java writes it, or with explicit parameters, as LibreSSL does. It
+    /// verifies that the two parts belong together.
+    pub(super) fn complete(&self, key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
+        const BIT_STRING: u8 = 0x03;
+        const PUBLIC_KEY: u8 = 0xa1;
+        let sec1 = match key {
+            PrivateKeyDer::Sec1(key) => key.secret_sec1_der(),
+            PrivateKeyDer::Pkcs8(key) => content(fields(key.secret_pkcs8_der())?.get(2)?)?,
+            _ => return None,
+        };
+        let encode = |tag: u8, content: &[u8]| AnyRef::new(tag.try_into().ok()?, content).ok()?.to_der().ok();
+        let [version, secret, ..] = fields(sec1)?[..] else { return None };
+        let public = encode(PUBLIC_KEY, &encode(BIT_STRING, &[&[0], &self.bits[..]].concat())?)?;
+        Some(PrivateKeyDer::Sec1(encode(SEQUENCE, &[version, secret, &public].concat())?.into()))
     }
 
     /// Describes the key, if it is not supported.
@@ -104,7 +125,13 @@ fn algorithm_name(identifier: &[u8]) -> String {
 /// The name of an object identifier, or its numbers.
 pub(super) fn oid_name(element: &[u8]) -> Option<String> {
     let oid = ObjectIdentifier::from_der(element).ok()?;
-    Some(DB.by_oid(&oid).map_or_else(|| oid.to_string(), str::to_owned))
+    let numbers = oid.to_string();
+    let name = match numbers.as_str() {
+        "1.2.840.10045.4.1" => "ecdsa-with-SHA1",
+        "1.3.132.0.10" => "secp256k1",
+        numbers => DB.by_oid(&oid).unwrap_or(numbers),
+    };
+    Some(name.to_owned())
 }
 
 /// A distinguished name as text, such as `CN=node 1`. Control characters are escaped.

@@ -80,7 +80,7 @@ impl TlsSocket {
                     let processed = session.process_new_packets();
                     // An alert, or the answer to a change of keys; what has to wait leaves with the next message.
                     let _ = self.flush(&mut session);
-                    processed.map_err(|error| explain::ending(io::Error::other(error)))?;
+                    processed.map_err(|error| io::Error::other(explain::of_connection(&error)))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     drop(session);

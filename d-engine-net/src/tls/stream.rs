@@ -16,6 +16,14 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
+    /// Why TLS has ended the connection, if it has: for example, the server rejected the certificate.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Tls(stream) => stream.get_ref().0.verdict.refusal(),
+        }
+    }
+
     pub(crate) fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
@@ -28,7 +36,11 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer).map_err(explain::ending),
+            Self::Tls(stream) => Pin::new(&mut *stream).poll_read(context, buffer).map_err(|error| {
+                let Some(why) = explain::why_ended(&error) else { return error };
+                stream.get_ref().0.verdict.refuse(why.clone());
+                io::Error::other(why)
+            }),
         }
     }
 }

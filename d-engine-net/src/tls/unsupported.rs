@@ -72,6 +72,12 @@ pub(super) fn is_bad_wildcard(name: &str) -> bool {
     name.contains('*') && !name.strip_prefix("*.").is_some_and(is_good)
 }
 
+/// Finds an unsupported wildcard that was probably meant to match `host`.
+pub(super) fn wildcard_for<'a>(names: &'a [String], host: &str) -> Option<&'a String> {
+    let domain = |name: &str| name.split_once('.').map(|(_, domain)| domain.to_ascii_lowercase());
+    names.iter().find(|name| is_bad_wildcard(name) && domain(name) == domain(host))
+}
+
 pub(super) fn wildcard(name: &str) -> String {
     format!(
         "lists the wildcard {name}, which matches no host, because a wildcard must be a whole label followed by at \

@@ -18,7 +18,7 @@ use super::revocation::Revocations;
 pub(super) struct Verdict {
     /// The verified path, if the port has revocation lists.
     path: OnceLock<Vec<Certificate>>,
-    /// Why the certificate was refused, during the handshake or later. The errors of rustls do not name it.
+    /// Why TLS ended the connection, during the handshake or later. The errors of rustls omit the details.
     refusal: OnceLock<String>,
     reader: AtomicWaker,
 }

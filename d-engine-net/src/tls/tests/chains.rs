@@ -113,6 +113,8 @@ fn the_advertised_host_is_compared_as_rustls_compares_it() {
         assert_eq!(tls.objection_at(&format!("[{host}]:1")).is_none(), is_accepted, "{host}");
     }
     assert_contains(&tls.objection_at("a.svc:1").unwrap(), "lists the wildcard *.svc");
+    assert_contains(&tls.objection_at("n1.example.com:1").unwrap(), "lists the wildcard n*.example.com");
+    assert_contains(&tls.objection_at("elsewhere:1").unwrap(), "issue a certificate for elsewhere");
 }
 
 #[test]
@@ -125,7 +127,7 @@ fn what_rustls_does_not_support_is_named_with_its_cause_and_fix() {
     let good = load("good.pem", "ca.pem").unwrap();
     let cases = [
         ("version-1.pem", "is an X.509 version 1 certificate", "openssl req"),
-        ("sha1.pem", "is signed with 1.2.840.10045.4.1", "openssl req"),
+        ("sha1.pem", "is signed with ecdsa-with-SHA1", "openssl req"),
         ("sha512.pem", "is signed with ecdsa-with-SHA512", "openssl req"),
         ("critical.pem", "has a critical extension that is not supported (one of: 1.2.3.4)", "openssl req"),
         ("ca.pem", "is a CA certificate", "openssl req"),

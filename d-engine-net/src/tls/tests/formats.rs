@@ -66,6 +66,16 @@ fn keys_of_every_common_format_are_read() {
 }
 
 #[test]
+fn an_ecdsa_key_is_completed_from_its_certificate() {
+    let keys = file("keys", include_str!("../testdata/openssl/incomplete.key")).keys().unwrap();
+    assert_eq!(keys.len(), 4);
+    for key in keys {
+        assert_eq!(identity(include_str!("../testdata/openssl/good.pem"), key.secret_der()), Ok(()));
+        assert_contains(&identity(EC.0, key.secret_der()).unwrap_err(), "does not fit the certificate in c.pem");
+    }
+}
+
+#[test]
 fn every_block_is_read_however_two_files_were_saved_and_joined() {
     let (one, two) = (Authority::new("one"), Authority::new("two"));
     let both = Ok(vec!["CN=one".to_owned(), "CN=two".to_owned()]);

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Generates the other files in this directory with OpenSSL 3.0: certificates that rustls does not support, and a
-# version 1 revocation list. Each NAME.pem contains a certificate and its key.
+# Generates the other files in this directory with OpenSSL 3.0: certificates that rustls does not support, keys
+# that ring does not read, and a version 1 revocation list. Each NAME.pem contains a certificate and its key.
 set -eu
 cd "$(dirname "$0")"
 work=$(mktemp -d)
@@ -25,6 +25,12 @@ issue p521 "$(ec P-521)" $host -CA ca.pem
 issue explicit-curve "$(ec P-256) -pkeyopt ec_param_enc:explicit" $host -CA ca.pem
 issue rsa-1024 "-algorithm RSA -pkeyopt rsa_keygen_bits:1024" $host -CA ca.pem
 issue critical "$(ec P-256)" $host -CA ca.pem -addext 1.2.3.4=critical,DER:0500
+{
+  openssl ec -in good.pem -no_public
+  openssl ec -in good.pem -no_public | openssl pkey
+  openssl ec -in good.pem -param_enc explicit
+  openssl ec -in good.pem -conv_form compressed
+} > incomplete.key
 touch "$work/index"
 printf '[ca]\ndefault_ca=x\n[x]\ndatabase=%s/index\ndefault_md=sha256\n' "$work" > "$work/config"
 openssl ca -config "$work/config" -cert ca.pem -keyfile ca.pem -revoke good.pem
