@@ -90,7 +90,7 @@ pub enum MembershipError {
     /// The node is already a member, either at a different address or in addition to the member it should replace.
     #[error(
         "node {node} is already a member; check the member list. Either the node is registered at a different \
-         address, or the member it should replace has not been removed"
+         address, or it has already joined; in that case, remove the member it should replace (member remove)"
     )]
     AlreadyMember {
         /// The node.

@@ -143,6 +143,22 @@ pub trait NodeService: Send + Sync + 'static {
         Err(Reason::Unsupported { why: "this node does not support host inspection".to_owned() }.into())
     }
 
+    /// Fetches the report of another member, for a client that cannot reach it. With `confirmed`, that member must be the leader.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node cannot reach the member either.
+    async fn report_of(&self, _member: u64, _confirmed: bool) -> Result<NodeReport> {
+        Err(Reason::Unsupported { why: "this node does not query other members".to_owned() }.into())
+    }
+
+    /// Runs [`inspect`](NodeService::inspect) on another member, for a client that cannot reach it.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node cannot reach the member either.
+    async fn inspection_of(&self, _member: u64, _only_clocks: bool) -> Result<Inspection> {
+        Err(Reason::Unsupported { why: "this node does not query other members".to_owned() }.into())
+    }
+
     /// The [`status`](NodeService::status) with everything else that the node says about itself; never waits.
     fn report(&self) -> NodeReport {
         NodeReport { certificate_expires_at: self.certificate_expires_at(), ..NodeReport::new(self.status()) }

@@ -45,6 +45,17 @@ impl WatchProgress {
         let machine = lock(&self.queue).progress.clone();
         wake(machine);
     }
+
+    /// Requests a progress message as soon as the watch has started. A node that is about to cancel the watch uses this, so that
+    /// the watcher resumes after the node's last revision.
+    #[doc(hidden)]
+    pub fn after_start(self, messages: WatchStream) -> WatchStream {
+        Box::pin(messages.inspect(move |message| {
+            if matches!(message, Ok(WatchMessage::Created { .. })) {
+                self.request();
+            }
+        }))
+    }
 }
 
 /// Waits for the first message of a watch, and returns the watch with it.

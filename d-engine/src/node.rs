@@ -197,6 +197,12 @@ impl Node {
         self.core.view.leadership()
     }
 
+    /// Returns a receiver that is false while the node has failed, was removed or has not joined its cluster.
+    #[doc(hidden)]
+    pub fn watch_availability(&self) -> watch::Receiver<bool> {
+        self.core.watch_availability()
+    }
+
     /// Returns whether this node believes that it is the leader. A newer leader may already have been elected.
     pub fn is_leader(&self) -> bool {
         self.core.view.leader() == Some(self.id())

@@ -26,6 +26,34 @@ impl Caller {
         self.node().inspect(only_clocks).await
     }
 
+    /// Like [`report`](Caller::report), for the member with the given id.
+    pub async fn report_of(&self, member: u64, confirmed: bool) -> Result<NodeReport> {
+        if self.is_this_node(member) {
+            return self.report(confirmed).await;
+        }
+        self.check_relay(&[]).await?;
+        self.node().report_of(member, confirmed).await
+    }
+
+    /// Like [`inspect`](Caller::inspect), for the member with the given id.
+    pub async fn inspection_of(&self, member: u64, only_clocks: bool) -> Result<Inspection> {
+        if self.is_this_node(member) {
+            return self.inspect(only_clocks).await;
+        }
+        self.check_relay(&[AccessNeed::Monitor]).await?;
+        self.node().inspection_of(member, only_clocks).await
+    }
+
+    fn is_this_node(&self, member: u64) -> bool {
+        member == 0 || member == self.node().status().node
+    }
+
+    /// The other member trusts this node's check, so a node that has just started must first learn the current permissions.
+    async fn check_relay(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.node().check_caller().await?;
+        self.check(needs).await
+    }
+
     /// Changes the membership, transfers leadership or takes a snapshot.
     pub async fn operate(&self, operation: Operation, forward: Forward) -> Result<Operated> {
         if operation != Operation::MakeSnapshot {

@@ -147,6 +147,17 @@ impl ClusterView {
         leader(&self.nodes)
     }
 
+    /// Returns the voters that respond with an empty data directory, if the remaining voters cannot form a quorum.
+    ///
+    /// Such a cluster can neither elect a leader nor replace a member. It must be rebuilt from a surviving node or a backup.
+    pub fn lost_majority(&self) -> Option<Vec<u64>> {
+        let voters = self.nodes.iter().filter(|node| node.kind.as_deref().is_some_and(|kind| kind != "learner"));
+        let is_empty =
+            |node: &&NodeView| node.status().is_some_and(|own| own.cluster == 0 && Some(own.node) == node.node);
+        let lost: Vec<u64> = voters.filter(is_empty).filter_map(|node| node.node).collect();
+        (!lost.is_empty() && self.voters.saturating_sub(lost.len()) < self.quorum()).then_some(lost)
+    }
+
     fn is_silent(&self) -> bool {
         self.nodes.iter().all(|node| node.report.is_err())
     }
@@ -183,6 +194,13 @@ impl ClusterView {
             return Err("none of the reachable nodes belongs to a cluster yet".to_owned());
         }
         let quorum = self.quorum();
+        if let Some(lost) = self.lost_majority() {
+            return Err(format!(
+                "{} of {voters} voters lost their data, so the cluster cannot regain its quorum of {quorum}; rebuild it \
+                 from a surviving node or a backup",
+                lost.len()
+            ));
+        }
         let Some(leader) = self.leader() else {
             return Err(format!("there is no leader; {healthy} of {voters} voters available, quorum is {quorum}"));
         };

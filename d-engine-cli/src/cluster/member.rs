@@ -105,6 +105,11 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 );
                 return Err(Failure::new(why).next(format!("d-engine member replace {old} {new} {address} --force")));
             }
+            if old != new && has_joined_next_to(&connection, old, new, &address).await {
+                connection.operate(Operation::Remove { node: old }).await.or_check(CHECK)?;
+                print_error(format_args!("node {new} has already joined the cluster; removed node {old}"));
+                return add(&client, new, Operation::AddLearner { node: new, address, promote: true }, true).await;
+            }
             add(&client, new, Operation::Replace { old, node: new, address, promote: true }, true).await
         }
     }
@@ -216,10 +221,17 @@ async fn address_of(connection: &Client, node: u64) -> Result<String, Failure> {
     member.map(|member| member.address).ok_or(MembershipError::UnknownMember { node }).or_try(CHECK)
 }
 
+/// Whether the new node has added itself with `--join`, so that only the old one remains to be removed.
+async fn has_joined_next_to(connection: &Client, old: u64, new: u64, address: &str) -> bool {
+    status_of_leader(connection).await.is_ok_and(|status| {
+        status.members.iter().any(|member| member.node == old)
+            && status.members.iter().any(|member| member.node == new && member.address == address)
+    })
+}
+
 /// Whether a member that is to be replaced answers the leader; `false` at once if the new node has replaced it already.
 async fn is_in_service(connection: &Client, old: u64, new: u64, address: &str) -> Result<bool, Failure> {
     let began = Instant::now();
-    let new_directory = connection.status_of(address).await.ok().map(|status| status.incarnation);
     loop {
         let status = match status_of_leader(connection).await {
             Ok(status) => status,
@@ -230,9 +242,6 @@ async fn is_in_service(connection: &Client, old: u64, new: u64, address: &str) -
             }
         };
         let Some(member) = status.members.iter().find(|member| member.node == old) else { return Ok(false) };
-        if old == new && new_directory == Some(member.incarnation) {
-            return Ok(false);
-        }
         let silent = match member.silent_for_ms {
             _ if status.leader == Some(old) => Duration::ZERO,
             Some(silent) => Duration::from_millis(silent),
@@ -241,7 +250,8 @@ async fn is_in_service(connection: &Client, old: u64, new: u64, address: &str) -
         };
         // Only an answer since the command began counts: the member may have died before.
         if silent < began.elapsed() {
-            return Ok(true);
+            let is_new_node = |found: NodeStatus| found.incarnation == member.incarnation;
+            return Ok(old != new || !connection.status_of(address).await.is_ok_and(is_new_node));
         }
         if began.elapsed() > SILENCE {
             return Ok(false);

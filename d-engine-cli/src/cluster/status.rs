@@ -35,6 +35,7 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),
         Ok(_) => {}
+        Err(why) if view.lost_majority().is_some() => return Err(Failure::new(why).next("d-engine recover --help")),
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
     Ok(())

@@ -19,6 +19,7 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
 }
 
 const MEMBERS: &str = "members";
+const RECOVER: &str = "d-engine recover --help";
 
 fn members(evidence: &Evidence) -> Vec<Finding> {
     let view = &evidence.view;
@@ -47,6 +48,19 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
             Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
                 .expected("all initial members in --peers can reach each other")
                 .advice("start the missing members with the same --peers")
+        }
+        Ok(report) if node.kind.is_some() && report.status.cluster == 0 && node.node == Some(report.status.node) => {
+            let finding = Finding::problem(MEMBERS, format!("{name} has an empty data directory"))
+                .expected("every member keeps its data directory");
+            let id = report.status.node;
+            match evidence.view.lost_majority() {
+                Some(_) => {
+                    finding.advice("too few voters are left to replace it, so rebuild the cluster:").next(RECOVER)
+                }
+                None => finding
+                    .advice("once the cluster has a leader, replace the member:")
+                    .next(format!("d-engine member replace {id} {id} {}", node.address)),
+            }
         }
         Ok(_) if node.kind.is_none() => Finding::warning(MEMBERS, format!("{name}: {why}"))
             .expected("all endpoints belong to the same cluster")
@@ -160,6 +174,11 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
         Err(why) => {
             let finding =
                 Finding::problem(QUORUM, why).expected("a majority of the voters are running and can reach each other");
+            if view.lost_majority().is_some() {
+                return vec![
+                    finding.advice("stop all nodes, and rebuild the cluster from a surviving node:").next(RECOVER),
+                ];
+            }
             return vec![finding.advice(
                 "start the members that are down. If their data is permanently lost, rebuild the cluster from a \
                  surviving node: d-engine recover --help",

@@ -75,8 +75,9 @@ impl Warnings {
                 false => "; to join as a new node, start it with an unused ID: --id N",
             };
             format!(
-                "{own_id}; if node {node} has lost its data directory, add it back with: d-engine member replace \
-                 {node} {node} {} --endpoints {}",
+                "{own_id}; if a majority of the voters have lost their data, see d-engine recover --help; otherwise, if \
+                 node {node} has lost its data directory, add it back with: d-engine member replace {node} {node} {} \
+                 --endpoints {}",
                 self.address(),
                 endpoints.join(",")
             )

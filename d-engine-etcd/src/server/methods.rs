@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::large;
 use super::metrics::Counted;
-use crate::backend::{Call, Messages, Result, errors};
+use crate::backend::{Backend, Call, Messages, Result, errors};
 use crate::services::{auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
 
 pub(super) struct Method {
@@ -147,7 +147,10 @@ pub(super) fn streaming(
             () = backend.leader_lost(), if needs_leader => errors::NO_LEADER,
         }
     };
-    let state = (handler(call, requests), end.boxed(), counted);
+    let backend = Arc::clone(&call.backend);
+    let responses =
+        handler(call, requests).or_else(move |status| stream_error(Arc::clone(&backend), needs_leader, status));
+    let state = (responses.boxed(), end.boxed(), counted);
     let responses = stream::try_unfold(state, async |(mut responses, mut end, mut counted)| {
         let next = tokio::select! {
             biased;
@@ -162,6 +165,18 @@ pub(super) fn streaming(
         Ok(next?.map(|response| (response, (responses, end, counted))))
     });
     responses.boxed()
+}
+
+/// Returns the error that ends a stream whose handler has failed with `status`.
+async fn stream_error(backend: Arc<Backend>, needs_leader: bool, status: Status) -> Result<Bytes> {
+    if errors::STOPPED.is(&status) {
+        if needs_leader && !backend.has_leader() {
+            return Err(errors::NO_LEADER.into());
+        }
+        // Some clients reopen a watch without a pause, and would spin while no node has a leader.
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    Err(status)
 }
 
 fn decode<T: Message + Default>(request: Bytes) -> Result<T> {

@@ -5,6 +5,7 @@ mod grpc;
 mod large;
 mod methods;
 mod metrics;
+mod opening;
 mod routes;
 
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use d_engine::config::EtcdSection;
 use d_engine::{ClientError, Node};
-use d_engine_net::{NodeTls, TlsError, port};
+use d_engine_net::{NodeTls, TlsError};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -57,6 +58,8 @@ impl EtcdPort {
 
     /// Serves `node` on the present tokio runtime. Once the cluster has a leader, history is turned on if it is off.
     ///
+    /// The port is closed while the node has failed, was removed or has not joined its cluster.
+    ///
     /// # Errors
     /// The node has stopped or does not use the key-value state machine, or the port's clients could impersonate nodes.
     pub fn serve(self, node: &Node) -> Result<EtcdServer, ServeError> {
@@ -67,15 +70,10 @@ impl EtcdPort {
         let urls = self.settings.advertise.clone().unwrap_or_else(|| self.url(node));
         let (keep_alives, renewer) = KeepAlives::new();
         let backend = Arc::new(Backend::new(node, keep_alives));
-        let routes = Box::new(Routes::new(Arc::clone(&backend), self.settings.client_cert_auth));
-        let (stopping, running) = (Arc::clone(&backend), Arc::clone(&backend));
-        let serving = port::serve(
-            self.listener,
-            self.tls,
-            node.service(),
-            routes,
-            Box::pin(async move { stopping.stopped().await }),
-        );
+        let routes = Routes::new(Arc::clone(&backend), self.settings.client_cert_auth);
+        let running = Arc::clone(&backend);
+        let serving =
+            opening::serve_while_available(self.listener, self.address, self.tls, Arc::clone(&backend), routes);
         let mut task = JoinSet::new();
         task.spawn(async move {
             tokio::select! {

@@ -24,6 +24,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// Time for the read by which a health check finds a quorum.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(super) struct Routes {
     backend: Arc<Backend>,
     /// Whether the common name of a client's certificate is its user.

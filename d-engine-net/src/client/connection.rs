@@ -104,7 +104,7 @@ impl Connection {
     /// # Errors
     /// As [`Connection::read`].
     pub async fn status(&self, deadline: Instant) -> Result<NodeStatus> {
-        self.ask_status(false, deadline).await
+        self.ask_status(0, false, deadline).await
     }
 
     /// The status of the leader, once a quorum has confirmed that it leads.
@@ -112,7 +112,12 @@ impl Connection {
     /// # Errors
     /// `NotLeader`; otherwise as [`Connection::read`].
     pub async fn confirmed_status(&self, deadline: Instant) -> Result<NodeStatus> {
-        let status = self.ask_status(true, deadline).await?;
+        self.confirmed_status_of(0, deadline).await
+    }
+
+    /// Like [`confirmed_status`](Connection::confirmed_status), but the node asks member `node`; 0 means the node itself.
+    pub(super) async fn confirmed_status_of(&self, node: u64, deadline: Instant) -> Result<NodeStatus> {
+        let status = self.ask_status(node, true, deadline).await?;
         if status.role == "leader" {
             return Ok(status);
         }
@@ -137,12 +142,20 @@ impl Connection {
     /// # Errors
     /// As [`Connection::read`].
     pub async fn report(&self, deadline: Instant) -> Result<NodeReport> {
-        let report = self.ask_for_status(v1::StatusRequest { confirmed: false, events: true }, deadline).await?;
+        self.report_of(0, deadline).await
+    }
+
+    /// Like [`report`](Connection::report), but the node asks member `node`; 0 means the node itself.
+    pub(super) async fn report_of(&self, node: u64, deadline: Instant) -> Result<NodeReport> {
+        let report = self.ask_for_status(v1::StatusRequest { confirmed: false, events: true, node }, deadline).await?;
+        if node != 0 && report.node != node {
+            return Err(ClientError::unavailable(format!("node {} responded instead of node {node}", report.node)));
+        }
         report_from_wire(report).map_err(|error| ClientError::unavailable(error.to_string()))
     }
 
-    async fn ask_status(&self, confirmed: bool, deadline: Instant) -> Result<NodeStatus> {
-        let status = self.ask_for_status(v1::StatusRequest { confirmed, events: false }, deadline).await?;
+    async fn ask_status(&self, node: u64, confirmed: bool, deadline: Instant) -> Result<NodeStatus> {
+        let status = self.ask_for_status(v1::StatusRequest { confirmed, events: false, node }, deadline).await?;
         status_from_wire(status).map_err(|error| ClientError::unavailable(error.to_string()))
     }
 
@@ -159,7 +172,12 @@ impl Connection {
     /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node runs a version that does not know this; otherwise as
     /// [`Connection::read`].
     pub async fn inspect(&self, only_clocks: bool, deadline: Instant) -> Result<Inspection> {
-        match self.call(Op::Inspect(v1::InspectRequest { only_clocks }), deadline).await? {
+        self.inspection_of(0, only_clocks, deadline).await
+    }
+
+    /// Like [`inspect`](Connection::inspect), but the node asks member `node`; 0 means the node itself.
+    pub(super) async fn inspection_of(&self, node: u64, only_clocks: bool, deadline: Instant) -> Result<Inspection> {
+        match self.call(Op::Inspect(v1::InspectRequest { only_clocks, node }), deadline).await? {
             Outcome::Inspection(inspection) => Ok(inspection_from_wire(*inspection)),
             _ => Err(ClientError::unavailable("the response contains no inspection result")),
         }
@@ -198,6 +216,11 @@ impl Connection {
                 outcome => Ok(outcome),
             }
         })
+    }
+
+    /// Makes the next request open a new connection, unless requests are in flight. A load balancer may then choose another node.
+    pub(super) fn reconnect_if_idle(&self) {
+        self.owner.pipeline.end_stream_if_idle();
     }
 
     /// Whether both are clones of one connection.

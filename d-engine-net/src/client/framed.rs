@@ -71,14 +71,16 @@ impl Framed {
         };
         let sending = async {
             // After a failed write the node's last frame says more, and the reader meets the end as well.
-            let _ = send(writer, pipeline, number, &ticked).await;
+            if send(writer, pipeline, number, &ticked).await.is_ok() {
+                return Err(io::Error::other("the client closed the idle connection"));
+            }
             std::future::pending().await
         };
         // Reading comes first: no request is written to a connection that is known to have ended.
         let Err(error): io::Result<Infallible> = tokio::select! {
             biased;
             ended = receive(BufReader::with_capacity(READ_LEN, reader), pipeline) => ended,
-            never = sending => never,
+            closed = sending => closed,
             silent = ticks => silent,
         };
         if error.kind() == io::ErrorKind::UnexpectedEof {

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::pipeline::{NO_ANSWER, OPEN_TIMEOUT, Pipeline, STREAM_ENDED};
+use crate::tls::Security;
 use crate::wire::channel::{dial, stream_end};
 use crate::wire::v1::pipeline_client::PipelineClient;
 use crate::wire::{FRAME_LEN_MAX, v1};
+
+/// By default, nginx cuts off a request body, and therefore a stream, at 1 MiB.
+const NGINX_BODY_LEN_MAX: usize = 1 << 20;
 
 /// A pipeline that the node has accepted.
 pub(super) struct GrpcStream {
@@ -26,9 +30,16 @@ impl GrpcStream {
             .max_decoding_message_size(FRAME_LEN_MAX)
             .max_encoding_message_size(FRAME_LEN_MAX);
         let (open, opened) = watch::channel(false);
-        let requests = pipeline.login().credentials.request(requests(pipeline.clone(), number, opened));
+        // Over TLS, nginx withholds the response headers until a message follows them, so a harmless request provokes one.
+        let first = (!matches!(pipeline.login().security, Security::Plain)).then(status_request);
+        let requests = stream::iter(first).chain(requests(pipeline.clone(), number, opened));
+        let requests = pipeline.login().credentials.request(requests);
         let response = timeout(OPEN_TIMEOUT, client.open(requests)).await.map_err(|_| NO_ANSWER.to_owned())?;
-        let responses = response.map_err(|status| stream_end(&status))?.into_inner();
+        let response = response.map_err(|status| stream_end(&status))?;
+        if response.metadata().get("server").is_some_and(|server| server.as_encoded_bytes().starts_with(b"nginx")) {
+            pipeline.limit_stream(NGINX_BODY_LEN_MAX);
+        }
+        let responses = response.into_inner();
         open.send_replace(true);
         Ok(Self { responses, _open: open })
     }
@@ -43,6 +54,12 @@ impl GrpcStream {
             }
         }
     }
+}
+
+/// A request whose response is discarded, because no call has its id.
+fn status_request() -> v1::RequestBatch {
+    let op = Some(v1::request::Op::Status(v1::StatusRequest::default()));
+    v1::RequestBatch { requests: vec![v1::Request { id: 0, op, ..v1::Request::default() }] }
 }
 
 /// The request side of a stream, polled by the task that writes to the socket. It sends nothing until the node has

@@ -1,6 +1,7 @@
 //! The client, which finds the leader and follows it.
 
 mod connection;
+mod detour;
 mod download;
 mod framed;
 mod grpc;
@@ -14,7 +15,7 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -37,6 +38,7 @@ use crate::wire::credentials::Credentials;
 use crate::wire::v1;
 use crate::wire::v1::request::Op;
 pub use connection::Connection;
+use detour::Detours;
 pub use download::Download;
 use login::Login;
 use search::{Next, Search};
@@ -83,6 +85,9 @@ impl ClientOptions {
 /// faster than many clients. The stream uses the framed protocol over TCP or TLS, and falls back to gRPC if the node or
 /// a proxy does not support it; see [`grpc_only`](Client::grpc_only). Watches and snapshot downloads always use gRPC.
 ///
+/// If the leader's address is unreachable, as it is behind a load balancer, the client has its requests forwarded by the
+/// node that it can reach.
+///
 /// # Retries
 /// A request that is known to have had no effect is retried, on another node or after a pause, until it times out.
 ///
@@ -126,6 +131,8 @@ struct ClientInner {
     /// Nodes that are no endpoints, by address: leaders that other nodes named, and nodes that the caller named.
     others: Mutex<HashMap<String, Connection>>,
     watch_channels: WatchChannels,
+    detours: Detours,
+    this: Weak<Self>,
 }
 
 impl Client {
@@ -262,7 +269,7 @@ impl Client {
         let first = connections[0].clone();
         let addresses = connections.iter().map(|connection| connection.address().to_owned());
         let watch_channels = WatchChannels::new(addresses, login.clone());
-        let shared = ClientInner {
+        let shared = Arc::new_cyclic(|this| ClientInner {
             options,
             login,
             endpoints: connections,
@@ -270,8 +277,9 @@ impl Client {
             preferred: RwLock::new(first),
             others: Mutex::default(),
             watch_channels,
-        };
-        let shared = Arc::new(shared);
+            detours: Detours::default(),
+            this: Weak::clone(this),
+        });
         let sessions = shared.options.sessions.then(|| Arc::new(SessionCalls::new(shared.clone(), true)));
         let calls: Arc<dyn KvCalls> = match &sessions {
             Some(sessions) => sessions.clone(),
@@ -318,9 +326,7 @@ impl Client {
     ///
     /// The member list reflects every membership change that was acknowledged before the call.
     pub async fn confirmed_status(&self) -> Result<NodeStatus> {
-        let ask = |connection: Connection, deadline, _| async move {
-            connection.confirmed_status(half_way_to(deadline)).await
-        };
+        let ask = |via, deadline, may_forward| detour::confirmed_status(via, half_way_to(deadline), may_forward);
         self.shared.call(ask).await
     }
 
@@ -340,6 +346,8 @@ impl Client {
 
     /// Returns an observer for polling the state of the whole cluster, starting from this client's endpoints.
     ///
+    /// Members that the client cannot reach are queried through one that it can reach.
+    ///
     /// ```no_run
     /// # async fn doc() -> Result<(), d_engine_net::ClientError> {
     /// let client = d_engine_net::Client::new(["10.0.0.1:9081"])?;
@@ -351,10 +359,10 @@ impl Client {
     pub fn observe(&self) -> ClusterObserver {
         let client = self.clone();
         let endpoints: Vec<_> = self.shared.endpoints.iter().map(|endpoint| endpoint.address().to_owned()).collect();
-        ClusterObserver::new(endpoints, move |_, address| {
+        ClusterObserver::new(endpoints, move |node, address| {
             let client = client.clone();
             Box::pin(async move {
-                client.report_of(&address).await.map_err(|error| match error {
+                client.shared.report_of_member(node, &address).await.map_err(|error| match error {
                     // That a question had no effect goes without saying.
                     ClientError::Unavailable { why } => why,
                     other => other.to_string(),
@@ -379,9 +387,10 @@ impl Client {
     /// # Errors
     /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node's version does not support inspection.
     pub async fn inspect(&self, endpoint: &str, only_clocks: bool) -> Result<Inspection> {
-        let connection = self.shared.connection(endpoint);
+        let (connection, node) =
+            self.shared.relay_for(endpoint).unwrap_or_else(|| (self.shared.connection(endpoint), 0));
         let deadline = Instant::now() + self.shared.options.timeout;
-        retry_once(|| connection.inspect(only_clocks, deadline)).await
+        retry_once(|| connection.inspection_of(node, only_clocks, deadline)).await
     }
 
     /// Returns a digest of the state that the node at `endpoint` has applied.
@@ -482,10 +491,11 @@ impl ClientInner {
         F: Future<Output = Result<T>>,
     {
         let connection = read_lock(&self.preferred).clone();
-        let search = match attempt(&connection, deadline, false).await {
+        let may_forward = self.forwards();
+        let search = match attempt(&connection, deadline, may_forward).await {
             Ok(answer) => return Ok(answer),
             // Boxed, or the future of every call would carry the room for it.
-            Err(error) => Box::pin(self.search(connection, error, deadline, attempt)),
+            Err(error) => Box::pin(self.search(connection, error, may_forward, deadline, attempt)),
         };
         search.await
     }
@@ -495,19 +505,30 @@ impl ClientInner {
         &self,
         mut connection: Connection,
         mut error: ClientError,
+        may_forward: bool,
         deadline: Instant,
         attempt: impl Fn(&Connection, Instant, bool) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut search = Search::default();
+        let mut search = Search::new(may_forward);
         while !matches!(error, ClientError::Rejected { .. }) {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
                 Next::Same => connection,
+                Next::Rotate if self.endpoints.len() == 1 && self.endpoints[0].is(&connection) => {
+                    connection.reconnect_if_idle();
+                    connection
+                }
                 Next::Rotate => self.rotate(&connection),
-                Next::Leader(address) => self.connection(&address),
+                // The node was allowed to forward the request, and did not.
+                Next::Leader(hint) if search.may_forward => self.connection(&hint.address),
+                Next::Leader(hint) => {
+                    let leader = self.follow(&connection, &hint).await;
+                    search.may_forward = leader.is_none();
+                    leader.unwrap_or(connection)
+                }
             };
             if matches!(error, ClientError::Unknown) || Instant::now() + step.pause >= deadline {
                 break;
@@ -515,10 +536,20 @@ impl ClientInner {
             if !step.pause.is_zero() {
                 sleep(step.pause).await;
             }
+            let cut_short_at = half_way_to(deadline);
             error = match attempt(&connection, deadline, search.may_forward).await {
                 Ok(answer) => {
                     self.prefer(&connection);
+                    if search.may_forward {
+                        self.start_forwarding();
+                    }
                     return Ok(answer);
+                }
+                // That the last attempts ran out of time says less than the refusal before them.
+                Err(ClientError::Unavailable { .. })
+                    if matches!(error, ClientError::Unavailable { .. }) && Instant::now() >= cut_short_at =>
+                {
+                    error
                 }
                 Err(error) => error,
             };

@@ -28,6 +28,8 @@ pub(super) const STREAM_ENDED: &str = "the node closed the stream";
 const QUEUE_MAX: usize = 1 << 16;
 /// Bytes of the requests in the queue, at most.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// An upper bound for the bytes that a request adds to its command or query.
+const REQUEST_OVERHEAD: usize = 512;
 /// Precision of the deadlines.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
@@ -54,9 +56,27 @@ struct State {
     completed: usize,
     /// Number of the current stream; requests are sent on this one alone.
     stream: u64,
+    /// Responses have arrived on the current stream.
+    has_responses: bool,
+    /// The bytes that may be sent on the current stream, if a proxy limits them, and an upper bound for the bytes sent so far.
+    stream_len_max: Option<usize>,
+    stream_len: usize,
     next_deadline: Option<Instant>,
     /// Why the last attempt to connect has failed; `None`: it has not.
     failed: Option<String>,
+}
+
+impl State {
+    /// Counts the next queued request towards the stream's limit. Returns false if it does not fit; the first one always does.
+    fn reserve_for_next(&mut self) -> bool {
+        let (Some(max), Some(next)) = (self.stream_len_max, self.queue.front()) else { return true };
+        let len = self.stream_len + op_len(&next.op) + REQUEST_OVERHEAD;
+        let fits = len <= max || self.stream_len == 0;
+        if fits {
+            self.stream_len = len;
+        }
+        fits
+    }
 }
 
 /// A request in the queue.
@@ -114,6 +134,20 @@ impl Pipeline {
         self.closed.send_replace(true);
     }
 
+    /// Ends the current stream if it is open and has no requests in flight.
+    pub(super) fn end_stream_if_idle(&self) {
+        let mut state = lock(&self.state);
+        if state.sent.is_empty() && std::mem::take(&mut state.has_responses) {
+            state.stream += 1;
+            self.filled.notify_one();
+        }
+    }
+
+    /// Makes the current stream end before it exceeds `len` bytes. Later requests use a new stream.
+    pub(super) fn limit_stream(&self, len: usize) {
+        lock(&self.state).stream_len_max = Some(len);
+    }
+
     /// Queues a request without waiting, and starts the connection's task if there is none. A refusal is its answer.
     pub(super) fn enqueue(self: &Arc<Self>, request: QueuedRequest) {
         let len = op_len(&request.op);
@@ -143,7 +177,7 @@ impl Pipeline {
         }
     }
 
-    /// Waits for the requests of the next frame. `None`: `stream` is no longer the current one. Cancel safe.
+    /// Waits for the requests of the next frame. `None`: `stream` is full, or no longer the current one. Cancel safe.
     pub(super) async fn next_requests(&self, stream: u64) -> Option<Vec<v1::Request>> {
         loop {
             let requests = self.take(stream)?;
@@ -179,6 +213,7 @@ impl Pipeline {
         let mut requests = Vec::with_capacity(state.queue.len().min(1024));
         let mut len = 0;
         while len < FRAME_LEN_TARGET
+            && state.reserve_for_next()
             && let Some(QueuedRequest { op, deadline, answer, trace }) = state.queue.pop_front()
         {
             len += op_len(&op);
@@ -188,7 +223,7 @@ impl Pipeline {
             requests.push(v1::Request { id: state.last_id, op: Some(op), traceparent });
         }
         state.queue_len -= len;
-        Some(requests)
+        (!requests.is_empty() || state.queue.is_empty()).then_some(requests)
     }
 
     /// Hands responses to their callers.
@@ -196,6 +231,7 @@ impl Pipeline {
         let mut completed = Vec::with_capacity(responses.len());
         let mut state = lock(&self.state);
         state.completed = responses.len();
+        state.has_responses = true;
         for v1::Response { id, result } in responses {
             if let Some(call) = state.sent.remove(&id) {
                 completed.push((call, result));
@@ -224,6 +260,7 @@ impl Pipeline {
     fn give_up_sent(&self, why: &str) {
         let mut state = lock(&self.state);
         state.stream += 1;
+        (state.has_responses, state.stream_len_max, state.stream_len) = (false, None, 0);
         let sent = std::mem::take(&mut state.sent);
         drop(state);
         sent.into_values().for_each(|call| call.give_up(why));
@@ -360,5 +397,34 @@ fn op_len(op: &Op) -> usize {
         Op::Propose(propose) => propose.command.len(),
         Op::Read(read) => read.query.len(),
         Op::Status(_) | Op::Operation(_) | Op::Inspect(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limited_stream_ends_before_its_limit_and_the_next_one_sends_the_rest() {
+        let pipeline = Pipeline::new("node:1".to_owned(), Login::default());
+        for len in [400_000, 400_000, 400_000, 2_000_000] {
+            let op = Op::Propose(v1::Propose { command: vec![0; len].into(), ..Default::default() });
+            let mut state = lock(&pipeline.state);
+            state.queue_len += len;
+            state.queue.push_back(QueuedRequest {
+                op,
+                deadline: Instant::now(),
+                answer: oneshot::channel().0,
+                trace: None,
+            });
+        }
+        for (stream, count) in [(0, 2), (1, 1)] {
+            pipeline.limit_stream(1 << 20);
+            assert_eq!(pipeline.take(stream).unwrap().len(), count);
+            assert_eq!(pipeline.take(stream), None);
+            pipeline.give_up_sent("");
+        }
+        pipeline.limit_stream(1 << 20);
+        assert_eq!(pipeline.take(2).unwrap().len(), 1, "the proxy may allow more than its default");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::ClientError;
+use crate::api::{ClientError, LeaderHint};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -25,10 +25,14 @@ pub(super) struct Step {
 pub(super) enum Next {
     Same,
     Rotate,
-    Leader(String),
+    Leader(LeaderHint),
 }
 
 impl Search {
+    pub(super) fn new(may_forward: bool) -> Self {
+        Self { may_forward, ..Self::default() }
+    }
+
     /// What to try after `error`.
     pub(super) fn next_step(&mut self, error: &ClientError, endpoints: usize) -> Step {
         self.attempts += 1;
@@ -39,7 +43,7 @@ impl Search {
                 self.hints += 1;
                 // After two hints the nodes disagree about the leader, as they do during an election.
                 let pause = if self.hints <= 2 { Duration::ZERO } else { self.pause() };
-                Step { next: Next::Leader(hint.address.clone()), pause }
+                Step { next: Next::Leader(hint.clone()), pause }
             }
             ClientError::Busy => Step { next: Next::Same, pause: self.pause() },
             ClientError::Unavailable { .. } => {

@@ -15,7 +15,7 @@ use super::{NodeCore, outcome_of_write};
 use crate::event_loop::Refusal;
 use crate::transport::Attempt;
 
-/// Between two looks whether a learner has caught up.
+/// An operation that must wait for another one is retried only if this much time is left.
 const LOOK: Duration = Duration::from_millis(50);
 
 impl NodeCore {
@@ -31,12 +31,17 @@ impl NodeCore {
             match self.view.leader() {
                 Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                     if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
+                        self.promote_later(&operation, done);
                         return Ok(done);
                     }
                 }
                 None if forward == Forward::ToLeader && self.view.failure().is_none() => {}
+                None if self.view.failure().is_some() => return Err(self.ended()),
                 _ => match self.operate_here(&operation, deadline).await {
-                    Ok(Attempt::Done(done)) => return Ok(done),
+                    Ok(Attempt::Done(done)) => {
+                        self.promote_later(&operation, done);
+                        return Ok(done);
+                    }
                     Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
                     Ok(Attempt::NotLeader) => {}
                     Err(error) if is_passing(&error) && Instant::now() + LOOK < deadline => {}
@@ -50,33 +55,29 @@ impl NodeCore {
         }
     }
 
-    async fn operate_here(self: &Arc<Self>, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
+    async fn operate_here(&self, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
         let status = self.view.status();
         // Only a leader knows which members answer. One that has failed says so below.
         if status.leader != Some(status.node) && status.failure.is_none() {
             return Ok(Attempt::NotLeader);
         }
         match operation.clone() {
-            Operation::AddLearner { node, address, promote } => {
+            Operation::AddLearner { node, address, .. } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
-                let done = self.change(Change::AddLearner { node, incarnation, address }, deadline).await?;
-                self.follow_learner(&done, promote, node, incarnation);
-                Ok(done)
+                self.change(Change::AddLearner { node, incarnation, address }, deadline).await
             }
             Operation::Promote { node } => self.change(Change::Promote { node }, deadline).await,
             Operation::Remove { node } => {
                 check_quorum_without(node, &status, |peer| self.is_active(peer))?;
                 self.change(Change::Remove { node }, deadline).await
             }
-            Operation::Replace { old, node, address, promote } => {
+            Operation::Replace { old, node, address, .. } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
                 let replace = Change::Replace { old, node, incarnation, address };
                 if !replace.is_done_in(&status.membership) {
                     check_quorum_without(old, &status, |peer| self.is_active(peer))?;
                 }
-                let done = self.change(replace, deadline).await?;
-                self.follow_learner(&done, promote, node, incarnation);
-                Ok(done)
+                self.change(replace, deadline).await
             }
             Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
             Operation::Transfer { to } => self.transfer(to, deadline).await,
@@ -88,11 +89,11 @@ impl NodeCore {
     }
 
     /// A voter that has been silent for longer does not count as one that answers.
-    fn silence_max(&self) -> Duration {
+    pub(super) fn silence_max(&self) -> Duration {
         Duration::from_millis(self.config.raft.election_timeout_max_ms)
     }
 
-    async fn change(&self, change: Change, deadline: Instant) -> Result<Attempt<Operated>> {
+    pub(super) async fn change(&self, change: Change, deadline: Instant) -> Result<Attempt<Operated>> {
         let node = subject(&change);
         let term = self.view.status().term;
         let reply = self.serving()?.change(change)?;
@@ -155,55 +156,6 @@ impl NodeCore {
         }
     }
 
-    /// Lets a learner vote once it has caught up, as long as this node leads. Asked for again, it goes on as before.
-    fn follow_learner(self: &Arc<Self>, added: &Attempt<Operated>, wanted: bool, node: NodeId, incarnation: u128) {
-        if !wanted || !matches!(added, Attempt::Done(_)) || !self.begin_to_follow(node, incarnation) {
-            return;
-        }
-        let this = Arc::downgrade(self);
-        self.spawn(async move {
-            loop {
-                tokio::time::sleep(LOOK).await;
-                let Some(this) = this.upgrade().filter(|this| this.events.takes_calls()) else { return };
-                if !this.goes_on_with_learner(node, incarnation).await {
-                    return this.stop_following(node, incarnation);
-                }
-            }
-        });
-    }
-
-    /// Promotes a learner if it has caught up; false: there is nothing left to wait for.
-    async fn goes_on_with_learner(self: &Arc<Self>, node: NodeId, incarnation: u128) -> bool {
-        let status = self.view.status();
-        let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
-        let is_learner = member.is_some() && !status.membership.is_voter(node);
-        if !is_learner || status.leader != Some(status.node) {
-            if is_learner {
-                tracing::warn!(
-                    node,
-                    "this node is no longer the leader; promote the learner manually once it has caught up"
-                );
-            }
-            return false;
-        }
-        if !status.peers.iter().any(|peer| peer.node == node && peer.replicating) {
-            return true;
-        }
-        match self.change(Change::Promote { node }, self.deadline()).await {
-            Ok(Attempt::Done(done)) => {
-                tracing::info!(node, index = done.index, "the learner has caught up and is now a voter");
-                false
-            }
-            Ok(Attempt::NotLeader) => true,
-            Err(ClientError::Busy | ClientError::Unknown | ClientError::Unavailable { .. }) => true,
-            Err(error) if is_passing(&error) || is_not_caught_up(&error) => true,
-            Err(error) => {
-                tracing::warn!(node, %error, "failed to promote the learner");
-                false
-            }
-        }
-    }
-
     /// The voter that takes over best when this node stops leading; `None`: it does not lead, or no voter can.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let status = self.view.status();
@@ -226,7 +178,7 @@ fn subject(change: &Change) -> NodeId {
 }
 
 /// Whether a refusal ends by itself.
-fn is_passing(error: &ClientError) -> bool {
+pub(super) fn is_passing(error: &ClientError) -> bool {
     matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::InProgress { .. }) })
 }
 
@@ -234,7 +186,7 @@ fn is_quorum_lost(error: &ClientError) -> bool {
     matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::QuorumLost { .. }) })
 }
 
-fn is_not_caught_up(error: &ClientError) -> bool {
+pub(super) fn is_not_caught_up(error: &ClientError) -> bool {
     matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::NotCaughtUp { .. }) })
 }
 

@@ -27,8 +27,8 @@ pub(super) struct ClusterState {
     pub(super) versions: BTreeMap<NodeId, (u128, u32)>,
     /// Peers that cannot be reached, with the reasons.
     pub(super) unreachable: BTreeMap<NodeId, String>,
-    /// Learners, with their data directories, that this node promotes once they have caught up.
-    followed: BTreeSet<(NodeId, u128)>,
+    /// Learners that this node promotes once they have caught up, with the index of the membership that added them.
+    pub(super) promotions: BTreeSet<(NodeId, u64)>,
 }
 
 impl NodeCore {
@@ -56,19 +56,11 @@ impl NodeCore {
         self.in_cluster(|cluster| cluster.removed.clone().or_else(|| cluster.not_added.clone()))
     }
 
-    /// Notes that this node promotes a learner once it has caught up; false: it does so already.
-    pub(super) fn begin_to_follow(&self, node: NodeId, incarnation: u128) -> bool {
-        self.in_cluster(|cluster| cluster.followed.insert((node, incarnation)))
-    }
-
-    pub(super) fn stop_following(&self, node: NodeId, incarnation: u128) {
-        self.in_cluster(|cluster| cluster.followed.remove(&(node, incarnation)));
-    }
-
     /// Starts the tasks that watch over the membership. With `asks_to_join` the node asks for its own addition.
     pub(crate) fn watch_cluster(self: &Arc<Self>, asks_to_join: bool) {
         let every = Duration::from_millis(self.config.raft.election_timeout_max_ms);
         self.spawn(watch_membership(Arc::downgrade(self), every));
+        self.spawn(super::availability::monitor(Arc::downgrade(self)));
         #[cfg(not(feature = "server"))]
         let _ = asks_to_join;
         #[cfg(feature = "server")]
@@ -147,7 +139,8 @@ async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
             d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote: true };
         let deadline = tokio::time::Instant::now() + node.config.request_timeout();
         // Asked for again until the leader's welcome has arrived.
-        let why = node.transport.operate_at(&address, operation, deadline).await.err();
+        let added = node.transport.operate_at(&address, operation.clone(), deadline).await;
+        let why = added.map(|done| node.promote_later(&operation, done)).err();
         let why = why.map(|error| format!("node {} cannot join the cluster through {address}: {error}", node.id()));
         let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
         if let Some(why) = why.filter(|why| before.as_ref() != Some(why)) {

@@ -8,14 +8,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::{Forward, WriteRules, check_write};
 use d_engine_api::{
-    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, watch_begun,
-    watch_queue, watch_within,
+    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, revision_query,
+    watch_begun, watch_queue_with_progress, watch_within,
 };
 use d_engine_core::command::{AccessControl, KvWatch};
 use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
 use tokio::time::Instant;
 
-use super::NodeCore;
+use super::{NodeCore, RETRY_INTERVAL};
 
 #[async_trait]
 impl KvCalls for NodeCore {
@@ -40,9 +40,24 @@ impl KvCalls for NodeCore {
 
     async fn watch(&self, watch: KvWatch) -> Result<WatchStream> {
         self.check_key_value()?;
+        let deadline = self.deadline();
+        loop {
+            self.check_serves()?;
+            let Err(cut_off) = self.availability.check_progress() else { break };
+            if let Ok(messages) = self.watch_elsewhere(watch.clone(), 0, self.silence_max()).await {
+                return Ok(messages);
+            }
+            if self.check_delivers(&watch).is_ok() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(cut_off);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
         match watch_begun(self.watch_here(&watch)?).await {
             Err(ClientError::Rejected { why: Reason::Compacted { first_revision } }) => {
-                self.watch_elsewhere(watch, first_revision).await
+                self.watch_elsewhere(watch, first_revision, self.config.request_timeout()).await
             }
             begun => begun,
         }
@@ -130,7 +145,12 @@ impl NodeCore {
 
     /// Asks the built-in machine, in plain types if it can.
     pub(super) async fn ask_typed(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
-        self.make_fresh(query.encoded_len(), mode).await?;
+        // These describe the node's own copy, so they are true even for an empty one.
+        if mode == ReadMode::Local && matches!(query, KvQuery::History | KvQuery::Digest | KvQuery::Advertised { .. }) {
+            self.machine.count_read(mode);
+        } else {
+            self.make_fresh(query.encoded_len(), mode).await?;
+        }
         self.answer(&query)
     }
 
@@ -155,19 +175,19 @@ impl NodeCore {
 
     /// A watch on this node's own machine.
     fn watch_here(&self, watch: &KvWatch) -> Result<WatchStream> {
-        let (sink, messages) = watch_queue();
-        self.begin_watch(watch.encode(), sink)?;
-        Ok(messages)
+        let (sink, messages, progress) = watch_queue_with_progress();
+        self.attach_watch(watch.encode(), sink)?;
+        Ok(if self.availability.check_progress().is_ok() { messages } else { progress.after_start(messages) })
     }
 
     /// A watch on another member, which may still have the changes that this node has skipped, as by an installed snapshot. This
     /// node has them from `first_revision` on. The watch ends with this node all the same.
-    async fn watch_elsewhere(&self, watch: KvWatch, mut first_revision: u64) -> Result<WatchStream> {
+    async fn watch_elsewhere(&self, watch: KvWatch, mut first_revision: u64, timeout: Duration) -> Result<WatchStream> {
         let mut nothing = watch.clone();
         nothing.from_revision = u64::MAX;
         let members = self.view.status().membership.members;
         let others = members.into_iter().filter(|member| member.node != self.id()).collect();
-        for answer in self.transport.watch(others, &watch, self.config.request_timeout()).await {
+        for answer in self.transport.watch(others, &watch, timeout).await {
             match answer {
                 Ok(messages) => return Ok(watch_within(messages, self.watch_here(&nothing)?)),
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
@@ -179,10 +199,27 @@ impl NodeCore {
         Err(Reason::Compacted { first_revision }.into())
     }
 
-    /// Begins a watch on this node's own machine. A node that has failed or was removed refuses: no change would ever come.
+    /// Starts a client's watch on this node's own machine, unless it would stay silent.
     pub(super) fn begin_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        if let Err(cut_off) = self.availability.check_progress() {
+            self.check_delivers(&KvWatch::decode_bytes(request.clone()).map_err(|_| cut_off)?)?;
+        }
+        self.attach_watch(request, sink)
+    }
+
+    /// Fails if the node is cut off and has no past changes for the watch either.
+    fn check_delivers(&self, watch: &KvWatch) -> Result<()> {
+        self.availability.check_progress().or_else(|cut_off| match self.answer(&revision_query()) {
+            Ok((_, KvAnswer::Get { revision, .. })) if (1..=revision).contains(&watch.from_revision) => Ok(()),
+            _ => Err(cut_off),
+        })
+    }
+
+    /// Passes a watch to the state machine. A node that has failed or was removed refuses: no change would ever come.
+    fn attach_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
         self.check_serves()?;
         self.with_machine(|machine| machine.watch(request, sink))?;
+        self.availability.note_watch();
         if self.check_serves().is_err() {
             // The watches may have been ended before this one began.
             self.end_watches();

@@ -3,6 +3,7 @@
 mod addresses;
 mod admin;
 mod admin_recovery;
+mod availability;
 mod cluster_watch;
 mod credentials;
 mod health;
@@ -12,6 +13,8 @@ mod key_value;
 mod listeners;
 mod metrics;
 mod observing;
+mod promotion;
+mod relay;
 mod service;
 mod snapshots;
 mod status;
@@ -41,6 +44,7 @@ use crate::util::sync::lock;
 use crate::util::{spans, trace};
 use crate::view::View;
 pub use admin_recovery::recover_admin;
+use availability::Availability;
 use cluster_watch::ClusterState;
 use metrics::Reporting;
 use observing::{Observed, Problems};
@@ -71,6 +75,7 @@ pub(crate) struct NodeCore {
     space: Mutex<crate::host::space::SpaceTrend>,
     listeners: listeners::Listeners,
     is_removed: AtomicBool,
+    availability: Availability,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
     /// As they were a few seconds ago; `None`: the node has no directory.
@@ -107,6 +112,7 @@ impl NodeCore {
         Self {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
+            availability: Availability::new(&config, applied.load(Ordering::Acquire)),
             config,
             events,
             view,
@@ -173,6 +179,7 @@ impl NodeCore {
                         attempt
                     }
                     None if forward == Forward::ToLeader && self.view.failure().is_none() => Attempt::NotLeader,
+                    None if self.view.failure().is_some() => return Err(self.ended()),
                     _ => {
                         trace::reached("enter", self.id(), 0);
                         let reply = self.serving()?.propose(command.clone(), deadline)?.reply();
@@ -249,7 +256,7 @@ impl NodeCore {
     /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
     fn is_fresh(&self, mode: ReadMode) -> bool {
         match mode {
-            ReadMode::Local => true,
+            ReadMode::Local => self.has_state(),
             ReadMode::Lease => {
                 let index = self.view.lease.read_index(&*self.clock);
                 index.is_some_and(|index| self.applied() >= index) && self.events.takes_calls()
@@ -297,6 +304,8 @@ impl NodeCore {
     /// Counts a write that is answered with an error.
     fn note_failure(&self, error: &ClientError) {
         self.work.failed(match error {
+            // A redirect: the client sends the write to the leader.
+            ClientError::NotLeader { leader: Some(_) } => return,
             ClientError::Busy => Failure::Busy,
             ClientError::Unknown => Failure::Unknown,
             ClientError::Rejected { .. } => Failure::Rejected,

@@ -23,6 +23,13 @@ impl Service {
     fn node(&self) -> Result<Arc<NodeCore>> {
         self.0.upgrade().ok_or(ClientError::ShuttingDown)
     }
+
+    /// The node, unless the caller is better off with another one.
+    fn available(&self) -> Result<Arc<NodeCore>> {
+        let node = self.node()?;
+        node.check_available()?;
+        Ok(node)
+    }
 }
 
 // A method that is left out would silently get the default of the trait.
@@ -30,33 +37,33 @@ impl Service {
 #[async_trait]
 impl NodeService for Service {
     async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.node()?.propose(command, Forward::unless(forwarded)).await
+        self.available()?.propose(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.node()?.propose_checked(command, Forward::unless(forwarded)).await
+        self.available()?.propose_checked(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
-        match self.node() {
+        match self.available() {
             Ok(node) => node.propose_together(commands).await,
             Err(error) => vec![Err(error); commands.len()],
         }
     }
 
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
-        self.node()?.read(query, mode).await
+        self.available()?.read(query, mode).await
     }
 
     async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
-        match self.node() {
+        match self.available() {
             Ok(node) => node.read_together(queries, bytes_max).await,
             Err(_) => Vec::new(),
         }
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
-        self.node()?.ask_typed(query, mode).await
+        self.available()?.ask_typed(query, mode).await
     }
 
     fn check_leads(&self) -> Result<()> {
@@ -90,7 +97,7 @@ impl NodeService for Service {
     }
 
     fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
-        self.node()?.begin_watch(request, sink)
+        self.available()?.begin_watch(request, sink)
     }
 
     fn status(&self) -> NodeStatus {
@@ -120,7 +127,7 @@ impl NodeService for Service {
     }
 
     async fn confirmed_status(&self) -> Result<NodeStatus> {
-        self.node()?.confirmed_status().await
+        self.available()?.confirmed_status().await
     }
 
     #[cfg(feature = "server")]
@@ -132,6 +139,14 @@ impl NodeService for Service {
     async fn inspect(&self, _: bool) -> Result<d_engine_api::Inspection> {
         Err(d_engine_api::Reason::Unsupported { why: "host inspection requires the `server` feature".to_owned() }
             .into())
+    }
+
+    async fn report_of(&self, member: u64, confirmed: bool) -> Result<NodeReport> {
+        self.node()?.report_of(member, confirmed).await
+    }
+
+    async fn inspection_of(&self, member: u64, only_clocks: bool) -> Result<d_engine_api::Inspection> {
+        self.node()?.inspection_of(member, only_clocks).await
     }
 
     fn metrics_text(&self) -> Option<String> {
@@ -147,7 +162,7 @@ impl NodeService for Service {
     }
 
     async fn operate(&self, operation: Operation, forwarded: bool) -> Result<Operated> {
-        self.node()?.operate(operation, Forward::unless(forwarded)).await
+        self.available()?.operate(operation, Forward::unless(forwarded)).await
     }
 
     async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
@@ -155,7 +170,8 @@ impl NodeService for Service {
     }
 
     async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
-        self.node()?.fetch_snapshot(local).await
+        let node = self.available()?;
+        node.fetch_snapshot(local && node.has_state()).await
     }
 }
 

@@ -111,7 +111,7 @@ impl NodeCore {
     }
 
     /// Why this node is not making progress, if it is not.
-    fn stall(&self) -> Option<String> {
+    pub(super) fn stall(&self) -> Option<String> {
         self.view.stall().map(|stall| format!("node {} {stall}", self.id()))
     }
 

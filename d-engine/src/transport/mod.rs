@@ -63,6 +63,12 @@ pub(crate) trait Transport: Send + Sync {
         None
     }
 
+    /// The connection for requests to a member.
+    #[cfg(feature = "server")]
+    fn connection_to(&self, _node: NodeId) -> Option<d_engine_net::Connection> {
+        None
+    }
+
     /// Passes a command on to the leader, which does not pass it further.
     async fn propose(&self, _leader: NodeId, _command: Bytes, _deadline: Instant) -> Result<Attempt<Reply>> {
         Ok(Attempt::NotLeader)

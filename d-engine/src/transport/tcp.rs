@@ -158,6 +158,10 @@ impl Transport for Tcp {
         self.tls.as_ref().map(NodeTls::expires_at)
     }
 
+    fn connection_to(&self, node: NodeId) -> Option<Connection> {
+        self.leader(node)
+    }
+
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
         match self.leader(leader) {
             Some(connection) => {

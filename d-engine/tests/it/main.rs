@@ -9,6 +9,7 @@ mod backends_agree;
 mod calls_together;
 mod credentials;
 mod custom_commands;
+mod cut_off;
 mod failing_storage;
 mod key_value;
 mod lease_reads;

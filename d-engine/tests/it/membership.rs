@@ -135,6 +135,7 @@ async fn a_replica_that_needs_purged_entries_gets_a_snapshot_and_serves() {
     let cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     let late = cluster.nodes.values().find(|node| node.id() != leader.id()).unwrap();
+    late.wait_ready(WITHIN).await.unwrap();
     cluster.router.isolate(late.id());
     for i in 0..200 {
         eventually(|| leader.put(format!("key{i}"), vec![b'v'; 100])).await;

@@ -83,7 +83,11 @@ async fn call_without_a_quorum() -> Duration {
         assert!(why.contains("does not belong to a cluster yet") && why.contains('2') && why.contains('3'), "{why}");
     }
     let took = begun.elapsed();
-    assert_eq!(node.get_local("a").await.unwrap().value, None, "its own copy may be read");
+    let error = node.get_local("a").await.unwrap_err();
+    assert!(
+        matches!(error, ClientError::Unavailable { .. }),
+        "without state, it cannot say that a key is absent: {error}"
+    );
     let error = node.wait_ready(Duration::from_millis(50)).await.unwrap_err();
     assert!(matches!(error, StartupError::NotReady { .. }), "{error}");
     took

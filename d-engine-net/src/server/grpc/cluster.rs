@@ -20,7 +20,7 @@ impl ClusterService {
 
 /// Answers a request for the node's status.
 pub(crate) async fn status(caller: &Caller, request: v1::StatusRequest) -> Result<v1::NodeStatus> {
-    let mut report = caller.report(request.confirmed).await?;
+    let mut report = caller.report_of(request.node, request.confirmed).await?;
     if !request.events {
         report.events.clear();
     }
@@ -36,7 +36,7 @@ pub(crate) async fn operate(caller: &Caller, request: v1::Operation) -> Result<v
 
 /// Answers what the node finds out about its machine and its way to the others.
 pub(crate) async fn inspect(caller: &Caller, request: v1::InspectRequest) -> Result<v1::Inspection> {
-    caller.inspect(request.only_clocks).await.map(inspection_to_wire)
+    caller.inspection_of(request.node, request.only_clocks).await.map(inspection_to_wire)
 }
 
 #[tonic::async_trait]

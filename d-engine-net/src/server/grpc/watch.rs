@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::caller_of;
 use crate::api::admission::{Caller, Gate};
-use crate::api::{ClientError, ReadMode, Result, WatchStream, revision_query, watch_queue};
+use crate::api::{ClientError, ReadMode, Result, WatchStream, revision_query, watch_queue_with_progress};
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{error_to_status, watch_from_wire, watch_message_to_wire};
 use crate::wire::v1;
@@ -27,6 +27,7 @@ impl WatchService {
     }
 
     async fn begin(&self, request: v1::WatchRequest, caller: Arc<Caller>) -> Result<Responses> {
+        let wants_progress = request.progress;
         let watch = watch_from_wire(request);
         let from_revision = watch.from_revision;
         let (mut watch, refused) = caller.admit_watch(watch).await?;
@@ -40,8 +41,11 @@ impl WatchService {
             };
             present?;
         }
-        let (sink, messages) = watch_queue();
+        let (sink, mut messages, progress) = watch_queue_with_progress();
         watch.start(from_revision, sink)?;
+        if wants_progress && self.gate.node().readiness().is_err() {
+            messages = progress.after_start(messages);
+        }
         let stopping = Box::pin(async move { stop.reached(Phase::Stopping).await });
         Ok(Responses { messages, stopping, refused, has_ended: false })
     }

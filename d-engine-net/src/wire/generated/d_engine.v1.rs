@@ -2781,6 +2781,10 @@ pub struct StatusRequest {
     /// The answer includes the node's last events.
     #[prost(bool, tag = "2")]
     pub events: bool,
+    /// The member to query, for clients that cannot reach it; 0 means the node that receives the request. Releases that do not know this
+    /// field return their own status, so check the node id in the response.
+    #[prost(uint64, tag = "3")]
+    pub node: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -2947,6 +2951,9 @@ pub struct InspectRequest {
     /// The answer has only the times, and comes at once.
     #[prost(bool, tag = "1")]
     pub only_clocks: bool,
+    /// The member to inspect, as in StatusRequest.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InspectResponse {

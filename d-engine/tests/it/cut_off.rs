@@ -1,0 +1,86 @@
+//! Watches leave a node that receives no changes, and a promotion outlasts its leader.
+
+use d_engine::key_value::{Txn, Watch, Watched, Watcher};
+use d_engine::testing::Cluster;
+use d_engine::{Client, ClientError, Node, Operation};
+use tokio::time::timeout;
+
+use crate::support::{OverTcp, WITHIN, eventually, on_files, until, until_voter};
+
+async fn next_key(watcher: &mut Watcher) -> String {
+    let event = async {
+        loop {
+            match watcher.next().await {
+                Ok(Watched::Changes { changes, .. }) => return changes[0].key().escape_ascii().to_string(),
+                Ok(_) | Err(ClientError::Unavailable { .. }) => {}
+                Err(error) => panic!("{error}"),
+            }
+        }
+    };
+    timeout(WITHIN, event).await.unwrap()
+}
+
+async fn leader_and_follower(cluster: &Cluster) -> (Node, Node) {
+    cluster.wait_until_level().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let follower = cluster.nodes().into_iter().find(|node| node.id() != leader.id()).unwrap();
+    (leader, follower)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_leaves_a_node_with_a_stalled_disk_without_a_gap() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let (leader, follower) = leader_and_follower(&cluster).await;
+    let mut watcher = eventually(|| follower.watch(Watch::all())).await;
+    cluster.stall_disk(follower.id());
+    for key in ["a", "b"] {
+        eventually(|| leader.txn(Txn::new().if_absent(key).then_put(key, "v"))).await;
+        assert_eq!(next_key(&mut watcher).await, key);
+    }
+    cluster.heal();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_leader_delivers_past_changes_and_then_reports_that_it_is_cut_off() {
+    let tcp = OverTcp::new(3);
+    let mut nodes = tcp.start().await;
+    let client = Client::new([tcp.address(1)]).unwrap();
+    eventually(|| client.put("a", "v")).await;
+    eventually(|| client.put("unrelated", "v")).await;
+    eventually(|| nodes[0].get("a")).await;
+    let mut early = eventually(|| client.watch(Watch::key("a"))).await;
+    for node in nodes.drain(1..) {
+        node.shutdown().await.unwrap();
+    }
+    let error = timeout(WITHIN, early.next()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("has no leader"), "{error}");
+
+    let mut late = client.watch(Watch::key("a").since(1)).await.unwrap();
+    assert_eq!(next_key(&mut late).await, "a");
+    let error = timeout(WITHIN, late.next()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("has no leader"), "{error}");
+
+    let _second = on_files(tcp.founder(2)).await.start().await.unwrap();
+    eventually(|| client.put("a", "w")).await;
+    assert_eq!([next_key(&mut early).await, next_key(&mut late).await], ["a", "a"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_is_promoted_although_the_leader_that_added_it_is_gone() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let learner = cluster.add().await.unwrap();
+    let id = learner.id();
+    let address = learner.status().members.into_iter().find(|member| member.node == id).unwrap().address;
+    let founder = cluster.node(1).unwrap();
+    eventually(|| founder.remove(id)).await;
+    // The node still responds, but cannot catch up.
+    cluster.stall_disk(id);
+    eventually(|| founder.transfer_leadership(2)).await;
+    until("node 2 is the leader", || founder.status().leader == Some(2)).await;
+    eventually(|| founder.operate(Operation::AddLearner { node: id, address: address.clone(), promote: true })).await;
+    cluster.kill(2).await.unwrap();
+    cluster.wait_for_leader().await.unwrap();
+    assert!(founder.status().members.iter().any(|member| member.node == id && member.kind == "learner"));
+    cluster.heal();
+    until_voter(&founder, id).await;
+}
