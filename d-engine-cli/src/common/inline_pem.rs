@@ -6,6 +6,9 @@ use super::failure::Failure;
 const SETTINGS: [&str; 8] =
     ["--tls-", "--etcd-", "--key", "--cert", "--cacert", "--set", "D_ENGINE_TLS_", "D_ENGINE__"];
 
+/// The start of a PEM block, plain and in base64.
+const MARKERS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJ"];
+
 pub(crate) fn check() -> Result<(), Failure> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let arguments: Vec<String> = std::env::args_os().map(text).take_while(|argument| argument != "--").collect();
@@ -15,7 +18,7 @@ pub(crate) fn check() -> Result<(), Failure> {
         flags.filter(|(name, _)| name.starts_with("--")).map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut given = flags.chain(std::env::vars_os().map(|(name, value)| (text(name), text(value))));
     let is_pem = |(name, value): &(String, String)| {
-        SETTINGS.iter().any(|prefix| name.starts_with(prefix)) && value.contains("-----BEGIN")
+        SETTINGS.iter().any(|prefix| name.starts_with(prefix)) && MARKERS.iter().any(|marker| value.contains(marker))
     };
     given.find(is_pem).map_or(Ok(()), |(name, _)| {
         let why = format!("{name} contains PEM text instead of a file name");

@@ -52,12 +52,20 @@ impl Revocations {
             if list.is_indirect {
                 return refused("is indirect, which is not supported; use a separate list from each CA");
             }
-            let named: Vec<_> = known.iter().filter(|ca| ca.subject == list.issuer).collect();
-            list.is_verified = named.iter().any(|ca| list.signed.is_by(&ca.key) == Some(true));
-            if !list.is_verified && !named.is_empty() {
-                return refused("was not signed by the trusted CA with that name; replace or remove the list");
-            }
+            let is_signer = |ca: &&Certificate| ca.subject == list.issuer && list.signed.is_by(&ca.key) == Some(true);
+            list.is_verified = known.iter().any(is_signer);
             lists.push(list);
+        }
+        // An unverified list next to a verified one belongs to an earlier or later CA with the same name.
+        let is_unverified = |ca: &&&Certificate| {
+            lists.iter().filter(|list| list.issuer == ca.subject).map(|list| list.is_verified).max() == Some(false)
+        };
+        if let Some(ca) = known.iter().find(is_unverified) {
+            return Err(file.error(format_args!(
+                "contains a revocation list ({}) that was not signed by the trusted CA with that name; replace or \
+                 remove the list",
+                ca.name()
+            )));
         }
         if lists.is_empty() {
             return Err(file.error("contains no revocation list; expected a -----BEGIN X509 CRL----- line"));
@@ -75,8 +83,8 @@ impl Revocations {
             let has_it = |list: &&List| list.issuer == certificate.issuer && list.serials.contains(&certificate.serial);
             self.lists.iter().filter(has_it).any(|list| match path.get(index + 1) {
                 Some(issuer) => list.signed.is_by(&issuer.key) == Some(true),
-                // The anchor can be an intermediate that its root has revoked.
-                None => list.is_verified && certificate.issuer != certificate.subject,
+                // The anchor can be an intermediate that its root has revoked. The root's key may be unknown.
+                None => certificate.issuer != certificate.subject,
             })
         };
         path.iter().enumerate().find(is_revoked).map(|(_, certificate)| certificate)
@@ -103,8 +111,8 @@ impl Revocations {
         }
         if let Some(first) = self.lists.first().filter(|_| !self.lists.iter().any(|list| list.is_verified)) {
             notices.push(format!(
-                "no revocation list in {path} is from a configured CA; check that it is the right file, or add the \
-                 certificate of its issuer ({}) to the CA file",
+                "no revocation list in {path} is from a configured CA; check that it is the right file (its first \
+                 list is from {})",
                 name_text(&first.issuer)
             ));
         }

@@ -118,7 +118,7 @@ impl Setup {
         Revocations::read(&contents.file(path), &known).map(Arc::new)
     }
 
-    /// Rejects a CA that signs both node and client certificates, unless names tell them apart.
+    /// Rejects a client CA that is a node CA or was signed by one, unless names tell nodes and clients apart.
     fn check_apart(&self) -> Result<(), String> {
         let Some(nodes) = self.nodes.as_ref().filter(|_| self.files.node_names.is_empty()) else { return Ok(()) };
         for clients in &self.all_clients {
@@ -128,6 +128,18 @@ impl Setup {
                      use separate certificate authorities (a shared root must not be in both files), or list the \
                      host names of the nodes in tls.node_names (--tls-node-names)",
                     shared.name(),
+                    clients.path.display(),
+                    nodes.path.display()
+                ));
+            }
+            // Its certificates would become node certificates as soon as it is removed from the file.
+            let is_below = |ca: &&Certificate| nodes.certificates.iter().any(|node| ca.is_issued_by(node));
+            if let Some(below) = clients.certificates.iter().find(is_below) {
+                return Err(format!(
+                    "the client CA {} in {} was signed by a node CA in {}, so its clients could impersonate a node \
+                     once it is retired, or at a node that does not list it; use separate certificate authorities, \
+                     or list the host names of the nodes in tls.node_names (--tls-node-names)",
+                    below.name(),
                     clients.path.display(),
                     nodes.path.display()
                 ));

@@ -157,8 +157,10 @@ impl SettingValue for PathBuf {
 
     fn read(value: &Value) -> Result<Self, String> {
         match value.string()? {
-            // Paths appear in messages, and this text may be a private key.
-            text if text.contains("-----BEGIN") => Err("must be the path of a file, found PEM text".to_owned()),
+            // Paths appear in messages, and this text may be a private key, plain or in base64.
+            text if text.contains("-----BEGIN") || text.starts_with("LS0tLS1CRUdJ") => {
+                Err("must be the path of a file, found PEM text".to_owned())
+            }
             text => Ok(text.into()),
         }
     }

@@ -36,13 +36,14 @@ fn bundle(authorities: &[&Authority]) -> String {
 
 fn layouts() -> Vec<Layout> {
     const SHARED: Option<&str> = Some("any client could impersonate a node; use separate certificate authorities");
+    const BELOW: Option<&str> = Some("was signed by a node CA");
     const NAMES: &[&str] = &["NODE.example.com", "10.0.0.1"];
     let (root, other) = (&Authority::new("root"), &Authority::new("other root"));
     let (nodes, clients, policy) =
         (&root.intermediate("nodes"), &root.intermediate("clients"), &root.intermediate("policy"));
     let deep = &policy.intermediate("deep");
     let team = &deep.intermediate("team");
-    let (renewed, crossed) = (&root.certify(clients, Flaw::None), &root.certify(other, Flaw::None));
+    let (renewed, crossed) = (&policy.certify(deep, Flaw::None), &root.certify(other, Flaw::None));
     let namesake = &Authority::new("root");
     let layout =
         |name, ca: &[&Authority], client_ca: &[&Authority], node: &[&Authority], client: &[&Authority]| Layout {
@@ -60,13 +61,16 @@ fn layouts() -> Vec<Layout> {
         layout("two roots", &[root], &[other], &[root], &[other]),
         layout("two roots with one name", &[root], &[namesake], &[root], &[namesake]),
         layout("sibling intermediates", &[nodes], &[clients], &[nodes, root], &[clients, root]),
-        layout("siblings, root trusted for nodes", &[nodes, root], &[clients], &[nodes], &[clients]),
+        Layout {
+            refusal: BELOW,
+            ..layout("siblings, root trusted for nodes", &[nodes, root], &[clients], &[nodes], &[clients])
+        },
         layout("siblings, root trusted for clients", &[nodes], &[clients, root], &[nodes], &[clients]),
-        layout("client CA one below", &[root], &[clients], &[root], &[clients]),
+        Layout { refusal: BELOW, ..layout("client CA one below", &[root], &[clients], &[root], &[clients]) },
         layout("client CA two below", &[root], &[deep], &[root], &[deep, policy]),
         layout("client CA three below", &[root], &[team], &[nodes], &[team, deep, policy]),
-        layout("client below the client CA", &[root], &[policy], &[root], &[team, deep, policy]),
-        layout("client CA renewed", &[root], &[clients], &[root], &[renewed]),
+        layout("client below the client CA", &[root], &[deep], &[root], &[team, deep, policy]),
+        layout("client CA renewed", &[root], &[deep], &[root], &[renewed, policy]),
         layout("client root cross-signed", &[root], &[other], &[root], &[crossed]),
         layout("node CA one below", &[nodes], &[root], &[nodes], &[root]),
         layout("node CA two below", &[deep], &[root], &[deep, policy], &[policy]),
@@ -74,10 +78,11 @@ fn layouts() -> Vec<Layout> {
         Layout { refusal: SHARED, ..bundles("root in both files") },
         Layout { refusal: SHARED, ..layout("one key, two certificates", &[other], &[crossed], &[other], &[crossed]) },
         Layout {
-            refusal: Some("is a client certificate, because its chain includes the client CA CN=policy"),
-            ..layout("node below the client CA", &[root], &[policy], &[deep, policy], &[policy])
+            refusal: Some("is a client certificate, because its chain includes the client CA CN=deep"),
+            ..layout("node below the client CA", &[root], &[deep], &[team, deep, policy], &[deep])
         },
         Layout { node_names: NAMES, ..one("one CA, names") },
+        Layout { node_names: NAMES, ..layout("client CA one below, names", &[root], &[clients], &[root], &[clients]) },
         Layout { node_names: NAMES, ..bundles("root in both files, names") },
         Layout {
             node_names: NAMES,

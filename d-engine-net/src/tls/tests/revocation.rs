@@ -105,6 +105,8 @@ async fn a_list_applies_to_the_certificates_of_its_signer_at_any_depth() {
         ("list of an intermediate", root.pem(), team.revoke(&[&leaf]), &pair, Some("(CN=app) is revoked")),
         ("old list first", root.pem(), root.revoke(&[]) + &root.revoke(&[&team.pem()]), &pair, TEAM),
         ("intermediate in the CA file", team.pem() + &root.pem(), root.revoke(&[&team.pem()]), &pair, TEAM),
+        ("root in no file", team.pem(), team.revoke(&[]) + &root.revoke(&[&team.pem()]), &pair, TEAM),
+        ("list of a former CA", root.pem(), namesake.revoke(&[]) + &root.revoke(&[&team.pem()]), &pair, TEAM),
         ("intermediate reissued", root.pem(), root.revoke(&[&team.pem()]), &with_renewal, None),
         ("CA with the same name", namesake.pem() + &root.pem(), namesake.revoke(&[&team.pem()]), &pair, None),
     ];
