@@ -211,14 +211,14 @@ impl Held {
 
     /// Returns once another process may have it, and says why.
     async fn lost(&self) -> String {
-        tokio::select! {
+        // This also returns for a claim that is lost, so the cause is determined afterwards.
+        self.claim.doubtful().await;
+        let cause = tokio::select! {
             biased;
-            () = self.claim.lost() => "its lease expired or was revoked, so another process may have acquired it".to_owned(),
-            () = self.claim.doubtful() => {
-                let ttl = self.ttl.as_secs_f64();
-                format!("its lease could not be renewed for {ttl} s, so another process may have acquired it")
-            }
-        }
+            () = self.claim.lost() => "expired or was revoked".to_owned(),
+            () = std::future::ready(()) => format!("could not be renewed for {} s", self.ttl.as_secs_f64()),
+        };
+        format!("its lease {cause}, so another process may have acquired it")
     }
 }
 
