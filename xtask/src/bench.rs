@@ -49,8 +49,8 @@ pub(crate) struct Options {
     /// Runs even if the machine is busy
     #[arg(long)]
     force: bool,
-    /// Passed to the benchmark, as in `-- --clients 1,100`; `-- --help` lists its flags
-    #[arg(last = true)]
+    /// Passed to the benchmark, as in `--clients 1,100`; `-- --help` lists its flags
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
