@@ -4,7 +4,7 @@ use crate::{Failed, cargo};
 
 /// A package and its features, separated by commas.
 const CHOICES: &[(&str, &str)] =
-    &[("d-engine", ""), ("d-engine", "embedded"), ("d-engine", "file"), ("d-engine-cli", "otel")];
+    &[("d-engine", ""), ("d-engine", "embedded"), ("d-engine", "file"), ("d-engine-net", ""), ("d-engine-cli", "otel")];
 
 pub(crate) fn check() -> Result<(), Failed> {
     for (package, features) in CHOICES {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use proc_macro2::{TokenStream, TokenTree};
 
 /// Crates whose doc comments on public items are checked as well.
-const DOCUMENTED: [&str; 3] = ["d-engine", "d-engine-core", "d-engine-test-suite"];
+const DOCUMENTED: [&str; 5] = ["d-engine", "d-engine-api", "d-engine-core", "d-engine-test-suite", "d-engine-types"];
 
 /// The row of the glossary's header.
 const GLOSSARY: &str = "| Instead of | Write |";
