@@ -139,6 +139,10 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
             // Revoking read permission also revokes write permission, but not the other way round.
             let rights = of.rights((true, true), (false, true))?;
             let client = of.client.connect()?;
+            if rights.admin || rights == AccessRights::none() {
+                // The revocation must not depend on this read, and it reports any failure itself.
+                client.access_list().await.iter().for_each(|list| warn_if_last_permanent_admin(list, &of.name));
+            }
             if rights == AccessRights::none() {
                 client.access_remove(&of.name).await.or_check(CHECK)?;
                 done(of.client.output, &format!("removed user {}", shown_name(&of.name)));
@@ -151,8 +155,12 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
         Access::Token { name, overlap, ttl, out, client } => {
             let (token, connection) = (AccessToken::generate(&name).or_check(CHECK)?, client.connect()?);
             // Checked first, so that the usual failures print no token.
-            if !has_user(&connection.access_list().await.or_check(CHECK)?, &name) {
+            let list = connection.access_list().await.or_check(CHECK)?;
+            if !has_user(&list, &name) {
                 return Err(refusal(AccessError::UserNotFound { user: name }));
+            }
+            if ttl.is_some() {
+                warn_if_last_permanent_admin(&list, &name);
             }
             let rotate = async { connection.access_rotate(&token, ttl, overlap).await.or_check(CHECK) };
             out.issue(&token, client.output, rotate).await
@@ -195,6 +203,10 @@ async fn grant(mut of: OfUser, ttl: Option<Duration>, out: &TokenOutput) -> Resu
     let (token, connection) = (AccessToken::generate(&of.name).or_check(CHECK)?, of.client.connect()?);
     let existed = has_user(&connection.access_list().await.or_check(CHECK)?, &of.name);
     let name = shown_name(&of.name);
+    if existed && ttl.is_some() {
+        let why = format!("--ttl applies only to a new user, and user {name} already exists. Nothing was changed");
+        return Err(Failure::new(why).next("d-engine access token NAME --ttl SECONDS"));
+    }
     let grant = async {
         if connection.access_grant_with(&token, rights, ttl).await.or_check(CHECK)? == existed {
             let why =
@@ -207,8 +219,22 @@ async fn grant(mut of: OfUser, ttl: Option<Duration>, out: &TokenOutput) -> Resu
         return out.issue(&token, of.client.output, grant).await;
     }
     grant.await?;
-    done(of.client.output, &format!("granted permissions to user {name}; the token is unchanged"));
+    let unwritten = if out.is_file() { ", so --token-out was not written" } else { "" };
+    done(of.client.output, &format!("granted permissions to user {name}; the token is unchanged{unwritten}"));
     Ok(())
+}
+
+/// Warns before a change that leaves only admins whose credentials expire.
+fn warn_if_last_permanent_admin(list: &AccessList, name: &str) {
+    let is_permanent = |user: &&AccessUser| {
+        user.rights.admin && list.expiry_times_ms.get(&user.name).is_some_and(|times| times.contains(&None))
+    };
+    if list.users.iter().filter(is_permanent).map(|user| &user.name).eq([name]) {
+        print_error(
+            "warning: after this change, no admin will have a permanent token. If the remaining admin tokens expire, \
+             you will need d-engine access recover",
+        );
+    }
 }
 
 fn has_user(list: &AccessList, name: &str) -> bool {

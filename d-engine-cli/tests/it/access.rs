@@ -109,7 +109,10 @@ fn a_token_file_is_rotated_in_place_and_a_lost_one_is_recovered() {
     assert_eq!(mode(), 0o600);
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
     let rotate = ["access", "token", "admin", "--token-file", path, "--token-out", path];
-    server.run(&[&rotate[..], &["--overlap", "7200", "--ttl", "864000"]].concat()).ok();
+    let rotated = server.run(&[&rotate[..], &["--overlap", "7200", "--ttl", "864000"]].concat());
+    assert!(rotated.err.contains("no admin will have a permanent token"), "{rotated:?}");
+    rotated.ok();
+    server.run_as(&first, &["access", "grant", "admin", "--ttl", "60"]).failed(1, "--ttl applies only to a new user");
     let second = stored();
     assert!(second != first && mode() == 0o640);
     let listed = server.run_as(&first, &["access", "list"]).ok();

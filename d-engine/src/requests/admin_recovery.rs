@@ -45,7 +45,9 @@ pub async fn recover_admin(dir: &Path, token: &AccessToken, timeout: Duration) -
     publish(&request, &admin.encode()).map_err(|error| failed(error.to_string()))?;
     while Instant::now() < deadline {
         sleep(RESPONSE_POLL).await;
-        if let Some(result) = fs::read(&response).unwrap_or_default().strip_prefix(secret.sha256()) {
+        let is_from_node =
+            fs::symlink_metadata(&response).is_ok_and(|file| is_trusted(&file) || may_be_from_node(&file, dir));
+        if is_from_node && let Some(result) = fs::read(&response).unwrap_or_default().strip_prefix(secret.sha256()) {
             let _ = fs::remove_file(&response);
             return match result {
                 DONE => Ok(()),
@@ -90,16 +92,15 @@ impl NodeCore {
     async fn make_admin(&self, user: &str, sha256: [u8; 32]) -> Result<()> {
         let propose = |change| KvCalls::propose(self, KvCommand::Access(change).into(), self.deadline());
         let (user, secrets) = (user.to_owned(), vec![AccessSecret::Token { sha256 }]);
-        let is_set = match propose(AccessChange::SetSecrets { user: user.clone(), secrets: secrets.clone() }).await {
-            Err(ClientError::Rejected { why: Reason::Access(AccessError::UserNotFound { .. }) }) => false,
-            result => result.map(|_| true)?,
-        };
-        match propose(AccessChange::Grant { user, rights: AccessRights::none().admin(), secrets }).await {
-            Ok(_) => Ok(()),
-            // The token is valid, so the caller must keep it.
-            Err(_) if is_set => Err(ClientError::Unknown),
-            Err(error) => Err(error),
-        }
+        match propose(AccessChange::Add { user: user.clone(), secrets: secrets.clone() }).await {
+            Err(ClientError::Rejected { why: Reason::Access(AccessError::UserExists { .. }) }) => {
+                propose(AccessChange::SetSecrets { user: user.clone(), secrets: secrets.clone() }).await
+            }
+            added => added,
+        }?;
+        let granted = propose(AccessChange::Grant { user, rights: AccessRights::none().admin(), secrets }).await;
+        // The token is valid even if the grant fails, so the caller must keep it.
+        granted.map(drop).map_err(|_| ClientError::Unknown)
     }
 }
 
@@ -120,6 +121,20 @@ fn is_trusted(file: &fs::Metadata) -> bool {
         return false;
     }
     file.is_file()
+}
+
+/// Lets root accept the response of a node that is not root.
+#[cfg(unix)]
+fn may_be_from_node(file: &fs::Metadata, dir: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    // Only the sticky bit lets a user create files in a directory without being able to replace the node's data.
+    let is_foreign = fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o1000 != 0 && dir.uid() != file.uid());
+    file.is_file() && !is_foreign
+}
+
+#[cfg(not(unix))]
+fn may_be_from_node(_: &fs::Metadata, _: &Path) -> bool {
+    false
 }
 
 /// Writes a file atomically. Everyone may read it, because the writer may be root while the node is not.

@@ -118,13 +118,15 @@ impl NodeCore {
     /// Rejects a command that would stop a member with a lower feature level.
     ///
     /// A member that has not connected since this node started has an unknown level. That blocks commands from level 3 on, except
-    /// for revocations: a member that is down must not keep an admin from revoking a token.
+    /// for revocations in a cluster that already uses that level: a member that is down must not keep an admin from revoking a token.
     pub(super) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
         let needed = command.feature_level();
         if needed == 1 || self.transport.is_in_process() {
             return Ok(());
         }
-        let allows_unknown = needed == 2 || matches!(command, KvCommand::Access(change) if change.is_revocation());
+        let is_revocation = matches!(command, KvCommand::Access(change) if change.is_revocation());
+        let allows_unknown =
+            needed == 2 || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
         for Member { node, incarnation, .. } in self.view.status().membership.members {
             let known = self.in_cluster(|cluster| cluster.versions.get(&node).copied());
             let why = match known.filter(|(of, _)| *of == incarnation) {

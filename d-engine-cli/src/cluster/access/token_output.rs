@@ -24,6 +24,10 @@ pub(crate) struct TokenOutput {
 }
 
 impl TokenOutput {
+    pub(super) fn is_file(&self) -> bool {
+        self.token_out.is_some()
+    }
+
     /// Stores `token`, and only then polls `activate`, which makes it valid.
     pub(super) async fn issue(
         &self,

@@ -5,11 +5,10 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::sync::lock;
-
 use subtle::ConstantTimeEq as _;
 
-use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, unix_time_ms, user_of_token};
+use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, name, unix_time_ms, user_of_token};
+use crate::sync::lock;
 
 /// The access control settings that a replica has applied, used to authorize requests. The state machine updates them and the
 /// node's server reads them. While access control is off, a check costs one atomic load.
@@ -23,6 +22,8 @@ pub struct AccessControl {
 #[derive(Default)]
 struct State {
     changes: u64,
+    /// See [`AccessControl::uses_level_3`].
+    uses_level_3: bool,
     users: HashMap<String, (Vec<AccessSecret>, Arc<Permissions>)>,
     listeners: Vec<Box<dyn Fn() + Send + Sync>>,
 }
@@ -81,9 +82,14 @@ impl AccessControl {
             let permissions = Permissions::new(&user.name, user.rights.clone());
             (user.name.clone(), (user.secrets.clone(), Arc::new(permissions)))
         };
-        let users = if is_on { users.map(prepared).collect() } else { HashMap::new() };
+        let users: Vec<&AccessUser> = users.collect();
+        let uses_level_3 = users.iter().any(|user| {
+            let has_plain_names = user.roles.iter().chain([&user.name]).all(|name| name::is_plain(name));
+            user.rights.backup || user.rights.monitor || !has_plain_names
+        });
+        let users = if is_on { users.into_iter().map(prepared).collect() } else { HashMap::new() };
         let mut state = self.lock();
-        state.users = users;
+        (state.users, state.uses_level_3) = (users, uses_level_3);
         self.publish(&mut state, is_on);
     }
 
@@ -115,6 +121,12 @@ impl AccessControl {
     /// Registers `listener` to be called after each change. It runs on the thread that made the change and must not block.
     pub fn on_change(&self, listener: impl Fn() + Send + Sync + 'static) {
         self.lock().listeners.push(Box::new(listener));
+    }
+
+    /// Returns whether a user has a name, role or permission that requires feature level 3, which proves that every member had it.
+    #[doc(hidden)]
+    pub fn uses_level_3(&self) -> bool {
+        self.lock().uses_level_3
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -165,6 +177,17 @@ mod tests {
         assert_eq!(control.authenticate(None).err(), Some(AccessError::NoToken));
         control.set(false, [user("app.1.new")].iter());
         assert!(control.version() == 0 && control.authenticate(None).unwrap().1.is_admin());
+    }
+
+    #[test]
+    fn level_3_is_in_use_only_if_a_user_requires_it() {
+        let control = AccessControl::default();
+        for (name, backup, expected) in [("app", false, false), ("app", true, true), ("app ", false, true)] {
+            let mut user = AccessUser::new(name.into(), AccessRights::none(), Vec::new());
+            user.rights.backup = backup;
+            control.set(false, [user].iter());
+            assert_eq!(control.uses_level_3(), expected, "{name:?}, {backup}");
+        }
     }
 
     #[test]
