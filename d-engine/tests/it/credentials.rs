@@ -65,7 +65,10 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
     let refused = first.access_rotate(&next, None, HOUR).await.unwrap_err();
     assert!(refused.to_string().contains("node 3 has not connected"), "{refused}");
     assert!(first.access_grant("a b", AccessRights::none()).await.is_err());
-    assert_eq!(first.access_remove("a b").await, Err(AccessError::UserNotFound { user: "a b".into() }.into()));
+    assert_eq!(first.access_remove("ab").await, Err(AccessError::UserNotFound { user: "ab".into() }.into()));
+    // No user has such a name, and an older node 3 could not apply the command.
+    let mistyped = first.access_remove("a b").await.unwrap_err();
+    assert!(mistyped.to_string().contains("node 3 has not connected"), "{mistyped}");
 
     let client = Client::with_options(&cluster.addresses[..2], ClientOptions::default().timeout(WITHIN)).unwrap();
     // One of the two nodes is a follower.
