@@ -109,7 +109,10 @@ pub enum Reason {
         limit: u64,
     },
     /// A transaction has too many comparisons or operations in one list.
-    #[error("the transaction has {len} comparisons or operations in one list; the maximum is {limit}")]
+    #[error(
+        "the transaction has too many comparisons, or too many operations in one branch: found {len}, but the \
+        maximum is {limit}"
+    )]
     TxnTooLarge {
         /// The number of items in the list.
         len: u64,
@@ -117,7 +120,7 @@ pub enum Reason {
         limit: u64,
     },
     /// A transaction would write a key twice.
-    #[error("the transaction writes a key twice: {}; split the writes into two transactions", .key.escape_ascii())]
+    #[error("the transaction writes the key {} twice; split the writes into two transactions", .key.escape_ascii())]
     DuplicateKey {
         /// The key.
         key: Bytes,
@@ -196,7 +199,7 @@ pub enum Reason {
         current: u64,
     },
     /// History is off, so past revisions cannot be read.
-    #[error("cannot read past revisions because history is off; to turn it on, run: d-engine history on")]
+    #[error("cannot read earlier revisions because history is off; to turn it on, run: d-engine history on")]
     NoHistory,
     /// The request cannot be decoded, or its fields contradict each other.
     #[error("malformed request: {why}")]

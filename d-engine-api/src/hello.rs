@@ -55,7 +55,7 @@ impl Hello {
         let remote = self;
         let (here, there) = (local.node, remote.node);
         if remote.node == 0 {
-            return Some("the peer has the invalid node id 0; node ids start at 1".to_owned());
+            return Some("the peer sent an invalid node id (0); node ids start at 1".to_owned());
         }
         if remote.node == local.node && remote.incarnation == local.incarnation {
             return Some(format!(
@@ -76,7 +76,7 @@ impl Hello {
         }
         if remote.group != local.group {
             return Some(format!(
-                "node {there} is in group {}, but node {here} is in group {}",
+                "node {there} is in Raft group {}, but node {here} is in Raft group {}",
                 remote.group, local.group
             ));
         }

@@ -329,7 +329,7 @@ impl fmt::Debug for KeyValue {
 pub fn check_is_for_callers(command: &KvCommand) -> Result<()> {
     match command {
         KvCommand::LeaseExpire { .. } | KvCommand::LeaseCheckpoint { .. } => {
-            let why = "only the leader can expire or checkpoint a lease; use LeaseRevoke to revoke it".to_owned();
+            let why = "only the leader can expire or checkpoint a lease; to revoke a lease, use LeaseRevoke".to_owned();
             Err(Reason::Unsupported { why }.into())
         }
         _ => Ok(()),

@@ -29,8 +29,8 @@ impl NodeStatus {
             let voters = self.members.iter().filter(|member| member.kind != "learner");
             let voters: Vec<u64> = voters.map(|member| member.node).collect();
             return Err(format!(
-                "node {node} has no known leader in term {term}; a majority of {} must be running and able to reach \
-                 each other",
+                "node {node} has no known leader in term {term}; a majority of the voters ({}) must be running and \
+                 able to reach each other",
                 nodes(&voters)
             ));
         }
@@ -81,7 +81,8 @@ mod tests {
         };
         assert_eq!(
             unready(|status| status.leader = None),
-            "node 2 has no known leader in term 5; a majority of nodes 1, 2 and 3 must be running and able to reach each other"
+            "node 2 has no known leader in term 5; a majority of the voters (nodes 1, 2 and 3) must be running and \
+             able to reach each other"
         );
         assert_eq!(unready(|status| status.failure = Some("the disk\nis full".into())), "the disk is full");
         assert_eq!(unready(|status| status.cluster = 0), "node 2 does not belong to a cluster yet");

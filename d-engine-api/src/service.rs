@@ -131,7 +131,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// [`NotLeader`](crate::ClientError::NotLeader), `Unavailable` without a quorum.
     async fn confirmed_status(&self) -> Result<NodeStatus> {
-        Err(Reason::Unsupported { why: "this node does not support confirmed status requests".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support linearizable status requests".to_owned() }.into())
     }
 
     /// What the node finds out about its machine, and how it reaches the other members, which it asks for a second at most. With
@@ -140,7 +140,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Rejected` if the caller may not know it, or the node cannot tell.
     async fn inspect(&self, _only_clocks: bool) -> Result<Inspection> {
-        Err(Reason::Unsupported { why: "this node does not support host inspection".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node does not support host diagnostics".to_owned() }.into())
     }
 
     /// Fetches the report of another member, for a client that cannot reach it. With `confirmed`, that member must be the leader.

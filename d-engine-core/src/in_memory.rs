@@ -307,7 +307,7 @@ impl Saved {
         let len = io::copy(&mut file, &mut sum).map_err(reading)?;
         if (len, sum.finish().1) != (metadata.size, metadata.checksum) {
             return Err(corrupt(format!(
-                "the file does not match its metadata: expected {} bytes with checksum {}",
+                "the snapshot file does not match its metadata: expected {} bytes with checksum {}",
                 metadata.size, metadata.checksum
             )));
         }
@@ -324,7 +324,7 @@ impl Saved {
         let header = reader.header();
         if header.last_included != metadata.last_included {
             return Err(corrupt(format!(
-                "the file contains the state at entry {}, which does not match the snapshot metadata",
+                "the snapshot file contains the state at entry {}, but its metadata specifies a different entry",
                 header.last_included
             )));
         }

@@ -86,7 +86,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// engine calls `apply`.
     async fn apply_chunk(&self, _chunk: Vec<Entry>) -> Result<(), Error> {
         Err(Error::unsupported(
-            "StateMachine::apply_chunk is not implemented; implement either it or StateMachine::apply",
+            "StateMachine::apply_chunk is not implemented; a state machine must implement apply or apply_chunk",
         ))
     }
 

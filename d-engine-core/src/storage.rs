@@ -147,7 +147,7 @@ pub trait LogStore: Send + Sync + 'static {
             let entries = self.get_entries(next..=last.min(next + CHUNK - 1)).await?;
             if entries.is_empty() {
                 return Err(Error::Corrupt {
-                    place: "log: an entry before the last index is missing".into(),
+                    place: "log: an entry is missing between the first index and the last index".into(),
                     indexes: Some(next..=last),
                 });
             }
@@ -191,7 +191,12 @@ impl LogSummary {
         }
         if entry.term < self.last.term {
             return Err(Error::Corrupt {
-                place: format!("log: entry {} cannot follow an entry from term {}", entry.id(), self.last.term),
+                place: format!(
+                    "log: entry {} has a lower term than the previous entry \
+                    (term {})",
+                    entry.id(),
+                    self.last.term
+                ),
                 indexes: Some(entry.index..=entry.index),
             });
         }

@@ -46,8 +46,7 @@ use vfs::{OsDisk, Vfs, VfsLock};
 /// acknowledged or whom it voted for makes the cluster lose writes.
 const RECOVERY: &str = "no files were changed. The cluster keeps running without this node as long as a quorum \
     remains. Replace this member with a node that has an empty data directory (`d-engine member replace`); \
-    never put an older copy back, because the copy may be missing entries that this node \
-    acknowledged or votes that it cast";
+    never use an older copy of the directory, because it may be missing votes or acknowledged entries";
 
 const LOCK: &str = "LOCK";
 const HARD_STATE: &str = "hard_state";
@@ -230,9 +229,8 @@ impl Paths {
 /// The error of a file that was removed while the node writes to it.
 fn removed(path: &Path) -> Error {
     let doing = format!(
-        "writing to {}, which was deleted while the node was running; the file's contents will be lost \
-         when the process exits, so replace this member with a node that has an empty data directory \
-         (`d-engine member replace`)",
+        "writing to {}, which was deleted while the node was running. The file's contents will be lost when the \
+         process exits. Replace this member with a node that has an empty data directory (`d-engine member replace`)",
         path.display()
     );
     Error::io(doing, std::io::ErrorKind::NotFound.into())

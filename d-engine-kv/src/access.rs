@@ -187,7 +187,7 @@ impl Access {
         if user.name.as_bytes() != name {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
-                "{SUBJECT}: the record stored for user {name} contains the name {}",
+                "{SUBJECT}: the record stored for user {name} contains a different user name ({})",
                 user.name.escape_debug()
             )));
         }
@@ -249,7 +249,10 @@ fn decode(bytes: &[u8]) -> Result<bool> {
     match is_on {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(Error::unsupported(format!("{SUBJECT}: unknown mode {other}; it was written by a newer version"))),
+        other => Err(Error::unsupported(format!(
+            "{SUBJECT}: unknown mode {other} \
+            (written by a newer version of d-engine)"
+        ))),
     }
 }
 

@@ -51,7 +51,7 @@ const REVISION_PREFIX: u8 = 0x04;
 /// Ends an escaped key.
 const KEY_END: [u8; 2] = [0, 1];
 const REVISION_LEN: usize = 8;
-const SUBJECT: &str = "bookkeeping record of the key-value state machine";
+const SUBJECT: &str = "key-value metadata record";
 const VERSION: u8 = 1;
 
 /// Where the state stands; written with every chunk, in the same batch.

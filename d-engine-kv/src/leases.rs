@@ -10,7 +10,7 @@ use d_engine_core::{Error, Reader, Result, WriteBatch};
 
 use crate::layout::lease_key;
 
-const SUBJECT: &str = "lease of the key-value state machine";
+const SUBJECT: &str = "lease record";
 const VERSION: u8 = 2;
 const OWNED: u8 = 1;
 
@@ -65,7 +65,7 @@ impl Lease {
         reader.finish()?;
         if flags & !OWNED != 0 {
             return Err(Error::unsupported(format!(
-                "{SUBJECT} with flags {flags:#04x}; it was written by a newer version"
+                "{SUBJECT} with flags {flags:#04x} (written by a newer version of d-engine)"
             )));
         }
         Ok(Self { ttl_ms, remaining_ms, renewals, began, owned: flags & OWNED != 0, keys: 0 })

@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::scan::{Present, Scan};
 use crate::tables::{Kept, Settings, Tables};
 
-const SUBJECT: &str = "history of the key-value state";
+const SUBJECT: &str = "key-value history";
 /// Changes that a chunk with a compaction removes at once; later chunks remove the rest.
 const REMOVED_AT_ONCE: usize = 64 * 1024;
 /// Changes that any other chunk removes, besides as many as it makes.

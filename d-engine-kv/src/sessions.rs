@@ -20,7 +20,7 @@ use answers::{Answers, Kept, SHORT_BYTES};
 /// How many numbers, from the lowest unanswered on, may be in use at once. A rule of the replicated state.
 pub(crate) const WINDOW: u64 = 1_024;
 
-const SUBJECT: &str = "session of the key-value state machine";
+const SUBJECT: &str = "session record";
 /// Version 1 had a separate record for every answer.
 const VERSION: u8 = 2;
 

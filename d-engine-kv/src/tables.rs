@@ -146,7 +146,7 @@ impl Tables {
             Some(Place::User | Place::Version | Place::Revision(_)) | None => {
                 let key = key.escape_ascii();
                 return Err(Error::unsupported(format!(
-                    "unknown key {key} in the store; it was written by a newer version"
+                    "unknown key {key} in the store (written by a newer version of d-engine)"
                 )));
             }
         }

@@ -70,7 +70,7 @@ impl OrderedMap {
             let (key, value) = pair?;
             if filling.last().is_some_and(|(before, _)| *before >= key) {
                 return Err(Error::invalid(format!(
-                    "bulk load keys must be strictly ascending, but record {len} is out of order"
+                    "keys in a bulk load must be in strictly ascending order, but record {len} is out of order"
                 )));
             }
             if filling.len() == CHUNK_FILL {

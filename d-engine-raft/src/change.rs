@@ -78,7 +78,8 @@ pub enum ChangeError {
     },
     /// The caller looked at another configuration than the present one.
     #[error(
-        "the membership has changed: it is now at entry {found}, not {expected}; check the member list and try again"
+        "the membership has changed: its log index is {found}, but the request expected {expected}; \
+         check the member list and try again"
     )]
     BaseMoved {
         /// The index that the caller named.
@@ -102,7 +103,7 @@ pub enum ChangeError {
         node: NodeId,
     },
     /// Everything is as asked for already, and committed: a caller that missed the answer to an earlier try has it here.
-    #[error("nothing to change: the membership at entry {index} already matches the request")]
+    #[error("nothing to change: the membership (log index {index}) already matches the request")]
     NoChange {
         /// Index of the present configuration.
         index: u64,

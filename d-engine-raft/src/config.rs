@@ -125,7 +125,7 @@ impl Config {
         if self.max_inflight_messages == 0 || self.max_inflight_bytes == 0 || self.max_message_bytes == 0 {
             errors.push(ConfigError::new(
                 "raft.max_inflight_messages",
-                "must be greater than 0; the same applies to max_inflight_bytes and max_message_bytes",
+                "must be greater than 0, as must raft.max_inflight_bytes and raft.max_message_bytes",
             ));
         }
         if !self.founders.is_empty() && !self.founders.iter().any(|(node, _)| *node == self.node) {

@@ -52,8 +52,9 @@ impl Raft {
         let last = self.log.last();
         (acknowledged > last.index).then(|| {
             format!(
-                "this node acknowledged entries up to {acknowledged} in term {}, but its log ends at {last}: either its \
-                 data directory was restored from an older copy, or its disk lost data after an fsync",
+                "this node acknowledged entries up to index {acknowledged} in term {}, but its log ends at entry \
+                 {last}: either its data directory was restored from an older copy, \
+                 or its disk lost data after an fsync",
                 self.term
             )
         })
@@ -85,8 +86,8 @@ impl Raft {
         let at_boundary = append.entries.iter().find(|entry| entry.index == purged.index);
         if let Some(entry) = at_boundary.filter(|entry| entry.term != purged.term) {
             return Err(Refusal::Fork(format!(
-                "the logs have diverged: the leader of term {} has entry {}, which conflicts with this node's purge \
-                 boundary at {purged}. Stop the cluster and compare the logs",
+                "the logs have diverged: the leader of term {} has entry {}, which conflicts with this node's last \
+                 purged entry, {purged}. Stop the cluster and compare the logs",
                 self.term,
                 entry.id()
             )));
@@ -119,8 +120,9 @@ impl Raft {
         if from <= self.commit {
             let commit = self.commit;
             return Err(Refusal::Fork(format!(
-                "the logs have diverged: the leader of term {} tried to overwrite entry {from} (after {prev}), but \
-                 this node has committed all entries up to {commit}. Stop the cluster and compare the logs",
+                "the logs have diverged: the leader of term {} tried to overwrite entry {from} (following entry \
+                 {prev}), but this node has committed all entries up to index {commit}. \
+                 Stop the cluster and compare the logs",
                 self.term
             )));
         }

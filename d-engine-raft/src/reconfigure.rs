@@ -257,7 +257,7 @@ impl Raft {
         if is_sent && failure.is_none() {
             return self.answer(Answer::Transferred { id });
         }
-        let why = failure.unwrap_or("this node lost leadership before the target had caught up");
+        let why = failure.unwrap_or("it stepped down before the target node caught up");
         self.reject(id, Rejection::NoTransfer { to, why: format!("this node is no longer the leader: {why}") });
     }
 
@@ -267,8 +267,10 @@ impl Raft {
             return self.reject(id, Rejection::NotLeader { leader: self.leader });
         };
         if !is_voter {
-            return self
-                .reject(id, Rejection::NoTransfer { to, why: "the target is not a voter of this cluster".into() });
+            return self.reject(
+                id,
+                Rejection::NoTransfer { to, why: "the target node is not a voter in this cluster".into() },
+            );
         }
         if leader.transfer.is_some_and(|transfer| transfer.id.is_some()) {
             return self.reject(id, Rejection::NoTransfer { to, why: "another transfer is in progress".into() });
@@ -316,7 +318,9 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let over = leader.transfer.take_if(|transfer| now >= transfer.until);
         if let Some(Transfer { id: Some(id), to, .. }) = over {
-            let why = "the target did not take over within an election timeout; this node remains the leader".into();
+            let why = "the target node did not become the leader within the election timeout; \
+                this node remains the leader"
+                .into();
             self.reject(id, Rejection::NoTransfer { to, why });
         }
     }

@@ -19,7 +19,7 @@ pub enum Rejection {
     #[error("leadership is being transferred to another node; try again")]
     HandingOver,
     /// The command is too large.
-    #[error("the command is {bytes} bytes, but the maximum is {limit}")]
+    #[error("the command is {bytes} bytes long, but the maximum is {limit} bytes")]
     TooLarge {
         /// Its size.
         bytes: usize,

@@ -97,7 +97,7 @@ impl Restored {
     fn check_state_machine(&self) -> Result<(), StartError> {
         let (applied, log) = (self.last_applied, &self.log);
         if applied.index > log.last.index {
-            let found = format!("ends at {}", log.last);
+            let found = format!("ends at entry {}", log.last);
             return Err(StartError::LogBehindState { applied, log: found });
         }
         let snapshot = self.snapshot.as_ref().map_or(LogId::default(), |(at, _)| *at);
@@ -140,8 +140,9 @@ pub struct Boot {
 }
 
 /// What to do about a directory that is not whole.
-const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the directory: it may lack votes or entries that this node \
-     has acknowledged. The cluster remains available without this node as long as a majority of the voters is running";
+const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the directory: it may be missing votes or \
+    acknowledged entries. \
+    The cluster remains available without this node as long as a majority of the voters is running";
 
 /// The reason why a node cannot start from its data directory. The directory has not been changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -159,7 +160,7 @@ pub enum StartError {
         expected: u64,
     },
     /// The log has entries, but the hard state is missing.
-    #[error("the hard state is missing, but the log has entries up to {last}; the data directory is incomplete, and this \
+    #[error("the hard state is missing, but the log ends at entry {last}; the data directory is incomplete, and this \
          node may have lost the record of a vote. {advice}", advice = ADVICE)]
     HardStateLost {
         /// The last entry in the log.
@@ -167,7 +168,7 @@ pub enum StartError {
     },
     /// The log has entries, but the hard state dates from before the node belonged to a cluster.
     #[error(
-        "the hard state has no cluster id, but the log has entries up to {last}; the hard state was restored from an \
+        "the hard state has no cluster id, but the log ends at entry {last}; the hard state was restored from an \
          older copy, and this node may have lost the record of a vote. {advice}",
         advice = ADVICE
     )]
@@ -192,7 +193,8 @@ pub enum StartError {
         cluster: u128,
     },
     /// The state machine is ahead of the log.
-    #[error("the state machine has applied {applied}, but the log {log}; the log was lost or replaced. {advice}", advice = ADVICE)]
+    #[error("the state machine has applied entry {applied}, but the log {log}; the log was lost or replaced. \
+        {advice}", advice = ADVICE)]
     LogBehindState {
         /// The last applied entry.
         applied: LogId,
@@ -200,8 +202,8 @@ pub enum StartError {
         log: String,
     },
     /// The state machine is behind the start of the log, and no snapshot covers the gap.
-    #[error("the log starts after {purged}, but the state machine has only applied {applied}, and no snapshot covers the \
-         gap. {advice}", advice = ADVICE)]
+    #[error("the log starts after entry {purged}, but the state machine's last applied entry is {applied}, and no \
+        snapshot covers the gap. {advice}", advice = ADVICE)]
     StateBehindLog {
         /// The last entry purged from the log.
         purged: LogId,
@@ -209,8 +211,8 @@ pub enum StartError {
         applied: LogId,
     },
     /// The latest snapshot is older than the start of the log, so any membership changes in between are lost.
-    #[error("the log starts after {purged}, but the latest snapshot is at {snapshot}; a snapshot was deleted or replaced \
-         with an older one. {advice}", advice = ADVICE)]
+    #[error("the log starts after entry {purged}, but the latest snapshot ends at entry {snapshot}; a snapshot was \
+        deleted or replaced with an older one. {advice}", advice = ADVICE)]
     SnapshotLost {
         /// The last entry purged from the log.
         purged: LogId,

@@ -109,7 +109,7 @@ pub(crate) fn check_beginning(dir: &Path, in_files: u64) -> Result<()> {
     let says = Fragment::read(&bytes, 0).and_then(BatchHead::read).and_then(|batch| batch.says);
     match says {
         Some(Evidence { base, .. }) if base > in_files => Err(Error::corrupt(format!(
-            "{} starts after write {base}, but the earlier files end at write {in_files}; remove this node \
+            "{} starts after sequence number {base}, but the preceding log files end at {in_files}; remove this node \
              and add it again with an empty data directory",
             path.display()
         ))),

@@ -19,7 +19,7 @@ where
     at_most("10,000 entries", many, Duration::from_secs(1))?;
     // Below this the clock and the scheduler are measured, not the store.
     let base = smoke.max(Duration::from_micros(100));
-    at_most("1,000 entries (limited to 30 times the duration for 100 entries)", scaled, base * 30)
+    at_most("1,000 entries (allowed to take 30 times as long as 100 entries)", scaled, base * 30)
 }
 
 async fn median_of_3<F>(n: u64, measure: &mut impl FnMut(u64) -> F) -> Result<Duration, Error>

@@ -181,7 +181,10 @@ impl EntryKind {
             0 => Ok(Self::Command),
             1 => Ok(Self::Noop),
             2 => Ok(Self::Membership),
-            other => Err(Error::unsupported(format!("unknown entry kind {other}; it was written by a newer version"))),
+            other => Err(Error::unsupported(format!(
+                "unknown entry kind {other} \
+                (written by a newer version of d-engine)"
+            ))),
         }
     }
 }

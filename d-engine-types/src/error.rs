@@ -35,7 +35,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Data that was durable is corrupt. The store is left unmodified, to preserve the evidence.
-    #[error("damaged data{} at {place}", .indexes.as_ref().map(|r| format!(" in entries {}..={}", r.start(), r.end())).unwrap_or_default())]
+    #[error("damaged data{}: {place}", .indexes.as_ref().map(|r| format!(" in entries {}..={}", r.start(), r.end())).unwrap_or_default())]
     Corrupt {
         /// File, offset and what did not match.
         place: String,
@@ -43,7 +43,7 @@ pub enum Error {
         indexes: Option<RangeInclusive<u64>>,
     },
     /// An earlier write or fsync failed. Every later write fails until the store is reopened.
-    #[error("the store refuses writes until it is reopened, because an earlier write failed: {why}")]
+    #[error("the store must be reopened before it accepts writes, because an earlier write failed: {why}")]
     Poisoned {
         /// The first failure.
         why: String,
@@ -173,8 +173,8 @@ mod tests {
     #[test]
     fn the_entries_that_are_damaged_come_before_where_and_what_to_do() {
         let error = Error::Corrupt { place: "f offset 7: no batch; leave it".into(), indexes: Some(3..=9) };
-        assert_eq!(error.to_string(), "damaged data in entries 3..=9 at f offset 7: no batch; leave it");
-        assert_eq!(Error::corrupt("f").to_string(), "damaged data at f");
+        assert_eq!(error.to_string(), "damaged data in entries 3..=9: f offset 7: no batch; leave it");
+        assert_eq!(Error::corrupt("f").to_string(), "damaged data: f");
     }
 
     #[test]

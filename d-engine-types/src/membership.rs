@@ -178,11 +178,14 @@ fn decode_member(reader: &mut Reader<'_>) -> Result<Member> {
         3 => MemberKind::Leaving,
         4 => MemberKind::Demoting,
         other => {
-            return Err(Error::unsupported(format!("unknown member kind {other}; it was written by a newer version")));
+            return Err(Error::unsupported(format!(
+                "unknown member kind {other} \
+                (written by a newer version of d-engine)"
+            )));
         }
     };
     let address = std::str::from_utf8(reader.bytes()?)
-        .map_err(|_| Error::corrupt(format!("membership: address of node {node} is not UTF-8")))?
+        .map_err(|_| Error::corrupt(format!("membership: the address of node {node} is not valid UTF-8")))?
         .to_owned();
     Ok(Member { node, incarnation, address, kind })
 }

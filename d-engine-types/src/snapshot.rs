@@ -154,7 +154,7 @@ impl SnapshotFooter {
         let section = Section::read(input, footer_at)?;
         if section.kind != KIND_FOOTER || footer_at + u64::from(section.len()) != trailer_at {
             return Err(Error::corrupt(format!(
-                "snapshot, byte {footer_at}: no footer at the offset given in the trailer"
+                "snapshot: the trailer points to byte {footer_at}, but there is no valid footer at that offset"
             )));
         }
         Self::decode(&section.body)
@@ -202,7 +202,7 @@ fn encode_trailer(footer_at: u64) -> [u8; TRAILER_LEN] {
 fn decode_trailer(bytes: &[u8; TRAILER_LEN], position: u64) -> Result<u64> {
     if bytes[12..] != END_MAGIC {
         return Err(Error::corrupt(format!(
-            "snapshot, byte {position}: no trailer found; the file is truncated or corrupt"
+            "snapshot: no trailer found at byte {position}; the file is truncated or corrupt"
         )));
     }
     let mut reader = Reader::new(bytes, "snapshot trailer");

@@ -24,9 +24,9 @@ pub enum StartupError {
     Config(#[from] ConfigErrors),
     /// The storage engine is not durable enough for a voter in a multi-node cluster.
     #[error(
-        "the storage engine {what}, so this node must not vote in a cluster of {members} nodes: the cluster could lose \
-         acknowledged writes. Choose a durable storage engine, or set cluster.allow_unsafe_voters = true if data loss \
-         is acceptable"
+        "the storage engine {what}, so this node cannot be a voter in a cluster of {members} nodes without risking the \
+         loss of acknowledged writes. Choose a durable storage engine, or set cluster.allow_unsafe_voters = true if \
+         data loss is acceptable"
     )]
     UnsafeVoter {
         /// How the engine can lose data.
@@ -136,7 +136,7 @@ pub enum StartupError {
         source: std::io::Error,
     },
     /// The node had already failed when it was shut down.
-    #[error("the node had already failed when it was shut down: {why}")]
+    #[error("the node failed before it was shut down: {why}")]
     Failed {
         /// The cause.
         why: String,

@@ -70,7 +70,7 @@ pub enum RebuildError {
     },
     /// The archive comes from a cluster with a higher feature level than this build supports.
     #[error(
-        "the archive comes from a cluster at feature level {found}, but this build supports only up to level {known}; \
+        "the archive comes from a cluster at feature level {found}, but this build supports only levels up to {known}; \
          use a newer version of d-engine"
     )]
     TooNew {
@@ -164,8 +164,8 @@ impl Making<'_> {
         let (purged, last, applied) = (log.purged(), log.last_index(), machine.last_applied());
         if (purged, last, applied) != (at, at.index, at) {
             return Err(Error::invalid(format!(
-                "the log is purged up to {purged} and ends at {last}, and the state machine is at {applied}; all three \
-                 should be at {at}"
+                "the last purged entry ({purged}), the last log index ({last}) and the last applied entry ({applied}) \
+                 must all match the snapshot's last entry ({at})"
             )));
         }
         let member = self.membership.member(self.node);

@@ -214,7 +214,10 @@ impl ClusterView {
                 "node {node} is the leader; one failure would stop writes: {healthy} of {voters} voters available, \
                  quorum is {quorum}"
             )),
-            Some(spare) => Ok(format!("node {node} is the leader; {spare} more of the {healthy} nodes may fail")),
+            Some(spare) => Ok(format!(
+                "node {node} is the leader; {spare} more of the {healthy} nodes can fail without \
+                loss of quorum"
+            )),
         }
     }
 }

@@ -164,7 +164,7 @@ fn the_summary_counts_how_many_more_may_fail() {
     all[2].report.as_mut().unwrap().status.applied = 10;
     all[0].report.as_mut().unwrap().status.commit = 12;
     let view = ClusterView::of(&all);
-    assert_eq!(view.summary().unwrap(), "node 1 is the leader; 1 more of the 3 nodes may fail");
+    assert_eq!(view.summary().unwrap(), "node 1 is the leader; 1 more of the 3 nodes can fail without loss of quorum");
     assert_eq!((view.may_fail(), view.nodes[2].behind, view.nodes[2].silent_for_ms), (Some(1), Some(2), Some(90)));
     let view = ClusterView::of(&all[..2]);
     assert!(view.summary().unwrap().contains("one failure would stop writes"));

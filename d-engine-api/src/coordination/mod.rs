@@ -40,7 +40,7 @@ pub type Result<T> = std::result::Result<T, CoordinationError>;
 pub enum CoordinationError {
     /// The lease was revoked or was not renewed in time.
     #[error(
-        "lost {what}: its lease expired or was revoked, so another process may have acquired it; stop any work that \
+        "lost {what}: its lease expired or was revoked, so another process may now be the owner; stop any work that \
          requires ownership"
     )]
     Lost {

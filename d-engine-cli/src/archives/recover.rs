@@ -72,14 +72,14 @@ fn warning(survivor: &Survivor) -> Vec<String> {
             membership.cluster
         ),
         format!(
-            "  - LOST: all writes after entry {last} that the other members acknowledged. This data directory does not \
-             show how many there were."
+            "  - LOST: all writes after entry {last} that the other members acknowledged. The number of lost writes \
+             cannot be determined from this data directory."
         ),
     ];
     if last > applied {
         lines.push(format!(
-            "  - COMMITTED NOW: entries {} to {last}, which are in this node's log but are not known to be committed. \
-             Clients may not have received an acknowledgement for these writes.",
+            "  - WILL BE COMMITTED: entries {} to {last}, which are in this node's log but are not known to be \
+             committed. Clients may not have received an acknowledgement for these writes.",
             applied + 1
         ));
     }

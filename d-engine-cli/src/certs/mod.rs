@@ -24,9 +24,9 @@ pub(crate) enum Certs {
 /// Generates a node CA, a client CA, a certificate for each node and one client certificate
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Running the command again creates only the missing files, such as the certificate for a new host. With --renew, it reissues the
-certificates for the given hosts and for the client from the same CAs. Anyone with a *-ca.key file can issue certificates, so do
-not store the CA keys on a machine that runs a node.")]
+Running the command again creates only the missing files, such as the certificate for a new host. With --renew, the
+command uses the existing CAs to reissue the client certificate and the certificates for the given hosts. Anyone with a
+*-ca.key file can issue certificates, so do not store the CA keys on a machine that runs a node.")]
 pub(crate) struct Dev {
     /// Directory to write the files to
     #[arg(value_name = "DIR")]
@@ -79,7 +79,10 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
              with an unused ID and the address of any existing member:",
         );
     } else if hosts.len() > 1 {
-        print("copy both *-ca.pem files and the node's own certificate and key to each host, then start the nodes:");
+        print(
+            "copy the two *-ca.pem files to each host, along with that host's certificate and key, then start the \
+            nodes:",
+        );
     } else {
         print("to start the node:");
     }

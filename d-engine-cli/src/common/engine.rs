@@ -36,7 +36,7 @@ pub(crate) fn available(engine: Engine) -> Result<(), Failure> {
         return Ok(());
     }
     let needs = if engine == Engine::Rocksdb {
-        " (this requires a C++ compiler and libclang, and takes about half an hour)"
+        " (the build requires a C++ compiler and libclang, and takes about half an hour)"
     } else {
         ""
     };

@@ -92,8 +92,8 @@ pub(crate) fn missing_value() -> Result<Bytes, Failure> {
     let value = read_input("the value")?;
     if value.is_empty() {
         return missing(
-            "the value is missing and standard input is empty; nothing was changed. Pass '' for an empty value, or pass \
-             - to accept empty input",
+            "the value is missing and standard input is empty; nothing was changed. To store an empty value, pass '' \
+             as the value. To allow empty standard input, pass '-'",
         );
     }
     Ok(value.into())

@@ -193,7 +193,10 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
         .expected("3 voters to tolerate one failure, or 5 to tolerate two"),
         voters if voters % 2 == 0 => {
             let less = voters - 1;
-            let found = format!("{summary}. {voters} voters provide no more fault tolerance than {less}");
+            let found = format!(
+                "{summary}. A cluster of {voters} voters tolerates no more failures than a cluster of \
+                {less}"
+            );
             Finding::warning(QUORUM, found).expected(format!(
                 "an odd number of voters; with {} voters, the cluster tolerates the loss of {}",
                 voters + 1,
@@ -244,7 +247,7 @@ fn replication(evidence: &Evidence) -> Vec<Finding> {
             None if status.applied < committed => {
                 let (behind, time) = (node.behind?, milliseconds(before.as_secs_f64() * 1e6));
                 let entries = if behind == 1 { "entry" } else { "entries" };
-                format!("node {id} is {behind} {entries} and more than {time} behind the leader")
+                format!("node {id} is {behind} {entries} behind the leader (a lag of more than {time})")
             }
             None => return None,
         };
@@ -253,8 +256,8 @@ fn replication(evidence: &Evidence) -> Vec<Finding> {
                 .of([id])
                 .expected("every node keeps up with the leader; a lagging node reduces fault tolerance")
                 .advice(
-                    "do not stop any other node until this node has caught up. If the value in the BEHIND column \
-                    does not decrease, the node's disk or network is too slow:",
+                    "do not stop any other node until this node has caught up. If the lag does not decrease, the \
+                     node's disk or network is too slow. To monitor the lag, check the BEHIND column:",
                 )
                 .next("d-engine status"),
         )
@@ -332,7 +335,10 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
         let found = versions.iter().map(|(version, nodes)| format!("{} {version}", runs(nodes)));
         findings.push(
             Finding::warning(VERSIONS, found.collect::<Vec<_>>().join(", "))
-                .expected("the same version on all nodes, except during an upgrade; new features require every node to support them")
+                .expected(
+                    "the same version on all nodes, except during an upgrade; new features are unavailable until \
+                    every node supports them",
+                )
                 .advice("upgrade the older nodes one at a time"),
         );
     }

@@ -54,7 +54,7 @@ pub(super) fn judge_syncs(syncs: &[(Option<u64>, Syncs)], election_timeout_min_m
     let mut findings: Vec<Finding> = slow.collect();
     if let (true, Some(slowest)) = (findings.is_empty(), syncs.iter().map(|(_, syncs)| syncs.p99).max()) {
         let found = format!(
-            "99th percentile fsync latency is at most {}; the election timeout allows {}",
+            "99th percentile fsync latency is at most {}; the recommended maximum for this election timeout is {}",
             in_words(slowest),
             in_words(good)
         );
@@ -286,7 +286,7 @@ mod tests {
         let judge = |p99, timeout| judge_syncs(&[(Some(2), Syncs { p50: p99 / 4, p99 })], timeout).remove(0);
         assert_eq!(
             judge(40_000, 500).found,
-            "99th percentile fsync latency is at most 40 ms; the election timeout allows 50 ms"
+            "99th percentile fsync latency is at most 40 ms; the recommended maximum for this election timeout is 50 ms"
         );
         assert_eq!(judge(60_000, 500).verdict, Verdict::Warning);
         assert_eq!(judge(60_000, 3000).verdict, Verdict::Ok);

@@ -81,7 +81,7 @@ fn cannot_write(directory: &Path, error: &std::io::Error) -> Finding {
         .expected("a directory that is writable by the user who runs the node");
     match error.kind() {
         ErrorKind::PermissionDenied => finding
-            .advice("make that user the owner of the directory:")
+            .advice("make the user who runs the node the owner of the directory:")
             .next(format!("sudo install -d -o \"$USER\" -m 700 {}", directory.display())),
         _ => finding.advice(
             "check that the path is a directory on a writable file system with free space, or choose \

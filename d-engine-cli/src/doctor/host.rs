@@ -89,7 +89,10 @@ fn few_files(subject: &Subject<'_>) -> Option<Finding> {
             )
             .next(format!("sudo prlimit --pid {} --nofile={FILES_GOOD}:{FILES_GOOD}", subject.pid)),
         None => finding
-            .advice("raise the limit with LimitNOFILE= in systemd, or as root in the shell that starts the node:")
+            .advice(
+                "raise the limit with LimitNOFILE= in systemd, or run this command as root in the shell that \
+                starts the node:",
+            )
             .next(format!("ulimit -n {FILES_GOOD}")),
     })
 }
@@ -127,7 +130,7 @@ fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
     }
     let found = match subject.node {
         Some(_) => format!("{name} is using {} of {} ({percent}%)", bytes(used), bytes(max)),
-        None => format!("the data requires {} of the {} available", bytes(used), bytes(max)),
+        None => format!("the stored data requires {} of memory; {} is available", bytes(used), bytes(max)),
     };
     Some(
         Finding::problem_if(percent >= MEMORY_PROBLEM, MEMORY, found)
@@ -159,7 +162,7 @@ fn enough_memory(subjects: &[Subject<'_>]) -> Option<Finding> {
         match subjects {
             [Subject { node: None, data_on_disk: true, .. }] => format!("{} is available to a node", bytes(max)),
             [Subject { node: None, .. }] => {
-                format!("the data requires {} of the {} available", bytes(used), bytes(max))
+                format!("the stored data requires {} of memory; {} is available", bytes(used), bytes(max))
             }
             _ => format!("highest usage on any node: {} of {}", bytes(used), bytes(max)),
         },

@@ -36,7 +36,7 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
             format!("a snapshot every {every} entries (snapshot.entries)"),
         )
     } else if log > usual.saturating_mul(LONG) {
-        let found = format!("the log of {name} has grown to {}", bytes(log));
+        let found = format!("the Raft log on {name} has grown to {}", bytes(log));
         (
             found,
             format!(

@@ -145,7 +145,7 @@ fn an_even_number_of_voters_leads_to_the_learner_that_could_vote() {
         report.status.members[2].kind = "learner".to_owned();
     }
     let evidence = evidence(nodes, &[]);
-    only(&evidence, Verdict::Warning, "quorum", "2 voters provide no more fault tolerance than 1");
+    only(&evidence, Verdict::Warning, "quorum", "2 voters tolerates no more failures than a cluster of 1");
     let findings = judge(&evidence);
     let quorum = findings.iter().find(|finding| finding.check == "quorum").unwrap();
     assert_eq!(quorum.next.as_deref(), Some("d-engine member promote 3"));
@@ -161,7 +161,7 @@ fn a_node_that_does_not_catch_up_is_named_and_one_a_moment_behind_is_not() {
         &evidence(nodes.clone(), &[]),
         Verdict::Warning,
         "replication",
-        "node 3 is 40 entries and more than 400 ms behind the leader",
+        "node 3 is 40 entries behind the leader (a lag of more than 400 ms)",
     );
     nodes[2].0.status.receiving = Some(TransferProgress { done: 1, total: 4 });
     only(&evidence(nodes, &[]), Verdict::Warning, "replication", "from a snapshot: 25% received");

@@ -40,9 +40,11 @@ pub(crate) async fn cas(arguments: Cas) -> Result<(), Failure> {
     let Cas { key, new, expect, spelling, client, .. } = arguments;
     let key = read_key(spelling, key)?;
     if [&new, &expect].iter().all(|value| value.as_ref().is_some_and(|value| value == "-")) {
-        return Err(
-            Failure::usage("only one of the two values can be read from standard input").next("d-engine help cas")
-        );
+        return Err(Failure::usage(
+            "the expected value and the new value cannot both be read from standard \
+                input",
+        )
+        .next("d-engine help cas"));
     }
     let value = |argument: Option<OsString>| argument.map(|argument| spelling.value(argument)).transpose();
     let check = command_to_read(&key);
@@ -58,8 +60,8 @@ pub(crate) async fn cas(arguments: Cas) -> Result<(), Failure> {
     }
     let why = match &swapped.current {
         _ if succeeded => return Ok(()),
-        Some(current) => format!("not changed: the current value is {}", shown(current)),
-        None => "not changed: the key does not exist".to_owned(),
+        Some(current) => format!("compare-and-swap failed: the current value is {}", shown(current)),
+        None => "compare-and-swap failed: the key does not exist".to_owned(),
     };
     Err(Failure::no_match(why).next(check))
 }

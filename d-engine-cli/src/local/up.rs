@@ -57,7 +57,7 @@ pub(crate) async fn up(arguments: Up) -> Result<(), Failure> {
     available(description.engine)?;
     let data = arguments.data.display();
     let mut cluster = LocalCluster::in_directory(&arguments.data, &description)
-        .or_try("d-engine status, or use another directory: d-engine up --data DIR")?;
+        .or_try("d-engine status, or d-engine up --data ANOTHER_DIR")?;
     if arguments.tls {
         cluster.secure().or_try("d-engine up --tls --data ANOTHER_DIR")?;
     }

@@ -168,11 +168,8 @@ mod tests {
     #[test]
     fn a_problem_and_its_end_are_logged_once() {
         let (mut logged, warnings) = (Logged::default(), warnings());
-        let problem = failed("damaged data at x");
-        assert_eq!(
-            logged.check(&problem, &warnings),
-            [Event::Warning("node 1 is unhealthy: damaged data at x".into())]
-        );
+        let problem = failed("damaged data: x");
+        assert_eq!(logged.check(&problem, &warnings), [Event::Warning("node 1 is unhealthy: damaged data: x".into())]);
         assert_eq!(logged.check(&problem, &warnings), []);
         assert_eq!(logged.check(&status(), &warnings), [Event::Info("node 1 has recovered".into())]);
         let waits = NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() };
@@ -186,6 +183,6 @@ mod tests {
     fn a_full_disk_asks_for_space_and_a_restart() {
         let remedy = |why| remedy(&failed(why), &warnings());
         assert!(remedy("writing the log: No space left on device (os error 28)").contains("then restart"));
-        assert_eq!(remedy("damaged data at x"), "");
+        assert_eq!(remedy("damaged data: x"), "");
     }
 }

@@ -105,7 +105,7 @@ fn unknown_word(filter: &str) -> Option<String> {
     };
     let word = filter.split(',').map(str::trim).find(is_unknown)?;
     Some(format!(
-        "{word:?} is neither a level ({}) nor a log target of this program, such as d_engine or d_engine_net=debug",
+        "{word:?} is neither a level ({}) nor a known log target; use a filter such as d_engine or d_engine_net=debug",
         LEVELS.join(", ")
     ))
 }

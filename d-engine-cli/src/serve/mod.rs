@@ -36,7 +36,7 @@ pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(400);
 /// What to try when the cause of a failure is outside of this program.
 const RETRY: &str = "d-engine serve again after you have fixed the error above";
-const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST, to generate a matching set of certificates";
+const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST  # generates a matching set of certificates";
 
 /// Flags that set a key of the configuration, which also says what they mean.
 pub(crate) const FLAGS: &[(&str, &str)] = &[

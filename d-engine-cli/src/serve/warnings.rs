@@ -57,7 +57,7 @@ impl Warnings {
         (!is_there).then(|| {
             format!(
                 "WARNING: --peers lists node {} at {listed}, but {flag} is {own}. Other nodes cannot reach this node \
-                 unless {listed} is routed to this node. Use the same address in both flags, on every node",
+                 unless traffic to {listed} is forwarded to it. On each node, use the same address for both flags",
                 self.node
             )
         })
@@ -72,7 +72,7 @@ impl Warnings {
             let node = self.node;
             let own_id = match self.is_id_given {
                 true => "",
-                false => "; to join as a new node, start it with an unused ID: --id N",
+                false => "; to add this node as a new member, start it with an unused ID: --id N",
             };
             format!(
                 "{own_id}; if a majority of the voters have lost their data, see d-engine recover --help; otherwise, if \
@@ -139,7 +139,7 @@ impl Warnings {
             let differences = differences.join(", ");
             format!(
                 "note: the cluster is already bootstrapped, so --peers does not change its membership. Differences from \
-                 --peers: {differences}. If a node has two addresses, both are tried"
+                 --peers: {differences}. If --peers lists a different address for a member, both addresses are tried"
             )
         })
     }
@@ -154,8 +154,8 @@ impl Warnings {
         // An embedded cluster of one has no address, and needs none.
         (!same && !known.is_empty()).then(|| {
             format!(
-                "note: the membership lists node {} at {known}, but the node is now at {own}. Other nodes switch to the \
-                 new address if it is reachable and {known} is not. To force the switch, set --advertise {own}",
+                "note: node {} is registered at {known}, but is now at {own}. Other nodes switch to the new address \
+                 only if they can reach it and cannot reach {known}. To force the switch, set --advertise {own}",
                 self.node
             )
         })

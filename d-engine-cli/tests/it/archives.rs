@@ -80,7 +80,7 @@ fn a_damaged_archive_is_a_clear_error() {
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 1;
     fs::write(&file, &bad).unwrap();
-    run(&["snapshot", "inspect", path]).failed(1, "damaged data at");
+    run(&["snapshot", "inspect", path]).failed(1, "damaged data: ");
     fs::write(&file, &good[..good.len() - 1]).unwrap();
     run(&["snapshot", "inspect", path, "-o", "plain"]).failed(1, "the file is truncated or has trailing data");
     fs::write(&file, b"something else entirely, though not empty").unwrap();

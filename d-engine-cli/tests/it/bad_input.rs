@@ -205,7 +205,7 @@ fn a_damaged_directory_is_not_changed_and_no_command_that_founds_a_cluster_is_su
     std::fs::write(&state, &std::fs::read(&state).unwrap()[..4096]).unwrap();
     let address = free_address();
     let ran = run(&["serve", "--data", dir.path().to_str().unwrap(), "--listen", &address]);
-    let ran = ran.failed(1, "never put an older copy back");
+    let ran = ran.failed(1, "never use an older copy");
     assert!(ran.err.contains("hard_state") && !ran.err.contains("--data"), "{ran:?}");
     assert_eq!(std::fs::read(&state).unwrap().len(), 4096);
 }

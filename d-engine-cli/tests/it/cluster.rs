@@ -34,7 +34,7 @@ fn nodes_join_lead_and_leave_by_commands() {
     // Who has lost the answer asks again.
     assert_eq!(one.run(&["member", "add", "3", &three.address]).ok(), "node 3 is now a voter");
     one.run(&["member", "remove", "9"]).ok();
-    one.run(&["leader", "transfer", "9"]).failed(1, "the target is not a voter");
+    one.run(&["leader", "transfer", "9"]).failed(1, "the target node is not a voter");
 
     let stranger = Server::alone(&dir.path().join("n5"));
     one.run(&["member", "add", "1", &stranger.address]).failed(1, "belongs to cluster");

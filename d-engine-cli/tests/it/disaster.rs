@@ -112,8 +112,8 @@ fn a_restore_that_cannot_be_is_refused_and_changes_nothing() {
     let before = content(dir.path());
     restore(&archive, 1, good, &used).failed(1, "it contains precious");
     restore(&archive, 3, good, &empty).failed(2, "node 3 is not in the list");
-    restore(&archive, 1, "1=127.0.0.1:9,1=127.0.0.1:10", &empty).failed(2, "the same id or the same address");
-    restore(&archive, 1, "1=127.0.0.1:9,2=127.0.0.1:9", &empty).failed(2, "the same id or the same address");
+    restore(&archive, 1, "1=127.0.0.1:9,1=127.0.0.1:10", &empty).failed(2, "duplicate id or address");
+    restore(&archive, 1, "1=127.0.0.1:9,2=127.0.0.1:9", &empty).failed(2, "duplicate id or address");
     restore(&archive, 1, "1=127.0.0.1", &empty).failed(2, "use host:port");
     restore(&used.join("precious"), 1, good, &absent).failed(1, "archive");
     restore(&dir.path().join("none"), 1, good, &absent).failed(1, "opening the archive");

@@ -41,7 +41,14 @@ fn examine_a_cluster_whose_node_hangs() -> Duration {
     eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
     let (found, _) = findings(&["--endpoints", &endpoints]);
     assert_eq!(of(&found, "members"), ("ok", "all 3 members are reachable and active"));
-    assert_eq!(of(&found, "quorum"), ("ok", "node 1 is the leader; 1 more of the 3 nodes may fail"));
+    assert_eq!(
+        of(&found, "quorum"),
+        (
+            "ok",
+            "node 1 is the leader; 1 more of the 3 nodes can fail without loss of \
+        quorum"
+        )
+    );
     let is_wrong = |finding: &&Value| finding["verdict"] != "ok";
     let wrong = found.iter().filter(is_wrong).filter_map(|finding| finding["check"].as_str());
     // These verdicts depend on the load and the free space of the machine that runs the test.

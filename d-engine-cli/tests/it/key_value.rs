@@ -122,7 +122,7 @@ fn any_node_of_a_cluster_answers_and_status_counts_who_may_fail() {
             assert_eq!(other.run(&["get", "k"]).ok(), place.to_string());
         }
     }
-    eventually("all three answer", || cluster.run(&["status"]).err.contains("1 more of the 3 nodes may fail"));
+    eventually("all three answer", || cluster.run(&["status"]).err.contains("1 more of the 3 nodes can fail"));
     cluster.servers.remove(0).kill();
     eventually("two answer", || {
         let status = cluster.run(&["status"]);

@@ -90,10 +90,7 @@ fn damage_is_shown_with_its_place_and_entries_and_the_check_fails() {
     assert!(look("inspect", dir.path(), &[]).ok().contains("CORRUPTION"));
 
     let checked = look("check", dir.path(), &[]).failed(1, "is corrupt in 1 location");
-    assert!(
-        checked.err.contains("entries 1..=") && checked.err.contains("never put an older copy back"),
-        "{checked:?}"
-    );
+    assert!(checked.err.contains("entries 1..=") && checked.err.contains("never use an older copy"), "{checked:?}");
     assert_eq!(json(&look("check", dir.path(), &["-o", "json"]).out)["sound"], false);
 }
 

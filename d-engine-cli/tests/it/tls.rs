@@ -225,7 +225,7 @@ async fn move_to_tls_and_back() -> Duration {
     };
     let whole = |flags: &[String]| {
         let status = run(&[&["status", "--endpoints", &addresses.join(",")], &strs(flags)[..]].concat());
-        status.err.contains("1 more of the 3 nodes may fail")
+        status.err.contains("1 more of the 3 nodes can fail without loss of quorum")
     };
     let plain = || Client::with_options(&addresses, ClientOptions::default().timeout(common::PATIENCE)).unwrap();
     let encrypted = || {

@@ -78,9 +78,9 @@ fn a_command_that_fails_is_named_and_ends_the_watch_if_asked_to() {
         common::run(&[&endpoints[..], options, &["--", "sh", "-c", script]].concat())
     };
     let all = watch(&[]);
-    assert!(all.err.contains("sh failed with exit code 9 for revision 2: put k"), "{all:?}");
+    assert!(all.err.contains("sh failed with exit code 9 while processing revision 2 (put k)"), "{all:?}");
     assert_eq!(all.ok(), "1\n2\n3");
-    let some = watch(&["--until-failure"]).failed(1, "sh failed with exit code 9 for revision 2: put k");
+    let some = watch(&["--until-failure"]).failed(1, "sh failed with exit code 9 while processing revision 2 (put k)");
     assert!(some.out == "1\n2\n" && some.err.contains("try: d-engine watch k --from 2 "), "{some:?}");
     let missing = ["watch", "k", "--from", "3", "--endpoints", &server.address, "--", "no-such-command"];
     common::run(&missing).failed(127, "cannot start no-such-command");

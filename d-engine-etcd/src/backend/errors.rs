@@ -95,7 +95,11 @@ pub(crate) fn own(code: Code, why: impl std::fmt::Display) -> Status {
 }
 
 pub(crate) fn response_too_large() -> Status {
-    own(Code::ResourceExhausted, "the response exceeds limits.max_unread_bytes; read the range in pages")
+    own(
+        Code::ResourceExhausted,
+        "the response exceeds limits.max_unread_bytes; set a limit and paginate the range \
+        request",
+    )
 }
 
 pub(crate) fn unexpected() -> Status {

@@ -38,13 +38,13 @@ pub enum ImportError {
     #[error(transparent)]
     Snapshot(#[from] ReadError),
     /// The target has keys within the prefix; this is the first.
-    #[error("the target already contains keys, such as {}", shown(.0))]
+    #[error("the target cluster already contains keys, such as {}", shown(.0))]
     NotEmpty(Bytes),
     /// The target has a lease with the id of one of etcd's.
-    #[error("lease {0} already exists in the target")]
+    #[error("lease {0} already exists in the target cluster")]
     LeaseExists(u64),
     /// The target has an unrelated lease with the id of one of etcd's.
-    #[error("lease {0} already exists in the target, but with a different TTL than in etcd")]
+    #[error("lease {0} already exists in the target cluster, but its TTL differs from the TTL in etcd")]
     LeaseDiffers(u64),
     /// A key or its value is beyond a limit of the target.
     #[error("cannot store the key {}: {why}", shown(.key))]

@@ -59,7 +59,13 @@ fn compare(compare: &Compare) -> Result<KvCompare> {
     if compare.key.is_empty() {
         return Err(errors::EMPTY_KEY.into());
     }
-    let unknown = |_| errors::own(Code::InvalidArgument, "invalid comparison: unknown result or target");
+    let unknown = |_| {
+        errors::own(
+            Code::InvalidArgument,
+            "invalid comparison: unknown value in the result or target \
+        field",
+        )
+    };
     let relation = match CompareResult::try_from(compare.result).map_err(unknown)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::NotEqual => Relation::NotEqual,

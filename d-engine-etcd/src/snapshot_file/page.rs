@@ -90,13 +90,16 @@ impl Meta {
         let [magic, version, page_len, _flags] = std::array::from_fn(|_| bytes.get_u32_le());
         let [root, _sequence, freelist, pages, transaction, checksum] = std::array::from_fn(|_| bytes.get_u64_le());
         if magic == MAGIC.swap_bytes() {
-            Err(ReadError::foreign("it was written on a big-endian machine; import from the running etcd instead"))
+            Err(ReadError::foreign("it was written on a big-endian machine; import from a running etcd server instead"))
         } else if magic != MAGIC {
             Ok(None)
         } else if checksum != expected {
             Err(ReadError::damaged("neither meta page has a valid checksum"))
         } else if version != VERSION {
-            Err(ReadError::foreign(format_args!("it uses bbolt format version {version}, expected {VERSION}")))
+            Err(ReadError::foreign(format_args!(
+                "it uses bbolt format version {version}, but only version {VERSION} is \
+                supported"
+            )))
         } else if !PAGE_LENS.contains(&page_len) {
             Err(ReadError::damaged(format_args!("its meta page specifies an invalid page size of {page_len} bytes")))
         } else {

@@ -88,7 +88,12 @@ impl<'a> TreeReader<'a> {
                         visit(element)?;
                     }
                 }
-                _ => return Err(page.damaged("is referenced by a tree, but is neither a branch page nor a leaf page")),
+                _ => {
+                    return Err(page.damaged(
+                        "is referenced by a B+tree, but is neither a branch page nor a leaf \
+                    page",
+                    ));
+                }
             }
             let Some(id) = pending.pop() else { return Ok(()) };
             page = self.page(id)?;
@@ -102,7 +107,7 @@ impl<'a> TreeReader<'a> {
         let (pages, page_len) = (self.meta.pages, u64::from(self.meta.page_len));
         if !(META_PAGES..pages).contains(&id) {
             return Err(ReadError::damaged(format_args!(
-                "a tree refers to page {id}, but the database has only {pages} pages"
+                "a B+tree refers to page {id}, but the database has only {pages} pages"
             )));
         }
         let read = |len: u64| Page::new(read_at(self.file, id * page_len, len as usize)?.into(), id * page_len);
@@ -112,7 +117,7 @@ impl<'a> TreeReader<'a> {
             return Err(page.damaged(&format!("has page id {}, expected {id}", page.header.id)));
         }
         if count > pages - id || count * page_len > PAGE_LEN_MAX {
-            return Err(page.damaged(&format!("has an invalid length of {count} pages")));
+            return Err(page.damaged(&format!("has an invalid overflow count: it would span {count} pages")));
         }
         if count == 1 { Ok(page) } else { read(count * page_len) }
     }

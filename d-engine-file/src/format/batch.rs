@@ -292,7 +292,7 @@ fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, 
             }
             other => {
                 return Err(Flaw::Unsupported(Error::unsupported(format!(
-                    "unknown record kind {other}; it was written by a newer version"
+                    "unknown record kind {other} (written by a newer version of d-engine)"
                 ))));
             }
         }

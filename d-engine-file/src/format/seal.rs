@@ -167,7 +167,7 @@ impl Seal {
         {
             return Ok(());
         }
-        Err(Error::corrupt(format!("the seal record of segment {} is inconsistent", self.sequence)))
+        Err(Error::corrupt(format!("the seal record of segment {} has inconsistent fields", self.sequence)))
     }
 }
 

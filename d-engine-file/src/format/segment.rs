@@ -182,7 +182,7 @@ impl SegmentHeader {
         }
         if previous.index.checked_add(1) != Some(base) {
             return Err(Error::corrupt(format!(
-                "base index {base} does not immediately follow the previous entry {previous}"
+                "the segment's base index is {base}, but the entry that precedes the segment is {previous}"
             )));
         }
         Ok(header)

@@ -96,7 +96,7 @@ fn check_boundary(wal: &WalDir, state: &LogState, index: &LogIndex) -> Result<()
     }
     Err(Error::Corrupt {
         place: format!(
-            "{}: the segments contain entries {}..={}, but the log starts after {purged}; {}",
+            "{}: the segments contain entries {} to {}, but the log starts after entry {purged}; {}",
             wal.path().display(),
             index.first_stored(),
             index.last_index(),
@@ -136,7 +136,7 @@ pub(crate) fn read_header(
     })?;
     if length < header.length {
         return Err(Error::corrupt(format!(
-            "{}: the file is {length} bytes long, but its header specifies {}; {}",
+            "{}: the file is {length} bytes long, but its header specifies {} bytes; {}",
             path.display(),
             header.length,
             crate::RECOVERY
@@ -232,8 +232,7 @@ impl Scan<'_> {
     ) -> Result<()> {
         let end = next.previous_end;
         if end < FIRST_BATCH || end > self.header.length {
-            let why =
-                format!("the header of the next segment specifies an invalid end offset of {end} for this segment");
+            let why = format!("invalid end offset {end} for this segment, recorded in the next segment's header");
             return Err(self.corrupt(end, &why, index.next_index(), next.previous.index));
         }
         self.all_batches(index, file, end, next.previous.index, &mut |_| Ok(()))
@@ -305,7 +304,7 @@ impl Scan<'_> {
             return Err(self.corrupt(place, &why, index.next_index(), last_seen));
         }
         if proven_end != proof {
-            let why = format!("the log was synced up to offset {proof}, but no batch ends there");
+            let why = format!("the log was synced up to offset {proof}, but that offset is not the end of a batch");
             return Err(self.corrupt(proof, &why, index.next_index(), last_seen));
         }
         Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, torn })
@@ -318,7 +317,7 @@ impl Scan<'_> {
         for offset in [end, page_up(end)] {
             match batch::read(bytes, offset, &self.seed) {
                 Ok(batch) if batch.header.place.previous_end == end => return Ok(Ok(batch)),
-                Ok(_) => why = (end, format!("the batch preceding the batch at offset {offset} is missing")),
+                Ok(_) => why = (end, format!("a batch is missing before offset {offset}")),
                 // Of the two places, the one where a batch was begun.
                 Err(Flaw::Bad(what)) if offset == end || batch::header_at(bytes, offset, &self.seed).is_some() => {
                     why = (offset, what);
@@ -365,7 +364,10 @@ pub(crate) fn check_follows(index: &LogIndex, change: &batch::Change) -> Result<
     let expected = match change.truncate_from {
         Some(0) => return Err("invalid truncation record: cannot truncate the log at index 0".into()),
         Some(from) if from > next => {
-            return Err(format!("invalid truncation record: index {from} is past the next index, {next}"));
+            return Err(format!(
+                "invalid truncation record: index {from} is greater than the log's next index \
+                ({next})"
+            ));
         }
         Some(from) => from,
         None => next,

@@ -60,7 +60,7 @@ impl LogState {
         let reserved = reader.u64()?;
         reader.finish()?;
         if group != 0 || reserved != 0 {
-            return Err(Error::unsupported("the log state has unknown fields; it was written by a newer version"));
+            return Err(Error::unsupported("unknown fields in the log state (written by a newer version of d-engine)"));
         }
         Ok(state)
     }

@@ -51,7 +51,7 @@ fn refused_as_corrupt(dir: &Path, said: &[&str]) {
             for part in said {
                 assert!(place.contains(part), "{part:?} is not in {place}");
             }
-            assert!(place.contains("never put an older copy back"), "{place}");
+            assert!(place.contains("never use an older copy"), "{place}");
         }
         other => panic!("{other:?}"),
     }

@@ -82,7 +82,7 @@ fn any_flipped_bit_before_the_synced_position_refuses_to_open() {
         match try_open(damaged.path()) {
             Err(Error::Corrupt { place, indexes }) => {
                 assert!(place.contains(&segment.display().to_string()), "{place}");
-                assert!(place.contains("never put an older copy back"), "{place}");
+                assert!(place.contains("never use an older copy"), "{place}");
                 if bit >= FIRST_BATCH * 8 {
                     assert!(place.contains("offset 4096"), "{place}");
                     assert!(indexes.unwrap().contains(&1));
@@ -144,7 +144,7 @@ fn damage_in_a_sealed_segment_is_found_by_the_read_that_meets_it_and_by_verifyin
         match read {
             Err(Error::Corrupt { place, indexes }) => {
                 assert!(place.contains("0000000000000002.wal offset 8"), "{place}");
-                assert!(place.contains("never put an older copy back"), "{place}");
+                assert!(place.contains("never use an older copy"), "{place}");
                 assert!(indexes.unwrap().contains(&first));
             }
             other => panic!("{other:?}"),

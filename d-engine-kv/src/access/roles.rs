@@ -30,7 +30,7 @@ impl Access {
         if role.name.as_bytes() != name {
             let name = name.escape_ascii();
             return Err(Error::corrupt(format!(
-                "{SUBJECT}: the record stored for role {name} contains the name {}",
+                "{SUBJECT}: the record stored for role {name} contains a different role name ({})",
                 role.name.escape_debug()
             )));
         }

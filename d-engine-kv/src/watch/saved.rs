@@ -106,7 +106,7 @@ fn decode_change(source: &Bytes, reader: &mut Reader<'_>) -> Result<Change> {
     let (revision, flags) = (reader.u64()?, reader.u8()?);
     if flags & !(RECORD | PREV) != 0 {
         return Err(Error::unsupported(format!(
-            "{SUBJECT} with flags {flags:#04x}; it was written by a newer version"
+            "{SUBJECT} with flags {flags:#04x} (written by a newer version of d-engine)"
         )));
     }
     let key = source.slice_ref(reader.bytes()?);

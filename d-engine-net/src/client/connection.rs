@@ -179,7 +179,7 @@ impl Connection {
     pub(super) async fn inspection_of(&self, node: u64, only_clocks: bool, deadline: Instant) -> Result<Inspection> {
         match self.call(Op::Inspect(v1::InspectRequest { only_clocks, node }), deadline).await? {
             Outcome::Inspection(inspection) => Ok(inspection_from_wire(*inspection)),
-            _ => Err(ClientError::unavailable("the response contains no inspection result")),
+            _ => Err(ClientError::unavailable("the response contains no host diagnostics")),
         }
     }
 

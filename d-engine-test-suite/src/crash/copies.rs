@@ -36,7 +36,10 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             let possible = writer.possible();
             why.ok("resuming the writer process", writer.process.go_on().map_err(Error::from))?;
             let Some(copy_of) = setup.subject.at(copied.path()) else { return held() };
-            let when = format!("in copy {copy} of the directory of paused process {process} (workload seed {seed})");
+            let when = format!(
+                "in copy {copy} of the directory, taken while writer process {process} was paused \
+                (workload seed {seed})"
+            );
             setup.expect_state(&copy_of, &possible, &when).await?;
         }
         writer.kill()?;

@@ -64,7 +64,7 @@ async fn one_failure<S: Subject>(
     let why = setup.why;
     let Some(prepared) = prepare(setup).await? else { return Ok(false) };
     let (mut writer, trace) = start(setup, &prepared, paths, call, Some(place))?;
-    let what = format!("an injected EIO in {call} call #{place} of a thread");
+    let what = format!("an EIO error injected into {call} call #{place} (counted per thread)");
     let ended = hear_out(&mut writer, &what)?;
     let trace = why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     let mut failed = trace.lines().filter(|line| line.ends_with("(INJECTED)"));

@@ -109,10 +109,9 @@ async fn recovers<S: Subject>(subject: &S, store: S::Store, filler: Filler, poss
     announce("reopening the store after freeing disk space");
     let store = WHY.ok("reopening the store after freeing disk space", subject.open().await)?;
     let shown = read(subject, &store, "after filling the disk and restarting").await?;
-    let expected = "after filling the disk and restarting, the store contains all flushed writes and no partially \
-        applied call";
+    let expected = "after filling the disk and restarting, the store contains all flushed writes and no partial writes";
     WHY.holds(expected, possible.contains(&shown), subject.describe(&shown))?;
-    WHY.ok("after filling the disk and restarting, flush()", subject.run(&store, subject.flush()).await)?;
+    WHY.ok("after filling the disk and restarting, calling flush()", subject.run(&store, subject.flush()).await)?;
     held()
 }
 

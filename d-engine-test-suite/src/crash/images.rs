@@ -155,8 +155,7 @@ async fn look<S: Subject>(
     }
     let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| subject.describe(state));
     let expected = format!(
-        "a crash image (seed {seed}) contains all flushed writes and no partially applied call: a state \
-         between [{}] and [{}]",
+        "a crash image (seed {seed}) contains all flushed writes and no partial writes (any state from [{}] to [{}])",
         describe(possible.first()),
         describe(possible.last())
     );

@@ -64,6 +64,6 @@ async fn kill_after_flush<S: Subject>(
         writer.history.step(style);
     }
     writer.history.settle();
-    let when = format!("after kill -9 following flush {flushes} (workload seed {seed})");
+    let when = format!("after flush #{flushes} and a kill -9 (workload seed {seed})");
     setup.expect_state(&setup.subject, &writer.history.possible, &when).await
 }

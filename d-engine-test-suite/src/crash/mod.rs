@@ -117,8 +117,8 @@ impl<'a, S: Subject> Setup<'a, S> {
         }
         let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| self.subject.describe(state));
         let expected = format!(
-            "{when}, the store contains all flushed writes and no partially applied call: one of {} states \
-             between [{}] and [{}]",
+            "{when}, the store contains all flushed writes and no partial writes (one of {} possible states, \
+             from [{}] to [{}])",
             possible.len(),
             describe(possible.first()),
             describe(possible.last()),

@@ -59,7 +59,7 @@ async fn expect_synced<S: Subject>(
     let guilty = if guilty.is_empty() { others } else { guilty }.join(", ");
     let subject = &images.setup.subject;
     let shown = shown.map_or_else(|error| error, |shown| format!("the store contains [{}]", subject.describe(&shown)));
-    let expected = format!("when {call} returns, everything that the store depends on is synced");
+    let expected = format!("when {call} returns, all files and directories that the store needs have been synced");
     let should = subject.describe(state);
     let found =
         format!("modified but not synced: {guilty}. After a power loss, {shown}; the expected state is [{should}]");
@@ -84,7 +84,11 @@ pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outco
                 continue;
             }
             for (what, mut survivors) in crashes(&setup, &mut random) {
-                let when = format!("after {what} immediately following {} during the first open", words(&call));
+                let when = format!(
+                    "after {what} (simulated just after the {}, \
+                    while the store is being created)",
+                    words(&call)
+                );
                 expect_usable(&images, &replay.disk, &mut *survivors, &when).await?;
             }
         }
@@ -109,7 +113,7 @@ async fn expect_usable<S: Subject>(
     setup.why.ok(&format!("flush() {when}"), subject.run(&store, subject.flush()).await)?;
     drop(store);
     setup
-        .expect_state(&subject, &[after], &format!("{when}, followed by a write, a flush and a reopen"))
+        .expect_state(&subject, &[after], &format!("{when}, and after writing, flushing and reopening the store"))
         .await
         .map(drop)
 }

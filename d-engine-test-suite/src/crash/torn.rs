@@ -101,7 +101,11 @@ pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawRe
                 continue;
             }
             let end = if cut { "the file is truncated" } else { "the rest of the file keeps its old contents" };
-            let what = format!("a write to bytes {bytes:?} of {} is torn at byte {at} ({end})", file.display());
+            let what = format!(
+                "a torn write to bytes {bytes:?} of {} (interrupted at byte {at}; \
+                {end})",
+                file.display()
+            );
             announce(&format!("opening and reading the store after {what}"));
             let content = tear(&old, &new, at, cut);
             WHY.ok("simulating a torn write", make(work, &trial, &file, &content).map_err(Error::from))?;
@@ -159,9 +163,9 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
     }
     drop(store);
     let store =
-        WHY.ok(&format!("after {what} and another write is flushed, reopening the store"), subject.open().await)?;
+        WHY.ok(&format!("after {what} and one more flushed write, reopening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    let when = format!("after {what} and another write is flushed, the reopened store's state");
+    let when = format!("after {what} and one more flushed write, the reopened store's state");
     WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))
 }
 

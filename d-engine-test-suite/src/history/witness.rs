@@ -112,7 +112,8 @@ impl<'a> Witness<'a> {
                 Some(known) if *known == effects => {}
                 Some(known) => {
                     let text = format!(
-                        "revision {revision} is {known:?} according to its writer, but {effects:?} according to a watch"
+                        "revision {revision}: the writer reported the changes {known:?}, \
+                         but a watch reported {effects:?}"
                     );
                     self.violation(text);
                 }
@@ -262,7 +263,7 @@ impl<'a> Witness<'a> {
             .map_or("does not exist".to_owned(), |value| format!("has value {value} (written at revision {revision})"));
         self.violation(format!(
             "at revision {}, key {key} {state}, but client {client} received {seen:?}; request sent at \
-             {called}, response received at {}: {:?}",
+             {called}, response received at {}; operation: {:?}",
             at.until, at.answer.answered, at.operation
         ));
     }
@@ -331,7 +332,7 @@ impl<'a> Witness<'a> {
             if is_old {
                 self.violation(format!(
                     "index {index} and revision {revision} were returned before this operation started, but the \
-                     operation is ordered before them: {operation:?}, placed at {:?}",
+                     operation is ordered before them: {operation:?} (inferred revision: {:?})",
                     self.placed.get(&place)
                 ));
             }
@@ -467,7 +468,7 @@ mod tests {
 
     #[test]
     fn a_watch_that_tells_something_else_is_found() {
-        assert_violated(&[put(0, 7, 1)], &[set(1, 8)], "to a watch");
+        assert_violated(&[put(0, 7, 1)], &[set(1, 8)], "but a watch reported");
         assert_violated(&[put(0, 7, 1)], &[set(1, 7), set(2, 7)], "and again at 2");
         assert_violated(&[put(0, 7, 1)], &[set(2, 9)], "which no client wrote");
         let removed = Change { revision: 2, key: 1, value: None };

@@ -14,9 +14,8 @@ use crate::suite::law::unwinding;
 
 const OWN_COMMANDS: &str = "len() does not increase by one after a built-in put command. If the state machine defines \
     its own commands, override `StateMachineBuilder::command`, `key` and `failing_command`";
-const OWN_KEYS: &str = "`get()` returns no value for the default key of a command. If you override \
-    `StateMachineBuilder::command`, also override `key` to return the key that the command sets, or \
-    `None`";
+const OWN_KEYS: &str = "`get()` returns no value for the key given by the default `StateMachineBuilder::key`. If you \
+    override `StateMachineBuilder::command`, also override `key` to return the key that the command sets, or `None`";
 const FORGETFUL: &str = "the state machine loses its state when it is dropped. If the state machine is in-memory, \
     return true from `StateMachineBuilder::is_volatile`; otherwise, check that `build()` reopens the same \
     location and that `flush()` persists the state";

@@ -111,11 +111,15 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
         if indexes.iter().copied().ne(first..first + indexes.len() as u64) {
             return Err(Unreadable::Inconsistent(format!(
-                "the log is purged up to {purged} but contains the indexes {indexes:?}"
+                "the entries do not run contiguously from the purge boundary {purged}; found indexes {indexes:?}"
             )));
         }
         if last + 1 != first + entries.len() as u64 {
-            let text = format!("last_index() is {last}, but there are {} entries after {purged}", entries.len());
+            let text = format!(
+                "last_index() is {last}, but the log has {} entries after the \
+                purge boundary {purged}",
+                entries.len()
+            );
             return Err(Unreadable::Inconsistent(text));
         }
         for entry in &entries {

@@ -154,10 +154,8 @@ pub(crate) fn not_checked<E>(why: impl Into<String>) -> Result<Outcome, E> {
 pub(crate) fn missing<E: From<Violation>>(why: Why, what: &str, remedy: &str) -> Result<Outcome, E> {
     let ci = std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1");
     if ci && rustix::process::geteuid().is_root() {
-        let expected = format!(
-            "the environment supports this law, because laws cannot be skipped when CI is set and the tests \
-             run as root; {remedy}"
-        );
+        let expected =
+            format!("this law can run here (laws cannot be skipped when the tests run as root with CI set); {remedy}");
         return Err(why.violation(expected, what).into());
     }
     not_checked(format!("{what}; {remedy}"))

@@ -105,7 +105,7 @@ pub enum AccessChange {
 }
 
 // A node at feature level 2 would reject an extended name and continue with a different state. The flag makes it stop instead.
-codec! { enum AccessChange "{}: change of the access settings of kind" flag 0x80 if has_extended_name {
+codec! { enum AccessChange "{}: access control change of kind" flag 0x80 if has_extended_name {
     1 = On { user, secrets },
     2 = Off,
     3 = Grant { user, rights, secrets },
@@ -350,7 +350,7 @@ impl Item for AccessUser {
     const LEN_MIN: usize = 13;
 }
 
-const USER: &str = "user of the key-value state machine";
+const USER: &str = "user record";
 
 /// The record of a user in a store: the envelope of a command with this tag.
 #[derive(Debug)]

@@ -144,7 +144,7 @@ impl<'a> Source<'a> {
     /// The error for a tag that this version does not know; see [`codec!`] for `what`.
     pub(super) fn unknown(&self, what: &str, tag: u8) -> Error {
         let what = what.replace("{}", self.reader.subject());
-        Error::unsupported(format!("unknown {what} {tag}; a newer version wrote it"))
+        Error::unsupported(format!("unknown {what} {tag} (written by a newer version of d-engine)"))
     }
 
     /// The error for a tag whose flag contradicts the fields; see [`codec!`].
@@ -186,7 +186,10 @@ pub(super) fn open<'a>(bytes: &'a [u8], subject: &'static str, known: u8) -> Res
     }
     let flags = reader.u8()?;
     if flags & !known != 0 {
-        return Err(Error::unsupported(format!("{subject} with flags {flags:#04x}; a newer version wrote it")));
+        return Err(Error::unsupported(format!(
+            "{subject} with flags {flags:#04x} \
+            (written by a newer version of d-engine)"
+        )));
     }
     let tag = reader.u8()?;
     Ok((flags, tag, reader))
@@ -279,7 +282,10 @@ impl<const N: usize> Field for Options<N> {
     fn decode_from(source: &mut Source<'_>) -> Result<Self> {
         let (bits, subject) = (source.reader.u8()?, source.reader.subject());
         if bits >> N != 0 {
-            return Err(Error::unsupported(format!("{subject} with options {bits:#04x}; a newer version wrote it")));
+            return Err(Error::unsupported(format!(
+                "{subject} with options {bits:#04x} \
+                (written by a newer version of d-engine)"
+            )));
         }
         Ok(Self(std::array::from_fn(|bit| bits >> bit & 1 != 0)))
     }

@@ -37,8 +37,7 @@ pub enum KvReject {
     /// A transaction has more than [`MAX_TXN_OPS`](super::MAX_TXN_OPS) comparisons, or more than that many operations in one
     /// branch.
     #[error(
-        "the transaction has too many comparisons, or too many operations in one branch: found {len}, but \
-         the maximum is {limit}"
+        "the transaction has too many comparisons or too many operations in one branch (found {len}, maximum {limit})"
     )]
     TxnTooLarge {
         /// Its length.
@@ -94,9 +93,8 @@ pub enum KvReject {
     },
     /// The command's sequence number is outside the session's window.
     #[error(
-        "sequence number {sequence} is outside the session's window of {lowest} to {highest}; results \
-         below the window have been discarded, and the window advances only when earlier results are \
-         acknowledged"
+        "sequence number {sequence} is outside the session's window ({lowest} to {highest}). Results for lower numbers \
+         have been discarded; to use higher numbers, acknowledge the earlier results first"
     )]
     OutOfWindow {
         /// The command's sequence number.
@@ -108,8 +106,8 @@ pub enum KvReject {
     },
     /// The previous records requested in the outcome exceed the size limit.
     #[error(
-        "the previous records to return exceed the limit of {limit} bytes; retry without requesting \
-         previous records, or select fewer keys"
+        "the previous values in the response would exceed the limit of {limit} bytes; retry without requesting them, \
+         or select fewer keys"
     )]
     ResultTooLarge {
         /// The maximum total size, in bytes.

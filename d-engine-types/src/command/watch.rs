@@ -53,8 +53,8 @@ pub enum WatchMessage {
 pub enum WatchEnd {
     /// The requested changes, or the next ones to deliver, are no longer retained.
     #[error(
-        "the changes before revision {first_revision} have been compacted; read the keys again, then \
-         watch from the revision of that read"
+        "the changes before revision {first_revision} have been compacted; read the keys again, then watch from the \
+         revision that the read returns"
     )]
     Compacted {
         /// The oldest revision whose changes may still be available.

@@ -47,8 +47,8 @@ impl Section {
         };
         if !is_known || reserved != 0 {
             return Err(Error::unsupported(format!(
-                "snapshot block of kind {kind} with flags {flags:02x} at byte {position}; it was written by a \
-                 newer version"
+                "snapshot block of kind {kind} with flags {flags:02x} at byte {position} \
+                 (written by a newer version of d-engine)"
             )));
         }
         if flags & FLAG_LZ4 != 0 {

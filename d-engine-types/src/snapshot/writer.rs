@@ -63,7 +63,7 @@ impl<W: Write> SnapshotWriter<W> {
         if self.footer.records > 0 && key.cmp(&self.last_key) != Ordering::Greater {
             let number = self.footer.records;
             return Err(Error::invalid(format!(
-                "snapshot keys must be strictly ascending, but record {number} is out of order"
+                "snapshot keys must be in strictly ascending order, but record {number} is out of order"
             )));
         }
         let record_len = RECORD_HEADER_LEN as u64 + key.len() as u64 + value.len() as u64;

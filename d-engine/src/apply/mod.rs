@@ -525,8 +525,8 @@ impl Applier {
                 }
                 Decided::Replaced(reply) => not_leader(reply),
                 Decided::Passed(reply) => reply.send(Err(Refusal::Unknown(
-                    "the entry at the command's log index has already been applied, and the result is no longer \
-                     available"
+                    "the command's result is unavailable because this node has already applied the \
+                     entry at that log index"
                         .into(),
                 ))),
             }
@@ -558,7 +558,14 @@ impl Applier {
 fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
     let is_whole = entries.len() as u64 == last - first + 1
         && entries.iter().zip(first..).all(|(entry, index)| entry.index == index);
-    if is_whole { Ok(()) } else { Err(Error::corrupt(format!("log: there is a gap in entries {first} to {last}"))) }
+    if is_whole {
+        Ok(())
+    } else {
+        Err(Error::corrupt(format!(
+            "log: \
+        one or more entries are missing in the range {first} to {last}"
+        )))
+    }
 }
 
 /// Whether waiting is of no use: the node ends, or has failed.

@@ -211,7 +211,7 @@ impl Snapshots {
         let at = view.last_applied();
         if at != label.at {
             return Err(Error::invalid(format!(
-                "the state machine's snapshot view is at entry {at}, but its last applied entry is {}",
+                "the state machine's snapshot view is at entry {at}, but the last applied entry is {}",
                 label.at
             )));
         }

@@ -67,8 +67,8 @@ impl NodeConfig {
         ] {
             if bytes < command {
                 let why = format!(
-                    "must be at least the maximum command size, which is {command} bytes for limits.max_value_bytes = \
-                     {value}; found {bytes}"
+                    "must be at least the maximum command size ({command} bytes when limits.max_value_bytes is \
+                     {value}), found {bytes}"
                 );
                 problems.push((key.into(), why));
             }
@@ -98,8 +98,8 @@ impl NodeConfig {
         ] {
             if bytes < longest {
                 let why = format!(
-                    "must be at least the maximum request size, which is {longest} bytes for limits.max_value_bytes = \
-                     {value}; found {bytes}"
+                    "must be at least the maximum request size ({longest} bytes when limits.max_value_bytes is \
+                     {value}), found {bytes}"
                 );
                 problems.push((key.into(), why));
             }

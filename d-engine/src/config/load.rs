@@ -262,8 +262,8 @@ id = 1
             "raft.election_timeout_min_ms must be at least 3 heartbeat intervals (3 × 200 ms), found 500 ms\n    --> node.toml:5:1",
             "limits.request_timeout_ms must be a non-negative integer, found the integer -1\n    --> node.toml:7:1",
             "nod.id is not a known key; did you mean node.id?",
-            "raft.max_message_bytes must be a non-negative integer, found \"many\"; use bytes, or a string such as \"64KiB\" or \
-             \"16MiB\"\n    --> set by a command-line flag",
+            "raft.max_message_bytes must be a non-negative integer, found \"many\"; use a number of bytes, or a string \
+             such as \"64KiB\" or \"16MiB\"\n    --> set by a command-line flag",
         ] {
             assert!(shown.contains(part), "missing: {part}\n{shown}");
         }

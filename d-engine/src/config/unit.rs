@@ -29,10 +29,10 @@ impl Unit {
     /// What to write in place of a text that says no number.
     pub(super) fn advice(self) -> &'static str {
         match self {
-            Self::Milliseconds => "use milliseconds, or a string such as \"500ms\" or \"2s\"",
-            Self::Seconds => "use seconds, or a string such as \"90s\" or \"10min\"",
-            Self::Bytes | Self::BytesPerSecond => "use bytes, or a string such as \"64KiB\" or \"16MiB\"",
-            Self::PartsPerMillion => "use parts per million",
+            Self::Milliseconds => "use a number of milliseconds, or a string such as \"500ms\" or \"2s\"",
+            Self::Seconds => "use a number of seconds, or a string such as \"90s\" or \"10min\"",
+            Self::Bytes | Self::BytesPerSecond => "use a number of bytes, or a string such as \"64KiB\" or \"16MiB\"",
+            Self::PartsPerMillion => "use a number of parts per million",
         }
     }
 

@@ -72,8 +72,8 @@ impl Writer {
             Ok(Poll::Ready(Ok(()))) => Ok(Some(seq)),
             Ok(Poll::Pending) => {
                 tracing::warn!(
-                    "the storage engine reports never_waits, but a write did not complete immediately; using the disk \
-                     thread from now on"
+                    "the storage engine's never_waits() returned true, but a write did not complete immediately; using \
+                     the disk thread from now on"
                 );
                 self.here = None;
                 self.handed = Some(seq);

@@ -26,9 +26,9 @@ pub struct RecorderError {
 impl From<BuildError> for RecorderError {
     fn from(error: BuildError) -> Self {
         let why = match error {
-            BuildError::FailedToSetGlobalRecorder(_) => {
-                "another recorder is already installed in this process and will receive the metrics".to_owned()
-            }
+            BuildError::FailedToSetGlobalRecorder(_) => "another recorder is already installed in this process; \
+                 metrics will be sent to that recorder instead"
+                .to_owned(),
             other => other.to_string(),
         };
         Self { why }

@@ -96,7 +96,7 @@ impl Survivor {
         let hard_state = meta.load_hard_state().map_err(RebuildError::storage("reading the hard state"))?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
-            return Err(not_recoverable(&dir, "it does not belong to a cluster".to_owned()));
+            return Err(not_recoverable(&dir, "the directory does not belong to a cluster".to_owned()));
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
         let recovered = recover(&NodeConfig::new(identity.node, &dir), parts, &BootClock, runtime)?;
@@ -288,7 +288,7 @@ impl Survivor {
             let entries = runtime.block_on(log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
             let Some(last) = entries.last().map(|entry| entry.index) else {
                 return Err(Error::corrupt(format!(
-                    "the log is missing entry {next}; expected entries up to {}",
+                    "the log is missing entry {next}; the log should end at entry {}",
                     self.last
                 )));
             };

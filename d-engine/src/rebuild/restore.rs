@@ -81,7 +81,7 @@ impl Restore {
                 return fail(format!("invalid address \"{address}\" for node {node}; use host:port"));
             }
             if let Some((other, _)) = self.members[..place].iter().find(|(other, at)| other == node || at == address) {
-                return fail(format!("nodes {other} and {node} have the same id or the same address ({address})"));
+                return fail(format!("duplicate id or address: node {node} at {address} conflicts with node {other}"));
             }
         }
         Ok(())

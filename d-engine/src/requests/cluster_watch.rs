@@ -97,8 +97,8 @@ fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     let leads = theirs.role == "leader" && theirs.cluster == own.identity.cluster;
     (leads && !theirs.members.iter().any(is_member)).then(|| {
         format!(
-            "node {} was removed from its cluster, according to the leader (node {}); stop this node, or add it to \
-             the cluster again",
+            "node {} was removed from its cluster (reported by the leader, node {}); stop this node, \
+             or add it back to the cluster",
             own.node, theirs.node
         )
     })

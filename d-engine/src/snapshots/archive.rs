@@ -97,7 +97,7 @@ impl ArchiveHead {
         }
         if version != VERSION || flags != 0 {
             return Err(Error::unsupported(format!(
-                "unsupported archive version {version} with flags {flags:04x}; this build reads version {VERSION}. \
+                "archive version {version} with flags {flags:04x}; this build supports only version {VERSION}. \
                  Use the version of d-engine that wrote the archive, or a newer version"
             )));
         }
@@ -159,7 +159,7 @@ impl Archive {
         let expected = snapshot_at.saturating_add(head.metadata.size).saturating_add(TRAILER_LEN as u64);
         if len != expected {
             return Err(Error::corrupt(format!(
-                "the file is {len} bytes long, but its header specifies {expected}; the file is truncated or has \
+                "the file is {len} bytes long, but its header specifies {expected} bytes; the file is truncated or has \
                  trailing data"
             )));
         }
@@ -230,7 +230,7 @@ fn named(path: &Path, error: Error) -> Error {
 fn read_exact(input: &mut impl Read, out: &mut [u8], part: &str) -> Result<()> {
     input.read_exact(out).map_err(|error| match error.kind() {
         std::io::ErrorKind::UnexpectedEof => {
-            Error::corrupt(format!("the file ends in the middle of the archive {part}"))
+            Error::corrupt(format!("unexpected end of file while reading the archive {part}"))
         }
         _ => Error::io(format!("reading the archive {part}"), error),
     })

@@ -183,7 +183,11 @@ impl SnapshotStore {
         let path = self.dir_of(record.at()).join(DATA);
         let why = match files::digest(&path) {
             Ok(found) if found == (record.digest, record.metadata.size) => return Ok(self.shelf().damaged.is_empty()),
-            Ok((digest, size)) => format!("the file is {size} bytes with SHA-256 {digest}, expected {}", record.digest),
+            Ok((digest, size)) => format!(
+                "checksum mismatch: the file ({size} bytes) has SHA-256 {digest}, \
+                expected {}",
+                record.digest
+            ),
             // Nothing is wrong with the file.
             Err(error) if error.severity() == Severity::Retryable => return Err(error),
             Err(error) => error.to_string(),
@@ -304,7 +308,7 @@ impl SnapshotStore {
     /// Another one is being installed, or there is no place for it.
     pub(crate) fn begin_receiving(&self, record: Record) -> Result<(u64, u64)> {
         if let Some(at) = self.settle_marked().map(|marked| marked.at()) {
-            return Err(Error::invalid(format!("the snapshot at {at} is being installed")));
+            return Err(Error::invalid(format!("another snapshot (at entry {at}) is still being installed")));
         }
         self.hold()?;
         let mut inbound = self.receiving();

@@ -197,7 +197,11 @@ impl Transport for InProcess {
     /// Nodes of one process are found by their id.
     async fn ask_report(&self, node: NodeId, _address: &str) -> Result<NodeReport, String> {
         let reached = self.router.reach(self.node, node);
-        reached.map(|node| node.report()).ok_or_else(|| "the node is not reachable in this process".into())
+        reached.map(|node| node.report()).ok_or_else(|| {
+            "the node is not reachable through \
+            the in-process transport"
+                .into()
+        })
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, _timeout: Duration) -> Vec<Result<WatchStream>> {

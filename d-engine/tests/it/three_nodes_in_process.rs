@@ -97,6 +97,12 @@ async fn call_without_a_quorum() -> Duration {
 async fn volatile_storage_does_not_vote_among_several_unless_allowed() {
     let build = |config: NodeConfig| in_memory(builder(config)).build();
     let text = build(founder_in_process(1, "unused").allow_unsafe_voters(false)).err().unwrap().to_string();
-    assert!(text.contains("must not vote in a cluster of 3 nodes") && text.contains("allow_unsafe_voters"), "{text}");
+    assert!(
+        text.contains(
+            "cannot be a voter \
+        in a cluster of 3 nodes"
+        ) && text.contains("allow_unsafe_voters"),
+        "{text}"
+    );
     build(NodeConfig::for_dir("unused")).unwrap();
 }

@@ -335,7 +335,12 @@ fn quoted(line: usize, text: &str, start: usize) -> Result<Word, Wrong> {
             c => content.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    let hint = if is_verbatim { "; to start a word with ', put the word in double quotes" } else { "" };
+    let hint = if is_verbatim {
+        "; if the leading ' is part of the key or value, use double quotes around \
+        it"
+    } else {
+        ""
+    };
     Err(wrong(start..text.len(), &format!("the closing quote is missing{hint}")))
 }
 

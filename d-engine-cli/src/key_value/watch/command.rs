@@ -93,7 +93,12 @@ fn failure(command: &[OsString], (revision, change): &Change, status: ExitStatus
     let what = if matches!(change, KvChange::Delete { .. }) { "delete" } else { "put" };
     let key = shown(change.key());
     let (program, code) = (name_of(command), exit_code(status));
-    (code != 0).then(|| format!("{program} failed with exit code {code} for revision {revision}: {what} {key}"))
+    (code != 0).then(|| {
+        format!(
+            "{program} failed with exit code {code} while processing revision {revision} ({what} \
+        {key})"
+        )
+    })
 }
 
 /// The command at work on a change.

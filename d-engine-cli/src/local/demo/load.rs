@@ -190,7 +190,12 @@ impl Found {
             // Once the unknown write has been read, no read may return the value before.
             if version < key.seen {
                 self.wrong += 1;
-                self.examples.push(format!("{} was read at version {}, then at {version}", name(key.number), key.seen));
+                self.examples.push(format!(
+                    "stale read: {} went back from version {} to \
+                    {version}",
+                    name(key.number),
+                    key.seen
+                ));
             }
             key.seen = version;
             return;

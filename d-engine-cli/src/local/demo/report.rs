@@ -137,7 +137,7 @@ impl Report {
                 self.reads_per_s.map_or("-".to_owned(), |rate| format!("{} requests/s", thousands(rate))),
             ),
             (
-                "failover: kill -9 of the leader to next write",
+                "failover time (from kill -9 to the next write)",
                 format!("{} (election timeout up to {} ms)", millis(self.failover_ms), election_timeout_max_ms()),
             ),
             ("time for the restarted node to catch up", millis(self.caught_up_ms)),
@@ -168,7 +168,7 @@ impl Report {
         match self.watched_events {
             None => "NOT CHECKED".to_owned(),
             Some(received) if self.wrong_events == 0 => {
-                format!("one per node, {} changes, each delivered once and in order", thousands(received))
+                format!("one watch per node; each received {} changes exactly once and in order", thousands(received))
             }
             Some(_) => format!("FAILED: {}", counted(self.wrong_events, "incorrect event")),
         }

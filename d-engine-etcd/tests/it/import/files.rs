@@ -101,7 +101,7 @@ fn damage_is_named() {
         (leaf, &[9], "has page id 9, expected 2"),
         (leaf + 8, &[0x10], "neither a branch page nor a leaf page"),
         (leaf + 10, &[0xff; 2], "too small for the number of elements"),
-        (leaf + 12, &[0xff; 4], "has an invalid length of 4294967296 pages"),
+        (leaf + 12, &[0xff; 4], "has an invalid overflow count: it would span 4294967296 pages"),
         (leaf + 28, &[0xff; 4], "invalid offset or length"),
     ] {
         assert_refused(&patched(&file, offset, bytes), cause);

@@ -40,7 +40,7 @@ impl Claims {
         let entry = (hello.incarnation, Arc::clone(&superseded));
         let mut of_node = lock(&peers.claims.of_node);
         if of_node.len() >= NODES_MAX && !of_node.contains_key(&hello.node) {
-            return Err(Refused::because(format!("the maximum of {NODES_MAX} connected nodes has been reached")));
+            return Err(Refused::because(format!("too many nodes are connected; the maximum is {NODES_MAX}")));
         }
         match of_node.entry(hello.node) {
             Entry::Occupied(mut held) if held.get().0 == hello.incarnation => {

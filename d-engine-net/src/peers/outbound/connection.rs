@@ -274,7 +274,7 @@ fn check_answer(answer: Option<Frame>, to: u64, local: &Hello) -> Result<u128, S
         Some(Frame::Hello(wire)) => {
             let remote = hello_from_wire(&wire)?;
             if remote.node != to {
-                return Err(format!("found node {} at the address of node {to}", remote.node));
+                return Err(format!("expected node {to} at this address, but found node {}", remote.node));
             }
             remote.objection(local).map_or(Ok(remote.incarnation), Err)
         }

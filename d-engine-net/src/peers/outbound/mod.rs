@@ -138,8 +138,8 @@ impl Link {
                 peer = self.to,
                 len,
                 limit = MESSAGES_LEN_MAX,
-                "dropping messages that exceed the network size limit; the log contains entries that are too large to \
-                 replicate, regardless of configuration"
+                "dropping messages that exceed the maximum message size, which is not configurable; the log contains \
+                 entries that are too large to replicate"
             );
         }
     }

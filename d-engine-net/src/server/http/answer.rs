@@ -24,9 +24,9 @@ pub(super) fn json(value: &serde_json::Value) -> Response<Bytes> {
 
 /// What somebody gets who opens the port in a browser, or asks for no path.
 pub(super) fn index(headers: &HeaderMap) -> Response<Bytes> {
-    const ABOUT: &str = "This is a node of d-engine, a replicated key-value store. Clients read and write data through \
-        the node's main port (node.listen), for example: d-engine get KEY --endpoints HOST:PORT. The following HTTP \
-        endpoints are available:";
+    const ABOUT: &str = "This is a d-engine node, part of a replicated key-value store. Clients read and write data \
+        through the node's main port (node.listen), for example: d-engine get KEY --endpoints HOST:PORT. The following \
+        HTTP endpoints are available:";
     if !takes_html(headers) {
         return text(StatusCode::OK, format!("{ABOUT}\n\n{}", super::routes::list()));
     }

@@ -83,7 +83,10 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
         Ok(wire::Reason::Membership) => membership_from_wire(membership.unwrap_or_default()),
         Ok(wire::Reason::Access) => access_from_wire(access.unwrap_or_default(), why),
         Ok(wire::Reason::Unspecified) | Err(_) => Reason::Unsupported {
-            why: format!("a node running a newer version rejected the request with unknown reason {reason} {why}"),
+            why: format!(
+                "a node running a newer version rejected the request (unknown reason code {reason}, details: \
+                '{why}')"
+            ),
         },
     }
 }

@@ -205,7 +205,13 @@ fn a_leader_that_would_replace_committed_entries_stops_this_node_with_the_cause(
     let out = node.append(3, 2, append(id(1, 2), &[2], 3));
     assert!(out.writes().iter().all(|write| write.replace_from.is_none()));
     let why = node.status().failure.unwrap();
-    assert!(why.contains("overwrite entry 3 (after 1.2), but this node has committed all entries up to 3"), "{why}");
+    assert!(
+        why.contains(
+            "overwrite entry 3 (following entry 1.2), \
+        but this node has committed all entries up to index 3"
+        ),
+        "{why}"
+    );
     assert!(why.contains("Stop the cluster and compare the logs"), "{why}");
 }
 
@@ -214,7 +220,7 @@ fn a_command_over_the_limit_is_refused_in_words() {
     let mut node = Node::leader(3, &[]);
     let limit = node.config.max_command_bytes;
     let out = node.input(Input::Propose { id: 1, command: Bytes::from(vec![0; limit + 1]) });
-    assert_eq!(out.refusals(), [format!("the command is {} bytes, but the maximum is {limit}", limit + 1)]);
+    assert_eq!(out.refusals(), [format!("the command is {} bytes long, but the maximum is {limit} bytes", limit + 1)]);
     assert_eq!((node.status().last, out.writes().len()), (id(2, 2), 0));
     let out = node.input(Input::Propose { id: 2, command: Bytes::from(vec![0; limit]) });
     assert_eq!(out.refusals(), [""; 0]);

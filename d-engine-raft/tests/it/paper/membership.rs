@@ -85,7 +85,8 @@ fn a_change_made_for_another_configuration_is_refused() {
     let out = node.input(Input::ChangeMembership { id: 1, base: Some(9), change: learner(4) });
     assert_eq!(
         out.refusals(),
-        ["the membership has changed: it is now at entry 1, not 9; check the member list and try again"]
+        ["the membership has changed: its log index is 1, but the request expected 9; \
+            check the member list and try again"]
     );
     let out = node.input(Input::ChangeMembership { id: 2, base: Some(1), change: learner(4) });
     assert_eq!(out.refusals(), [""; 0]);
@@ -313,7 +314,7 @@ fn changes_that_cannot_be_are_refused_in_words() {
     let elsewhere = Change::AddLearner { node: 2, incarnation: incarnation(2), address: "elsewhere".into() };
     let refused = "node 2 is already a member with a different address or data directory; remove or replace it first";
     assert_eq!(words(node.change(1, elsewhere.clone())), refused);
-    let as_it_is = "nothing to change: the membership at entry 1 already matches the request";
+    let as_it_is = "nothing to change: the membership (log index 1) already matches the request";
     for done in [learner(2), Change::Promote { node: 1 }, Change::Remove { node: 9 }] {
         assert_eq!(words(node.change(1, done)), as_it_is);
     }

@@ -160,7 +160,7 @@ fn a_directory_that_lost_half_of_its_state_does_not_start_and_says_why() {
     };
     let refusal = |restored| Raft::new(config(), restored, boot, millis(0)).unwrap_err().to_string();
     let no_hard_state = refusal(Restored { hard_state: None, ..restored(&whole) });
-    assert!(no_hard_state.contains("the hard state is missing, but the log has entries up to 2.3"));
+    assert!(no_hard_state.contains("the hard state is missing, but the log ends at entry 2.3"));
     assert!(no_hard_state.contains("may have lost the record of a vote"), "{no_hard_state}");
     let no_log = refusal(restored(&Disk { log: Vec::new(), ..whole.clone() }));
     assert!(no_log.contains("the log is missing, but this node belongs to cluster"), "{no_log}");
@@ -169,7 +169,7 @@ fn a_directory_that_lost_half_of_its_state_does_not_start_and_says_why() {
     let old = refusal(restored(&Disk { hard_state: old, ..whole.clone() }));
     assert!(old.contains("the hard state was restored from an older copy"), "{old}");
     let ahead = refusal(Restored { last_applied: id(2, 9), ..restored(&whole) });
-    assert!(ahead.contains("the state machine has applied 2.9, but the log ends at 2.3"), "{ahead}");
+    assert!(ahead.contains("the state machine has applied entry 2.9, but the log ends at entry 2.3"), "{ahead}");
     let mut started = Node::start(config(), whole, LogId::default());
     assert_eq!(started.input(Input::Timeout).refusals(), [""; 0], "the whole directory starts");
 }

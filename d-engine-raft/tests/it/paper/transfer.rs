@@ -75,9 +75,8 @@ fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     }
     assert_eq!(
         out.refusals(),
-        [
-            "leadership was not transferred to node 2: the target did not take over within an election timeout; this node remains the leader"
-        ]
+        ["leadership was not transferred to node 2: the target node did not become the leader within the election \
+             timeout; this node remains the leader"]
     );
     assert!(matches!(node.propose(10).answers()[..], [Answer::Accepted { id: 10, .. }]));
 }
@@ -98,9 +97,9 @@ fn a_transfer_to_nobody_is_refused_in_words() {
     assert_eq!(transfer(&mut node, 2).refusals(), ["this node is not the leader"]);
     node.lead_and_commit();
     let stranger = transfer(&mut node, 9).refusals();
-    assert_eq!(stranger, ["leadership was not transferred to node 9: the target is not a voter of this cluster"]);
+    assert_eq!(stranger, ["leadership was not transferred to node 9: the target node is not a voter in this cluster"]);
     let learner = transfer(&mut node, 4).refusals();
-    assert_eq!(learner, ["leadership was not transferred to node 4: the target is not a voter of this cluster"]);
+    assert_eq!(learner, ["leadership was not transferred to node 4: the target node is not a voter in this cluster"]);
     assert_eq!(transfer(&mut node, 1).answers(), [&Answer::Transferred { id: 1 }], "to itself: done");
     transfer(&mut node, 2);
     let second = transfer(&mut node, 2).refusals();

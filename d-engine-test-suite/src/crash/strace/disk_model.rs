@@ -191,7 +191,7 @@ impl DiskModel {
             })
         };
         let Some(mut data) = call.arguments.get(1).and_then(|argument| bytes(argument)) else {
-            return Err(NotTraced(format!("the store writes {len} bytes in a single call")));
+            return Err(NotTraced(format!("a single write of {len} bytes is too large to record")));
         };
         data.truncate(len as usize);
         self.change(call, id, Change::Write { at, data });

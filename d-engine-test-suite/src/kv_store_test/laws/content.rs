@@ -26,7 +26,7 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
     let store = fresh(builder, why).await?;
     let written = of_every_kind();
     why.ok("write()", store.write(puts(&written)))?;
-    expect_content(&*store, why, "after writing pairs of every kind", &written)?;
+    expect_content(&*store, why, "after writing keys and values of various sizes", &written)?;
     why.equal("the result of get() for a prefix of a stored key", why.ok("get()", store.get(b"empt"))?, None)?;
     why.equal(
         "the result of get() for a stored key with a byte appended",
@@ -44,12 +44,13 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
     expect_content(&*store, why, "after a delete", &left)?;
 
     if store.copies_short_values() {
-        let why =
-            Why("when copies_short_values() returns true, many pairs share one allocation, so retaining a single \
-                pair keeps the whole allocation alive");
+        let why = Why(
+            "if copies_short_values() returns true, the caller passes slices of a shared buffer, and retaining one \
+                slice keeps the whole buffer alive",
+        );
         let block = Bytes::from(vec![b'b'; SHORT_VALUE_MAX]);
         why.ok("write()", store.write(puts(&[(block.slice(..8), block.clone()), (block.clone(), block.slice(..8))])))?;
-        why.equal("after write() returns, Bytes::is_unique() for the caller's buffer", block.is_unique(), true)?;
+        why.equal("after write() returns, the result of is_unique() on the caller's buffer", block.is_unique(), true)?;
     }
     held()
 }
@@ -154,8 +155,9 @@ pub async fn a_failed_replace_all_changes_nothing<B: KvStoreBuilder>(builder: &B
 
 /// A view is unaffected by later writes, deletes and `replace_all`.
 pub async fn views_stand_still<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a snapshot is written from a view while later entries are applied, so the view must keep the \
-        state at the snapshot's log id");
+    let why =
+        Why("a snapshot is written from a view while later entries are applied, so the view must not reflect any \
+        writes made after it was created");
     let store = fresh(builder, why).await?;
     let old = numbered(1000, "old");
     why.ok("write()", store.write(puts(&old)))?;
@@ -217,7 +219,8 @@ const ROUNDS: u64 = 400;
 
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("a batch contains both the data and the last applied id, so a partially visible batch exposes an \
+    let why =
+        Why("a batch contains both the data and the last applied log id, so a partially visible batch exposes an \
         inconsistent state");
     let store = fresh(builder, why).await?;
     let of_round = |round: u64| -> Vec<Pair> {

@@ -18,8 +18,8 @@ crash_laws! { KvStoreBuilder:
          the log";
     /// Killing the process loses no flushed write and leaves no partial batch.
     kill_nine_loses_nothing_flushed = kill of Kv,
-        "batches must be atomic because they contain both the data and the last applied id, and flushed \
-         batches must be durable because the log is then purged";
+        "each batch updates the data and the last applied log id together, so it must be atomic; the log is purged \
+         after a flush, so flushed batches must be durable";
     /// A copy of a paused process's directory, equivalent to a kill at that moment, contains a prefix of the writes.
     copies_of_a_stopped_process_hold_a_prefix = copies of Kv,
         "a crash can occur between any two system calls, including during replace_all()";

@@ -95,8 +95,12 @@ fn expect_pairs(why: Why, doing: &str, found: &[Pair], expected: &[Pair]) -> Res
         Some((key, value)) => format!("key {} with value {}", short(key), short(value)),
         None => "no pair".to_owned(),
     };
-    let wanted =
-        format!("{doing} returns {} at position {at} ({at} of {} pairs matched)", tell(expected), expected.len());
+    let wanted = format!(
+        "{doing} returns {} at position {at} (the first \
+            {at} of {} pairs matched)",
+        tell(expected),
+        expected.len()
+    );
     Err(why.violation(wanted, tell(found)))
 }
 

@@ -15,10 +15,10 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
         return not_checked(VOLATILE);
     }
     let content = of_every_kind();
-    why.ok("writing pairs of every kind", store.write(puts(&content)))?;
+    why.ok("writing keys and values of various sizes", store.write(puts(&content)))?;
     why.ok("flush()", store.flush())?;
     store = reopen(builder, why, store).await?;
-    expect_content(&*store, why, "after flushing pairs of every kind and reopening the store", &content)?;
+    expect_content(&*store, why, "after flushing keys and values of various sizes and reopening the store", &content)?;
     why.ok("calling replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     for round in 1..=3u64 {
         let mut content = numbered(round * 1000, &format!("round {round}"));
@@ -34,7 +34,8 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
 
 /// After a reopen without a flush, the store reflects a prefix of the writes, each applied in full, including all flushed ones.
 pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &B) -> LawResult {
-    let why = Why("the log is replayed from the stored last applied id, so the data must be consistent with that id");
+    let why = Why("the log is replayed from the last applied log id in the store, \
+        so the data must be consistent with that id");
     let mut store = fresh(builder, why).await?;
     if store.is_volatile() {
         return not_checked(VOLATILE);

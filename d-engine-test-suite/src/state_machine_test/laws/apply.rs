@@ -67,7 +67,15 @@ pub async fn applied_entries_are_skipped<B: StateMachineBuilder>(builder: &B) ->
     expect_state(builder, why, &*machine, "after applying entries 1..=5 again", &up_to(5), 110)?;
     let overlapping = [other(3..=5), commands(builder, 6..=7)].concat();
     why.ok("applying entries 3..=7", machine.apply(overlapping).await)?;
-    expect_state(builder, why, &*machine, "after applying entries 3..=7 on top of 1..=5", &up_to(7), 110)?;
+    expect_state(
+        builder,
+        why,
+        &*machine,
+        "after applying entries 1..=5 and then the \
+        overlapping entries 3..=7",
+        &up_to(7),
+        110,
+    )?;
     held()
 }
 

@@ -50,7 +50,14 @@ impl Contents {
         for (n, (now, then)) in (1..).zip(now.values.iter().zip(&self.values)) {
             why.equal(&format!("{when}, get(key of command {n})"), now, then)?;
         }
-        why.equal(&format!("{when}, the result of the query returned by question()"), &now.digest, &self.digest)
+        why.equal(
+            &format!(
+                "{when}, the response to the \
+            StateMachineBuilder::question() query"
+            ),
+            &now.digest,
+            &self.digest,
+        )
     }
 }
 

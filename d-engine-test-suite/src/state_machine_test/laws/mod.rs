@@ -77,7 +77,14 @@ async fn apply<B: StateMachineBuilder>(
     let doing = format!("applying entries {range:?}");
     let results = why.ok(&doing, machine.apply(commands(builder, range.clone())).await)?;
     let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
-    why.equal(&format!("after applying entries {range:?}, the list of result indexes"), indexes, range.collect())
+    why.equal(
+        &format!(
+            "after applying entries {range:?}, the list of \
+        indexes in the results"
+        ),
+        indexes,
+        range.collect(),
+    )
 }
 
 /// Checks that the machine is in the state after exactly the commands `applied`, of which none is above `most`.

@@ -24,7 +24,7 @@ pub(super) async fn take(why: Why, machine: &dyn StateMachine) -> Result<Option<
     match machine.generate_snapshot_data(dir.path().to_path_buf(), label).await {
         Err(Error::Unsupported { .. }) => Ok(None),
         result => {
-            let checksum = why.ok("calling generate_snapshot_data() with the last applied id", result)?;
+            let checksum = why.ok("calling generate_snapshot_data() with the last applied log id", result)?;
             collect(why, dir, label, checksum).map(Some)
         }
     }
@@ -68,7 +68,7 @@ pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) 
         let next = machine.last_applied().index + 1;
         apply(builder, why, &*machine, next..=next + 8).await?;
         why.ok("changing every value", machine.apply(overwrites(builder, next + 9, count)).await)?;
-        let when = format!("after installing a snapshot of {count} items over a later state");
+        let when = format!("after installing a snapshot of {count} items in place of a newer state");
         install(why, &*machine, &snapshot).await?;
         then.expect(builder, why, &*machine, &when)?;
 
@@ -102,7 +102,7 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     for label in [LogId::new(TERM, 4), LogId::new(TERM, 6), LogId::new(TERM + 1, 5), LogId::default()] {
         let result = machine.generate_snapshot_data(dir.path().to_path_buf(), label).await;
         why.refused(
-            &format!("when the last applied entry is {TERM}.5, a request for a snapshot at entry {label}"),
+            &format!("a request for a snapshot at entry {label} (the last applied entry is {TERM}.5)"),
             result,
             "an error",
             |_| true,

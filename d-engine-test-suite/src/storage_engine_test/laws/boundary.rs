@@ -20,7 +20,7 @@ pub async fn purge_keeps_what_follows_a_matching_entry<B: StorageEngineBuilder>(
     expect_compacted(&*log, why, 1..=10, 5).await?;
     expect_compacted(&*log, why, 4..=4, 5).await?;
 
-    why.ok("purging the entire log with purge(2.10)", log.purge(LogId::new(2, 10)).await)?;
+    why.ok("purging the entire log (up to term 2, index 10)", log.purge(LogId::new(2, 10)).await)?;
     expect_log(&*log, why, "after purging the entire log", LogId::new(2, 10), &[]).await?;
     why.ok("persisting entries 11..=12", log.persist_entries(entries(11, 12, 3)).await)?;
     expect_log(&*log, why, "after further writes", LogId::new(2, 10), &entries(11, 12, 3)).await?;
@@ -50,7 +50,7 @@ pub async fn purge_of_another_term_drops_the_whole_log<B: StorageEngineBuilder>(
 
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
-    why.ok("calling purge(3.7) on an empty log", log.purge(LogId::new(3, 7)).await)?;
+    why.ok("purging an empty log up to term 3, index 7", log.purge(LogId::new(3, 7)).await)?;
     expect_log(&*log, why, "after purging an empty log", LogId::new(3, 7), &[]).await?;
     held()
 }

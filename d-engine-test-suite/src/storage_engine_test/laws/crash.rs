@@ -31,8 +31,8 @@ crash_laws! { StorageEngineBuilder:
          power loss";
     /// When `save_hard_state` returns, every file that contains the vote is synced.
     a_saved_vote_is_synced = synced of Vote,
-        "a vote is sent as soon as it is saved, so a node that loses a saved vote can vote twice in one \
-         term";
+        "a node sends its vote as soon as the vote is saved; if the saved vote is lost, \
+         the node can vote twice in one term";
     /// Killing the process loses no flushed write and leaves no partly applied call.
     kill_nine_loses_nothing_flushed = kill of Log,
         "flushed entries are acknowledged, so a missing entry or a partial batch can mean the loss of a \
@@ -53,8 +53,8 @@ crash_laws! { StorageEngineBuilder:
          survive a power loss";
     /// The most recently saved vote survives power loss.
     power_cut_keeps_the_vote = power_cut of Vote,
-        "a vote is sent as soon as it is saved, so a node that loses a saved vote can vote twice in one \
-         term";
+        "a node sends its vote as soon as the vote is saved; if the saved vote is lost, \
+         the node can vote twice in one term";
     /// Everything that the store recovers after kill -9 survives a subsequent power cut.
     what_open_shows_is_durable = open_is_durable of Log,
         "a node acknowledges the entries that it recovers at startup, so those entries must be on disk, \

@@ -34,7 +34,7 @@ pub async fn persist_is_contiguous<B: StorageEngineBuilder>(builder: &B) -> LawR
     let none = LogId::default();
 
     let early = log.persist_entries(entries(2, 3, 1)).await;
-    why.refused("a batch that starts at index 2 in an empty log", early, "NotContiguous", refused)?;
+    why.refused("persisting a batch that starts at index 2 to an empty log", early, "NotContiguous", refused)?;
     expect_log(&*log, why, "after a rejected batch", none, &[]).await?;
 
     let good = entries(1, 3, 1);
@@ -72,15 +72,16 @@ pub async fn entries_come_back_as_they_were<B: StorageEngineBuilder>(builder: &B
     let next = written.len() as u64 + 1;
     written.push(Entry::new(next, u64::MAX, EntryKind::Noop, []));
     written.push(Entry::new(next + 1, u64::MAX, EntryKind::Command, [0; 100]));
-    why.ok("persisting entries of every kind", log.persist_entries(written.clone()).await)?;
-    expect_log(&*log, why, "after persisting entries of every kind", LogId::default(), &written).await?;
+    why.ok("persisting entries of various kinds and sizes", log.persist_entries(written.clone()).await)?;
+    expect_log(&*log, why, "after persisting entries of various kinds and sizes", LogId::default(), &written).await?;
     held()
 }
 
 /// `entry` returns `None` for any index past the end, `Compacted` up to the purge boundary, and the entry otherwise.
 pub async fn entry_answers_for_every_index<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication reads near both ends of the log and must distinguish purged entries from unwritten \
-        ones");
+    let why =
+        Why("the leader reads entries near both ends of the log and must distinguish purged entries from entries \
+        that have not been written yet");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     why.ok("persisting entries 1..=5", log.persist_entries(entries(1, 5, 1)).await)?;

@@ -18,8 +18,8 @@ const LOOKS: u32 = 30;
 
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("replication reads the log while the disk thread writes to it, and must not see a partial batch \
-        that might never be completed");
+    let why = Why("the leader reads the log while the disk thread writes to it, \
+        so a batch must not be visible until it is complete");
     let engine = fresh(builder, why).await?;
     let log = engine.log_store();
     let race = Arc::new(Race::new(BATCHES));

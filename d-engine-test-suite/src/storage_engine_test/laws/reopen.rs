@@ -57,7 +57,7 @@ pub async fn entries_of_every_kind_survive_a_reopen<B: StorageEngineBuilder>(bui
         return not_checked(VOLATILE);
     }
     let mut all = of_every_kind(1, 1);
-    why.ok("persisting entries of every kind", engine.log_store().persist_entries(all.clone()).await)?;
+    why.ok("persisting entries of various kinds and sizes", engine.log_store().persist_entries(all.clone()).await)?;
     let next = all.len() as u64 + 1;
     // Alone as well, as a new leader writes it.
     for entry in [Entry::new(next, 4, EntryKind::Noop, []), Entry::new(next + 1, 4, EntryKind::Command, b"next")] {
@@ -100,8 +100,8 @@ pub async fn a_closed_store_reopens_with_everything<B: StorageEngineBuilder>(bui
 
 /// A purge is durable without a flush. Its boundary survives a reopen, even if the purge emptied the log.
 pub async fn purge_is_durable_on_return<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("the purge boundary identifies the snapshot that the node requires; without the boundary, a fully \
-        purged log is indistinguishable from a new log");
+    let why = Why("the purge boundary determines which snapshot the node needs at startup; without the boundary, a \
+        fully purged log is indistinguishable from a new log");
     let mut engine = fresh(builder, why).await?;
     if engine.is_volatile() {
         return not_checked(VOLATILE);

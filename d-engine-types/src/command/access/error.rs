@@ -86,7 +86,7 @@ pub enum AccessError {
     },
 }
 
-codec! { enum AccessError "{}: refusal by access control of kind" {
+codec! { enum AccessError "{}: access control error of kind" {
     1 = NoToken,
     2 = WrongToken { user },
     3 = Denied { user, needed, has, grant },

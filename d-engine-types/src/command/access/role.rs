@@ -55,8 +55,7 @@ impl AccessRole {
     /// # Errors
     /// Returns `Unsupported` for a newer version, an unknown kind or an unknown flag, and `Corrupt` for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let StoredRole::Role(role) =
-            codec::decode(&Bytes::copy_from_slice(bytes), "role of the key-value state machine")?;
+        let StoredRole::Role(role) = codec::decode(&Bytes::copy_from_slice(bytes), "role record")?;
         Ok(role)
     }
 }

@@ -38,7 +38,8 @@ impl Receiving {
         let end = offset.saturating_add(chunk.len() as u64);
         if offset != self.written || end > self.record.metadata.size {
             return Err(Error::invalid(format!(
-                "unexpected chunk (bytes {offset} to {end}) for a snapshot of {} bytes, of which {} have been received",
+                "unexpected chunk (bytes {offset} to {end}) for a snapshot of {} bytes; \
+                 {} bytes have been received so far",
                 self.record.metadata.size, self.written
             )));
         }
@@ -64,7 +65,8 @@ impl Receiving {
         if (digest, size) != (record.digest, record.metadata.size) {
             files::remove(&dir)?;
             return Err(Error::corrupt(format!(
-                "the received snapshot at {} is {written} bytes with SHA-256 {digest}, expected {} bytes with SHA-256 {}",
+                "the snapshot received for entry {} is {written} bytes with SHA-256 {digest}, \
+                 expected {} bytes with SHA-256 {}",
                 record.at(),
                 record.metadata.size,
                 record.digest

@@ -67,7 +67,7 @@ impl<'a> Cluster<'a> {
         self.ask(other, &["put", "meanwhile", "value"], "revision")?;
         self.start(leader)?;
         self.ask(leader, &["get", "meanwhile"], "value")?;
-        self.ask(other, &["status"], "1 more of the 3 nodes may fail").map(drop)
+        self.ask(other, &["status"], "1 more of the 3 nodes can fail without loss of quorum").map(drop)
     }
 
     /// Why something failed, with what the nodes have said.
