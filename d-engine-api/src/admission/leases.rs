@@ -6,11 +6,11 @@
 
 use std::slice;
 
-use d_engine_core::command::{AccessNeed, KeySpan};
-use d_engine_core::{KvAnswer, KvQuery};
+use d_engine_core::command::{AccessNeed, KeySpan, RANDOM_LEASE_MIN};
+use d_engine_core::{KvAnswer, KvCommand, KvQuery};
 
 use super::Caller;
-use crate::{ReadMode, Result, another_answer, revision_query};
+use crate::{ReadMode, Reason, Result, another_answer, revision_query};
 
 pub(super) fn is_about_lease(need: &AccessNeed) -> bool {
     matches!(need, AccessNeed::ReadLease(_) | AccessNeed::WriteLease(_))
@@ -43,6 +43,28 @@ impl Caller {
             Some(id) => self.check_now(&[AccessNeed::WriteLease(id)]),
             None => Ok(()),
         }
+    }
+
+    /// Rejects a command that names a lease with a predictable id that does not exist yet. Such a lease has no keys that protect it,
+    /// and another user's put with a TTL could create it before the command is applied.
+    pub(super) async fn check_leases_exist(&self, command: &KvCommand) -> Result<()> {
+        let mut needs = command.needs();
+        needs.retain(|need| matches!(need, AccessNeed::WriteLease(id) if *id < RANDOM_LEASE_MIN));
+        // Renewing a lease that was created a moment ago changes nothing.
+        if matches!(command, KvCommand::LeaseKeepAlive { .. })
+            || self.permissions()?.is_none_or(|all| all.check(&needs).is_ok())
+        {
+            return Ok(());
+        }
+        for need in &needs {
+            let AccessNeed::WriteLease(id) = *need else { continue };
+            let (_, answer) = self.node().ask(KvQuery::Lease { id, keys: false }, ReadMode::Local).await?;
+            if matches!(answer, KvAnswer::Lease { lease: None, .. }) {
+                return Err(Reason::LeaseNotFound { id }.into());
+            }
+        }
+        // A lease may have been created since its keys were checked.
+        self.check_leases(&needs, ReadMode::Local).await
     }
 
     /// Returns the first of the leases that has a key in `spans`.

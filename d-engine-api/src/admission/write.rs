@@ -82,6 +82,10 @@ impl Caller {
             self.catch_up().await?;
             if self.is_checked() && !self.is_permitted_put(&request.command) {
                 let verdict = self.authorize(&request.command.needs(), ReadMode::Linearizable).await;
+                let verdict = match verdict {
+                    Ok(()) => Box::pin(self.check_leases_exist(&request.command)).await,
+                    refused => refused,
+                };
                 verdict.inspect_err(|error| self.audit_refusal(Action::of_command(&request.command), error))?;
                 if let Some(command) = with_random_id(&request.command)? {
                     node.check_members_read(&command)?;

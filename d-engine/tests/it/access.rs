@@ -204,6 +204,21 @@ async fn a_refusal_names_what_is_needed_and_the_command_that_grants_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_command_for_a_lease_that_another_user_may_be_about_to_create_is_not_proposed() {
+    let node = alone_in_memory().await;
+    node.access_on(&AccessToken::generate("admin").unwrap()).await.unwrap();
+    let token = user(&node, "app", AccessRights::none().write(KeySpan::prefix("app/"))).await;
+    let address = node.status().members[0].address.clone();
+    let options = ClientOptions::default().timeout(support::WITHIN).without_session();
+    let client = Client::with_options([address], options).unwrap().with_token(token);
+    let (last, not_found) = (node.status().last, Some(ClientError::from(Reason::LeaseNotFound { id: 1 })));
+    assert_eq!(client.lease_revoke(1).await.err(), not_found);
+    assert_eq!(client.put_with(Put::new("app/k", "v").lease(1)).await.err(), not_found);
+    assert_eq!(node.status().last, last);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_with_the_reason_when_its_right_is_taken_away() {
     let node = alone_in_memory().await;
     let open = client_of(&node).watch(Watch::all()).await.unwrap();
