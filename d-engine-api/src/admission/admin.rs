@@ -84,10 +84,15 @@ impl Caller {
         Ok(self.audit(Action::new(ACTION)))
     }
 
+    /// Logs that the caller was not allowed to send a snapshot.
+    pub fn audit_refused_snapshot(&self) {
+        self.audit_refusal(Action::new("snapshot.send"), &AccessError::NodesOnly.into());
+    }
+
     /// Accepts or refuses a snapshot from the leader.
     pub async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
         if self.is_checked() {
-            self.audit_refusal(Action::new("snapshot.send"), &AccessError::NodesOnly.into());
+            self.audit_refused_snapshot();
             return Err(AccessError::NodesOnly.to_string());
         }
         self.node().take_snapshot(offer).await

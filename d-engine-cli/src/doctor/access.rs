@@ -41,7 +41,9 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
         let found = format!("the etcd and HTTP ports of {} cannot be checked", named(&unreported));
         findings.push(Finding::warning(CHECK, found).of(unreported).advice("upgrade to a release that reports them"));
     }
-    if findings.is_empty() && !protected.is_empty() {
+    // A node that did not respond may have an open port. The check `members` reports that node.
+    let is_complete = evidence.view.nodes.iter().all(|node| node.report.is_ok());
+    if findings.is_empty() && !protected.is_empty() && is_complete {
         let found = match protected.iter().all(|(is_only_local, _)| *is_only_local) {
             true => "the nodes listen on loopback addresses only".to_owned(),
             false => Vec::from_iter(BTreeSet::from_iter(protected.into_iter().map(|(_, how)| how))).join("; "),

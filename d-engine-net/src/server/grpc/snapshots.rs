@@ -53,12 +53,13 @@ impl Snapshots for SnapshotService {
     }
 
     async fn send(&self, request: Request<Streaming<v1::SnapshotFrame>>) -> Result<Response<Answers>, Status> {
+        let caller = caller_of(&self.gate, &request);
         if PeerIdentity::of(&request) == PeerIdentity::Client {
+            caller.audit_refused_snapshot();
             return Err(Status::permission_denied(
                 "rejected a snapshot from a client connection: only nodes may send snapshots",
             ));
         }
-        let caller = caller_of(&self.gate, &request);
         let transfer = Transfer {
             frames: request.into_inner(),
             caller,
