@@ -148,7 +148,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Unavailable` if this node cannot reach the member either.
     async fn report_of(&self, _member: u64, _confirmed: bool) -> Result<NodeReport> {
-        Err(Reason::Unsupported { why: "this node does not query other members".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node cannot relay requests to other members".to_owned() }.into())
     }
 
     /// Runs [`inspect`](NodeService::inspect) on another member, for a client that cannot reach it.
@@ -156,7 +156,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// `Unavailable` if this node cannot reach the member either.
     async fn inspection_of(&self, _member: u64, _only_clocks: bool) -> Result<Inspection> {
-        Err(Reason::Unsupported { why: "this node does not query other members".to_owned() }.into())
+        Err(Reason::Unsupported { why: "this node cannot relay requests to other members".to_owned() }.into())
     }
 
     /// The [`status`](NodeService::status) with everything else that the node says about itself; never waits.

@@ -39,7 +39,9 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
     let mut findings: Vec<Finding> = exposed.into_iter().map(finding).collect();
     if !unreported.is_empty() {
         let found = format!("the etcd and HTTP ports of {} cannot be checked", named(&unreported));
-        findings.push(Finding::warning(CHECK, found).of(unreported).advice("upgrade to a release that reports them"));
+        findings.push(
+            Finding::warning(CHECK, found).of(unreported).advice("upgrade to a release that reports these ports"),
+        );
     }
     // A node that did not respond may have an open port. The check `members` reports that node.
     let is_complete = evidence.view.nodes.iter().all(|node| node.report.is_ok());

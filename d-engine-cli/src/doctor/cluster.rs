@@ -54,9 +54,9 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .expected("every member keeps its data directory");
             let id = report.status.node;
             match evidence.view.lost_majority() {
-                Some(_) => {
-                    finding.advice("too few voters are left to replace it, so rebuild the cluster:").next(RECOVER)
-                }
+                Some(_) => finding
+                    .advice("replacing it requires a quorum, but too few voters remain; rebuild the cluster:")
+                    .next(RECOVER),
                 None => finding
                     .advice("once the cluster has a leader, replace the member:")
                     .next(format!("d-engine member replace {id} {id} {}", node.address)),

@@ -85,7 +85,9 @@ pub(super) fn refused(
         Cause::EndEntityUsedAsCa => {
             format!("has an issuer that is not marked as a CA; reissue the issuer with: {}", unsupported::issue(true))
         }
-        Cause::PathLenConstraintViolated => "has more intermediates than the path length of a CA allows".to_owned(),
+        Cause::PathLenConstraintViolated => {
+            "has more intermediates than a CA's path length constraint allows".to_owned()
+        }
         Cause::NameConstraintViolation => "has a name that the name constraints of its CA do not allow".to_owned(),
         error => format!("was rejected ({error}); reissue it with: {}", unsupported::issue(false)),
     };

@@ -137,7 +137,8 @@ impl Setup {
             if let Some(below) = clients.certificates.iter().find(is_below) {
                 return Err(format!(
                     "the client CA {} in {} was signed by a node CA in {}, so its clients could impersonate a node \
-                     once it is retired, or at a node that does not list it; use separate certificate authorities, \
+                     if that client CA is removed from the file or is missing from another node's configuration; \
+                     use separate certificate authorities, \
                      or list the host names of the nodes in tls.node_names (--tls-node-names)",
                     below.name(),
                     clients.path.display(),

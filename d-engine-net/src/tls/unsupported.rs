@@ -16,7 +16,8 @@ pub(super) const KEY_TYPES: &str = "ECDSA (P-256 or P-384), Ed25519, or RSA with
 pub(super) fn leaf(certificate: &Certificate) -> Option<String> {
     key(certificate).or_else(|| match certificate.is_authority() {
         true => Some(format!(
-            "is a CA certificate (CA:TRUE) and cannot be used as a node or client certificate; issue one with: {}",
+            "is a CA certificate (CA:TRUE) and cannot be used as a node or client certificate; issue a non-CA \
+             certificate with: {}",
             issue(false)
         )),
         false => format(certificate, false),

@@ -60,7 +60,7 @@ pub async fn recover_admin(dir: &Path, token: &AccessToken, timeout: Duration) -
     let is_withdrawn =
         fs::read(&request).is_ok_and(|found| found == admin.encode()) && fs::remove_file(&request).is_ok();
     let why = "no node picked up the request. Check that this is the data directory of a running node that supports \
-        feature level 3, and run this as root or as the node's user";
+        feature level 3, and run the command as root or as the node's user";
     Err(if is_withdrawn { failed(why.to_owned()) } else { ClientError::Unknown })
 }
 

@@ -91,7 +91,10 @@ async fn to_file(
     match activate.await {
         Ok(()) => {}
         Err(failure) if failure.exit == Exit::Unknown => {
-            let note = format!("The new token is in {}; if it works, move that file to {shown}", staged.display());
+            let note = format!(
+                "The new token is in {}; if that token is accepted, move the file to {shown}",
+                staged.display()
+            );
             return Err(with_note(failure, &note));
         }
         Err(failure) => {
