@@ -105,6 +105,10 @@ impl Watches {
         if request.start_revision == 0 {
             // Or a write that another node has answered would be reported as new.
             self.call.maybe_catch_up().await;
+            if self.call.has_leader() && self.call.node.readiness().is_err() {
+                // This node has stalled. The client would resume on another node from its stale revision.
+                return Err(errors::STOPPED.into());
+            }
         }
         // The watch keeps the request, and must not keep all the bytes that came with it.
         request.key = if request.key.is_empty() { ZERO } else { request.key.to_vec().into() };

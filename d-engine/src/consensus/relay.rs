@@ -4,6 +4,7 @@
 //! the log. When a leader hands over because its disk has stalled, the followers have already committed and applied the writes that
 //! it accepted. State machines are deterministic, so their results are the ones that this node would have produced.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,11 +25,14 @@ pub(super) struct Relay {
     accepted: u64,
     /// The last index for which a result has arrived.
     received: u64,
+    /// The last index whose result was sent to each member. Requests are repeated until the results arrive, and answering each one
+    /// would fill a slow link. If results are lost, the member gets them from another voter or from its own disk.
+    sent: BTreeMap<NodeId, u64>,
 }
 
 impl Relay {
     pub(super) fn new(recent: Arc<Mutex<RecentResults>>) -> Self {
-        Self { recent, accepted: 0, received: 0 }
+        Self { recent, accepted: 0, received: 0, sent: BTreeMap::new() }
     }
 
     /// This node has accepted a proposal at `index`.
@@ -56,14 +60,15 @@ impl Relay {
 
     /// Sends `to` the results of entries `first..=last` that this node has.
     pub(super) fn respond(
-        &self,
+        &mut self,
         status: &Status,
         to: NodeId,
         first: u64,
         last: u64,
         sends: &mut Vec<(NodeId, Message)>,
     ) {
-        let runs = lock(&self.recent).runs(first, last);
+        let sent = self.sent.entry(to).or_default();
+        let runs = lock(&self.recent).runs(first.max(*sent + 1), last);
         for (mut first, mut rest) in runs {
             while !rest.is_empty() {
                 let mut bytes = 0;
@@ -74,6 +79,7 @@ impl Relay {
                 let count = fitting.count().max(1);
                 sends.push((to, message(status, Body::Results { first, responses: rest.drain(..count).collect() })));
                 first = LogId::new(first.term, first.index + count as u64);
+                *sent = first.index - 1;
             }
         }
     }

@@ -191,7 +191,13 @@ impl NodeCore {
         let others = members.into_iter().filter(|member| member.node != self.id()).collect();
         for answer in self.transport.watch(others, &watch, timeout).await {
             match answer {
-                Ok(messages) => return Ok(watch_within(messages, self.watch_here(&nothing)?)),
+                Ok(messages) => {
+                    // Not noted as a watch of this node, or it would be cancelled again and again while the node is cut off.
+                    let (sink, local, _) = watch_queue_with_progress();
+                    self.with_machine(|machine| machine.watch(nothing.encode(), sink))?;
+                    self.check_serves()?;
+                    return Ok(watch_within(messages, local));
+                }
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
                     first_revision = first_revision.min(first);
                 }

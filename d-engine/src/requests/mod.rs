@@ -171,7 +171,7 @@ impl NodeCore {
                                 is_in_doubt = true;
                                 Attempt::NotLeader
                             }
-                            attempt => attempt?,
+                            attempt => attempt.map_err(unknown_if(is_in_doubt))?,
                         };
                         if let Attempt::Done(reply) = &attempt {
                             spans::passed_on(leader, reply);
@@ -179,11 +179,12 @@ impl NodeCore {
                         attempt
                     }
                     None if forward == Forward::ToLeader && self.view.failure().is_none() => Attempt::NotLeader,
-                    None if self.view.failure().is_some() => return Err(self.ended()),
+                    None if self.view.failure().is_some() => return Err(unknown_if(is_in_doubt)(self.ended())),
                     _ => {
                         trace::reached("enter", self.id(), 0);
-                        let reply = self.serving()?.propose(command.clone(), deadline)?.reply();
-                        match self.outcome_here(reply.await)? {
+                        let proposed = self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?));
+                        let reply = proposed.map_err(unknown_if(is_in_doubt))?.reply();
+                        match self.outcome_here(reply.await).map_err(unknown_if(is_in_doubt))? {
                             Attempt::NotLeader if forward == Forward::Never => return Err(self.not_leader()),
                             attempt => attempt,
                         }
@@ -193,8 +194,7 @@ impl NodeCore {
                     return Ok(reply);
                 }
                 // Boxed, or the future of every call would carry the room for its timer.
-                let waited = Box::pin(self.wait_for_leader(deadline)).await;
-                waited.map_err(|error| if is_in_doubt { ClientError::Unknown } else { error })?;
+                Box::pin(self.wait_for_leader(deadline)).await.map_err(unknown_if(is_in_doubt))?;
             }
         };
         let failed = |error: &ClientError| {
@@ -375,6 +375,11 @@ impl NodeCore {
     pub(crate) fn end_tasks(&self) {
         lock(&self.tasks).abort_all();
     }
+}
+
+/// Once an attempt may have been applied, no later error may claim that the write had no effect.
+fn unknown_if(is_in_doubt: bool) -> impl Fn(ClientError) -> ClientError {
+    move |error| if is_in_doubt { ClientError::Unknown } else { error }
 }
 
 /// What the reply to a write means, which may have had an effect.
