@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn every_refusal_names_its_cause() {
         let refusals = [
-            (Hello { node: 0, ..hello(2) }, "node id 0"),
+            (Hello { node: 0, ..hello(2) }, "invalid node id (0)"),
             (hello(1), "connected to itself"),
             (Hello { incarnation: 9, ..hello(1) }, "two nodes claim the id 1"),
             (Hello { cluster: 8, ..hello(2) }, "belongs to cluster"),

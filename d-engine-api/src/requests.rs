@@ -212,7 +212,7 @@ impl From<Range> for KvOp {
 /// If every comparison is true, the `then` operations are applied; otherwise the `otherwise` operations are.
 ///
 /// ```
-/// use d_engine_net::{Put, Relation, Txn};
+/// use d_engine_api::{Put, Relation, Txn};
 ///
 /// let transfer = Txn::new()
 ///     .if_value("alice", Relation::Equal, "10")

@@ -150,7 +150,7 @@ fn payload(tag: [u8; 4], slot: &[u8]) -> Result<Bytes> {
     let found = reader.take(4)?;
     if found != tag {
         return Err(Error::corrupt(format!(
-            "slot file '{}': found a slot with the wrong tag '{}'",
+            "a slot has the wrong tag: expected '{}', found '{}'",
             tag.escape_ascii(),
             found.escape_ascii()
         )));

@@ -81,12 +81,8 @@ impl Caller {
             check_write(node, &request.command)?;
             self.catch_up().await?;
             if self.is_checked() && !self.is_permitted_put(&request.command) {
-                let verdict = self.authorize(&request.command.needs(), ReadMode::Linearizable).await;
-                let verdict = match verdict {
-                    Ok(()) => Box::pin(self.check_leases_exist(&request.command)).await,
-                    refused => refused,
-                };
-                verdict.inspect_err(|error| self.audit_refusal(Action::of_command(&request.command), error))?;
+                // Boxed to keep the future of every write small.
+                Box::pin(self.authorize_write(&request.command)).await?;
                 if let Some(command) = with_random_id(&request.command)? {
                     node.check_members_read(&command)?;
                     (request.command, encoded) = (command, None);
@@ -95,6 +91,14 @@ impl Caller {
             check_response_len(node, &request.command, response_len_max).await?;
             Ok(Admitted { command: encoded.unwrap_or_else(|| request.encode()), is_key_value: true })
         }
+    }
+
+    async fn authorize_write(&self, command: &KvCommand) -> Result<()> {
+        let verdict = self.authorize(&command.needs(), ReadMode::Linearizable).await;
+        verdict.inspect_err(|error| self.audit_refusal(Action::of_command(command), error))?;
+        self.check_leases_exist(command)
+            .await
+            .inspect_err(|error| self.audit_refusal(Action::of_command(command), error))
     }
 
     /// Saves the most frequent write the allocations of [`KvCommand::needs`].

@@ -39,7 +39,7 @@ impl NodeAnswer {
 /// The state of a cluster, combined from the reports of its nodes.
 ///
 /// ```
-/// use d_engine_net::{ClusterView, MemberStatus, NodeAnswer, NodeReport, NodeStatus};
+/// use d_engine_api::{ClusterView, MemberStatus, NodeAnswer, NodeReport, NodeStatus};
 ///
 /// let voter = |node| MemberStatus { node, address: format!("h{node}:1"), kind: "voter".into(), ..Default::default() };
 /// let status = NodeStatus { node: 1, cluster: 7, members: vec![voter(1), voter(2), voter(3)], ..Default::default() };

@@ -45,6 +45,8 @@ fn changes_downloads_and_refusals_are_logged_without_secrets_or_values() {
         "- access.on admin ok",
         "admin user.grant app ok",
         "app write - refused",
+        // The CLI lists the users first, to warn about the last permanent admin.
+        "app read - refused",
         "app user.remove admin refused",
         "admin user.remove admin failed",
         "admin snapshot.download - ok",

@@ -68,7 +68,7 @@ fn every_command_works_through_a_follower_without_waiting_for_the_leaders_addres
     assert!((1..50).contains(&dialled), "the leader was dialled {dialled} times for 100 writes");
 
     assert_eq!(follower.run(&["member", "list", "-o", "plain"]).ok().lines().count(), 3);
-    eventually("status sees every member", || follower.run(&["status"]).err.contains("1 more of the 3 nodes may fail"));
+    eventually("status sees every member", || follower.run(&["status"]).err.contains("1 more of the 3 nodes can fail"));
     let doctor = follower.run(&["doctor"]).out;
     assert!(doctor.contains("all 3 members are reachable") && !doctor.contains("d-engine recover"), "{doctor}");
 }

@@ -42,7 +42,7 @@ show!(HardState => |state| {
 show!(LogSummary => |summary| {
     let memberships: Vec<_> = summary.memberships.iter().map(|(index, members)| (*index, members.encode())).collect();
     let (runs, memberships) = (summary.runs.show(), memberships.show());
-    format!("purged {}, last {}, terms starting at {runs}, memberships {memberships}", summary.purged, summary.last)
+    format!("purged through entry {}, last entry {}, first entry of each term {runs}, membership entries {memberships}", summary.purged, summary.last)
 });
 show!(KeyRange<'_> => |range| {
     let bound = |bound| match bound {

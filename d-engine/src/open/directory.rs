@@ -25,7 +25,7 @@ pub fn engine_of(dir: &Path) -> Result<Option<Engine>> {
     let path = dir.join(ENGINE);
     match fs::read_to_string(&path) {
         Ok(name) => name.parse().map(Some).map_err(|_| {
-            Error::unsupported(format!("{} specifies an unknown storage engine, \"{}\"", path.display(), name.trim()))
+            Error::unsupported(format!("{} specifies an unknown storage engine \"{}\"", path.display(), name.trim()))
         }),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             let log = dir.join("log");
