@@ -77,7 +77,7 @@ impl Vfs for OsDisk {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Box::new(OsLock { _file: file }))),
+            Ok(()) => Ok(Some(Box::new(OsLock { file }))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -158,10 +158,17 @@ impl VfsDir for OsDir {
 
 #[derive(Debug)]
 pub(super) struct OsLock {
-    pub(super) _file: File,
+    pub(super) file: File,
 }
 
 impl VfsLock for OsLock {}
+
+impl Drop for OsLock {
+    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -182,6 +189,17 @@ mod tests {
             file.read_exact_at(&mut bytes, 0).unwrap();
             assert!(bytes[0] == b'x' && bytes[1..].iter().all(|byte| *byte == 0));
         }
+    }
+
+    #[test]
+    fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("LOCK");
+        let file = File::create(&path).unwrap();
+        file.lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        drop(OsLock { file });
+        assert!(OsDisk.try_lock(&path).unwrap().is_some());
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Vfs for ReadOnlyDisk {
             file => file?,
         };
         match file.try_lock_shared() {
-            Ok(()) => Ok(Some(Box::new(OsLock { _file: file }))),
+            Ok(()) => Ok(Some(Box::new(OsLock { file }))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }
