@@ -39,7 +39,7 @@ impl Audited {
         Self(Some(Box::new(Event { who: None, auth: "directory", from: None, action })))
     }
 
-    /// Logs the request with its result. An attempt that the client is told to repeat had no effect, and is not logged.
+    /// Logs the request with its result. An attempt that the client must retry had no effect, and is not logged.
     pub fn finish<T>(mut self, result: &Result<T>) {
         let Some(event) = self.0.take() else { return };
         match result {

@@ -1,4 +1,4 @@
-//! Looks at a cluster again and again, by asking each of its nodes.
+//! Polls the state of a cluster by querying each of its nodes.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,10 +19,10 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(3);
 type Answer = Result<NodeReport, String>;
 type Ask = Box<dyn Fn(u64, String) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// Looks at a cluster again and again.
+/// Polls the state of a cluster.
 ///
-/// Each look asks all nodes at the same time. One that is slow delays nobody: while its answer is on the way, the one before stands
-/// for it, for three seconds at most.
+/// Each poll queries all nodes concurrently. A slow node delays nothing: while its response is pending, its previous response is used
+/// for up to three seconds.
 pub struct ClusterObserver {
     endpoints: Vec<String>,
     ask: Ask,
@@ -35,9 +35,9 @@ pub struct ClusterObserver {
 }
 
 impl ClusterObserver {
-    /// Begins with `endpoints`, and finds the other members by their answers.
+    /// Creates an observer that starts from `endpoints` and discovers the other members from their responses.
     ///
-    /// `ask` gets the id of a node, 0 if it is not known yet, and its address. Its futures must end by themselves.
+    /// `ask` receives the id of a node (0 if it is not known yet) and its address. It must apply its own timeout.
     pub fn new(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         ask: impl Fn(u64, String) -> BoxFuture<'static, Result<NodeReport, String>> + Send + Sync + 'static,
@@ -47,7 +47,7 @@ impl ClusterObserver {
         Self { endpoints, ask: Box::new(ask), members, under_way: FuturesUnordered::new(), asked }
     }
 
-    /// Asks every node, and waits no longer than `patience` for the answers. May be cancelled.
+    /// Queries every node, and waits up to `patience` for the responses. This method is cancel safe.
     pub async fn look(&mut self, patience: Duration) -> ClusterView {
         let begun = Instant::now();
         loop {

@@ -82,7 +82,7 @@ pub(super) fn wildcard_for<'a>(names: &'a [String], host: &str) -> Option<&'a St
 pub(super) fn wildcard(name: &str) -> String {
     format!(
         "lists the wildcard {name}, which matches no host, because a wildcard must be a whole label followed by at \
-         least two more, as in *.example.com; use longer host names, or list each host: {}",
+         least two more labels, as in *.example.com. Use longer host names, or list each host: {}",
         issue(false)
     )
 }

@@ -5,7 +5,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use d_engine_net::{ClientError, Result};
+use d_engine_api::{ClientError, Result};
 use d_engine_raft::NodeId;
 use futures_util::future::{Either, select};
 use tokio::time::sleep;
