@@ -83,40 +83,37 @@ impl WatchChannels {
     pub(super) async fn watch(&self, watch: KvWatch, deadline: Instant) -> Result<WatchStream> {
         let request = watch_to_wire(watch);
         let first = self.next.fetch_add(1, Ordering::Relaxed) % self.endpoints.len();
-        let mut kept_from = None;
+        let (mut kept_from, mut refusal) = (None, None);
         let (mut tried, mut refused) = (0, 0);
         loop {
             let address = &self.endpoints[(first + tried) % self.endpoints.len()];
             let attempt = deadline.min(Instant::now() + OPEN_TIMEOUT);
             let begin = async { watch_begun(self.watch_at(address, request.clone()).await?).await };
-            let answer = timeout_at(attempt, begin).await;
-            let silent = || Err(ClientError::unavailable(format!("{address} did not respond")));
-            let error = match answer.unwrap_or_else(|_| silent()) {
-                Ok(stream) => return Ok(stream),
-                Err(ClientError::Rejected { why: Reason::Compacted { first_revision } }) => {
+            match timeout_at(attempt, begin).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(ClientError::Rejected { why: Reason::Compacted { first_revision } })) => {
                     let earliest = kept_from.map_or(first_revision, |kept: u64| kept.min(first_revision));
                     kept_from = Some(earliest);
                     refused += 1;
-                    None
                 }
-                Err(error @ ClientError::Rejected { .. }) => return Err(error),
-                Err(error) => {
+                Ok(Err(error @ ClientError::Rejected { .. })) => return Err(error),
+                failed => {
                     lock(&self.open).remove(address);
-                    Some(error)
+                    // A timeout must not hide an earlier refusal: the last attempt may have had almost no time.
+                    refusal = failed.ok().and_then(Result::err).or(refusal);
                 }
-            };
+            }
             tried += 1;
             let is_round_over = tried % self.endpoints.len() == 0;
             let pause = if is_round_over { PAUSE } else { Duration::ZERO };
             let is_late = Instant::now() + pause >= deadline;
             // A node that does not answer may be restarting, and still keep the changes.
             let is_certain = is_round_over && std::mem::take(&mut refused) == self.endpoints.len();
-            match (kept_from, error) {
-                (Some(first_revision), _) if is_certain || is_late => {
-                    return Err(Reason::Compacted { first_revision }.into());
-                }
-                (_, Some(error)) if is_late => return Err(error),
-                _ => {}
+            if let Some(first_revision) = kept_from.filter(|_| is_certain || is_late) {
+                return Err(Reason::Compacted { first_revision }.into());
+            }
+            if is_late {
+                return Err(refusal.unwrap_or_else(|| ClientError::unavailable(format!("{address} did not respond"))));
             }
             sleep(pause).await;
         }

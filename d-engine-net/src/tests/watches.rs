@@ -1,13 +1,16 @@
 //! Many watches on one connection, and where a watch begins.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::clock::HANG_GUARD;
-use super::fake::FakeServer;
+use super::clock::{HANG_GUARD, steadily};
+use super::fake::{FakeServer, dead_address};
 use crate::api::{ClientError, Watch, Watched};
-use crate::client::Client;
+use crate::client::{Client, ClientOptions};
 use crate::tls::Security;
 use crate::wire::channel::dial;
 use crate::wire::v1;
@@ -44,6 +47,17 @@ async fn more_watches_than_fit_one_connection_all_get_their_events() {
         assert!(matches!(event.expect("in time"), Ok(Watched::Changes { revision: 1, .. })));
     }
     server.stop().await;
+}
+
+#[tokio::test]
+async fn a_watch_that_cannot_start_reports_a_refusal_rather_than_a_later_timeout() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // In either order, the time runs out during the second attempt at the silent endpoint.
+    let endpoints = [silent.local_addr().unwrap().to_string(), dead_address()];
+    let options = ClientOptions::default().timeout(Duration::from_millis(1_500));
+    let client = Client::with_options(endpoints, options).unwrap();
+    let error = steadily(client.watch(Watch::all().since(1))).await.unwrap_err();
+    assert!(error.to_string().contains("refused"), "{error}");
 }
 
 #[tokio::test]
