@@ -28,10 +28,11 @@ impl NodeCore {
         // A leader that was just elected has not heard from every member yet.
         let heard_by = deadline.min(Instant::now() + self.silence_max());
         loop {
+            let term = self.view.status().term;
             match self.view.leader() {
                 Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                     if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
-                        self.promote_later(&operation, done);
+                        self.promote_later(&operation, term, done);
                         return Ok(done);
                     }
                 }
@@ -39,7 +40,7 @@ impl NodeCore {
                 None if self.view.failure().is_some() => return Err(self.ended()),
                 _ => match self.operate_here(&operation, deadline).await {
                     Ok(Attempt::Done(done)) => {
-                        self.promote_later(&operation, done);
+                        self.promote_later(&operation, term, done);
                         return Ok(done);
                     }
                     Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),

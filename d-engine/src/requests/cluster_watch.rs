@@ -140,7 +140,7 @@ async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
         let deadline = tokio::time::Instant::now() + node.config.request_timeout();
         // Asked for again until the leader's welcome has arrived.
         let added = node.transport.operate_at(&address, operation.clone(), deadline).await;
-        let why = added.map(|done| node.promote_later(&operation, done)).err();
+        let why = added.map(|done| node.promote_later(&operation, 0, done)).err();
         let why = why.map(|error| format!("node {} cannot join the cluster through {address}: {error}", node.id()));
         let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
         if let Some(why) = why.filter(|why| before.as_ref() != Some(why)) {

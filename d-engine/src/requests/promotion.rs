@@ -23,18 +23,21 @@ struct Promotion {
     node: NodeId,
     /// The index of a membership that includes the learner.
     index: u64,
-    /// The term and the learner's data directory when this node first saw that membership.
-    seen: Option<(u64, u128)>,
+    /// This node's term before it made the request. The leader of a later term may not know of the request.
+    term: u64,
+    /// The learner's data directory when this node first saw that membership.
+    incarnation: Option<u128>,
 }
 
 impl NodeCore {
-    /// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion.
-    pub(super) fn promote_later(self: &Arc<Self>, operation: &Operation, done: Operated) {
+    /// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion. `term` is this
+    /// node's term before it made the request.
+    pub(super) fn promote_later(self: &Arc<Self>, operation: &Operation, term: u64, done: Operated) {
         if let Operation::AddLearner { node, promote: true, .. } | Operation::Replace { node, promote: true, .. } =
             *operation
             && self.in_cluster(|cluster| cluster.promotions.insert((node, done.index)))
         {
-            self.spawn(Promotion { node, index: done.index, seen: None }.run(Arc::downgrade(self)));
+            self.spawn(Promotion { node, index: done.index, term, incarnation: None }.run(Arc::downgrade(self)));
         }
     }
 }
@@ -60,8 +63,7 @@ impl Promotion {
             return Some(CHECK_INTERVAL);
         }
         let member = status.membership.member(node)?;
-        let (term, incarnation) = *self.seen.get_or_insert((status.term, member.incarnation));
-        if member.incarnation != incarnation {
+        if *self.incarnation.get_or_insert(member.incarnation) != member.incarnation {
             return None;
         }
         if status.membership.is_voter(node) {
@@ -75,8 +77,10 @@ impl Promotion {
                 }
                 (core.change(Change::Promote { node }, core.deadline()).await, CHECK_INTERVAL)
             }
-            // A learner may first see its membership under a later leader, so it cannot rely on the term.
-            Some(leader) if status.term != term || node == status.node && core.has_state() => {
+            // A node that asked to join did not know the cluster's term, so it asks as soon as it has caught up.
+            Some(leader)
+                if node == status.node && core.has_state() || node != status.node && status.term != self.term =>
+            {
                 (core.transport.operate(leader, &Operation::Promote { node }, core.deadline()).await, REQUEST_INTERVAL)
             }
             _ => return Some(CHECK_INTERVAL),

@@ -1,11 +1,15 @@
 //! Watches leave a node that receives no changes, and a promotion outlasts its leader.
 
+use std::time::Duration;
+
 use d_engine::key_value::{Txn, Watch, Watched, Watcher};
 use d_engine::testing::Cluster;
 use d_engine::{Client, ClientError, Node, Operation};
 use tokio::time::timeout;
 
-use crate::support::{OverTcp, WITHIN, eventually, on_files, until, until_voter};
+use crate::support::{
+    OverTcp, WITHIN, eventually, in_process, make_leader, on_files, stable_leader, until, until_voter,
+};
 
 async fn next_key(watcher: &mut Watcher) -> String {
     let event = async {
@@ -67,20 +71,29 @@ async fn a_node_without_a_leader_delivers_past_changes_and_then_reports_that_it_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_is_promoted_although_the_leader_that_added_it_is_gone() {
-    let cluster = Cluster::start(3).await.unwrap();
-    let learner = cluster.add().await.unwrap();
-    let id = learner.id();
-    let address = learner.status().members.into_iter().find(|member| member.node == id).unwrap().address;
-    let founder = cluster.node(1).unwrap();
+    let cluster = Cluster::builder(3).configure(|mut config| {
+        config.raft.max_inflight_messages = 1;
+        stable_leader(config)
+    });
+    let cluster = cluster.start().await.unwrap();
+    let id = cluster.add().await.unwrap().id();
+    let (founder, successor) = leader_and_follower(&cluster).await;
+    let address = in_process(id);
     eventually(|| founder.remove(id)).await;
-    // The node still responds, but cannot catch up.
+    // The node still responds, but cannot store the first entry of the next term, so it cannot catch up.
     cluster.stall_disk(id);
-    eventually(|| founder.transfer_leadership(2)).await;
-    until("node 2 is the leader", || founder.status().leader == Some(2)).await;
+    make_leader(&founder, successor.id()).await;
+    // The founder forwards the request, but receives the new membership only from the next leader.
+    eventually(|| founder.get("k")).await;
+    cluster.stall_disk(founder.id());
+    eventually(|| successor.put("k", "v")).await;
     eventually(|| founder.operate(Operation::AddLearner { node: id, address: address.clone(), promote: true })).await;
-    cluster.kill(2).await.unwrap();
+    cluster.kill(successor.id()).await.unwrap();
+    assert_eq!(founder.status().members.len(), 3);
+    cluster.slow_disk(founder.id(), Duration::ZERO);
     cluster.wait_for_leader().await.unwrap();
-    assert!(founder.status().members.iter().any(|member| member.node == id && member.kind == "learner"));
+    let is_learner = || founder.status().members.iter().any(|member| member.node == id && member.kind == "learner");
+    until("the node is a learner", is_learner).await;
     cluster.heal();
     until_voter(&founder, id).await;
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeBuilder, NodeConfig};
+use d_engine::{
+    Client, ClientError, ClientOptions, KvStateMachine, MembershipError, Node, NodeBuilder, NodeConfig, Reason,
+};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -156,12 +158,26 @@ pub async fn eventually<T, F: Future<Output = Result<T, ClientError>>>(mut call:
     timeout(WITHIN, answered).await.expect("an answer in time")
 }
 
+/// Transfers leadership to node `to`. A leader abandons a transfer that takes too long, as it may on a busy machine.
+pub async fn make_leader(via: &Node, to: u64) {
+    let transfer = || async {
+        match via.transfer_leadership(to).await {
+            Err(ClientError::Rejected { why: Reason::Membership(MembershipError::NotTransferred { .. }) }) => {
+                Err(ClientError::Busy)
+            }
+            other => other,
+        }
+    };
+    eventually(transfer).await;
+}
+
 /// Writes and makes snapshots until the log is purged beyond `index`: replicas that were heard a moment ago hold it back.
 pub async fn purge_beyond(leader: &Node, index: u64) {
     let purging = async {
         while leader.status().purged <= index {
             eventually(|| leader.put("any", "more")).await;
             leader.snapshot().await.unwrap();
+            sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(WITHIN, purging).await.expect("the log is purged in time");
