@@ -57,6 +57,8 @@ fn an_archive_saved_under_load_holds_every_write_answered_before() {
 fn a_node_without_a_quorum_gives_its_state_only_when_that_is_enough() {
     let mut cluster = Cluster::start();
     cluster.run(&["put", "k", "v"]).ok();
+    // The survivor may be a follower, which applies the write later.
+    cluster.servers[0].run(&["get", "k"]).ok();
     cluster.servers.truncate(1);
     let one = &cluster.servers[0];
     let dir = tempfile::tempdir().unwrap();

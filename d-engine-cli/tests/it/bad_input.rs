@@ -172,6 +172,8 @@ fn performance_a_node_without_a_quorum_answers_with_an_error_within_the_deadline
 fn request_without_a_quorum() -> Duration {
     let mut cluster = Cluster::start();
     cluster.run(&["put", "k", "v"]).ok();
+    // The survivor may be a follower, which applies the write later.
+    cluster.servers[0].run(&["get", "k"]).ok();
     cluster.servers.drain(1..).for_each(Server::kill);
     let server = &cluster.servers[0];
     let mut longest = Duration::ZERO;

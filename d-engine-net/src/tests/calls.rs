@@ -8,7 +8,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use super::clock::{HANG_GUARD, within};
+use super::clock::{HANG_GUARD, frozen, within};
 use super::fake::{FakeServer, VALUE_LEN_MAX, dead_address};
 use crate::api::{ClientError, LeaderHint, NodeService as _, Range, ReadMode, Reason};
 use crate::client::{Client, ClientOptions, Connection};
@@ -184,7 +184,8 @@ async fn the_leader_is_found_once_and_then_called_directly() {
     follower.node.fail_with(lead_to(&leader.address));
     let client = plain(&[&follower.address]);
     for _ in 0..3 {
-        client.put("k", "v").await.unwrap();
+        // A client waits only briefly for the leader's own address.
+        frozen(client.put("k", "v")).await.unwrap();
     }
     assert_eq!(follower.node.proposals.load(Ordering::Relaxed), 1, "the first call finds the leader for all");
     assert_eq!(leader.node.proposals.load(Ordering::Relaxed), 3);
@@ -325,7 +326,7 @@ async fn a_follower_that_gets_a_lease_read_names_the_leader_which_answers_it() {
 
     let client = plain(&[&follower.address]);
     for _ in 0..2 {
-        let got = client.get_in_mode("k", ReadMode::Lease).await.unwrap();
+        let got = frozen(client.get_in_mode("k", ReadMode::Lease)).await.unwrap();
         assert_eq!(got.value, Some(bytes("newest")));
     }
     assert_eq!((reads(&follower), reads(&leader)), (0, 2), "a follower has no lease to read by");

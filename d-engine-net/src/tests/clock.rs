@@ -34,6 +34,19 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
     output
 }
 
+/// Runs `work`, which must not sleep, with tokio's clock stopped, so that even a timeout of a few ticks cannot expire.
+pub(crate) async fn frozen<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::pause();
+    let (hold, held) = std::sync::mpsc::channel::<()>();
+    let output = tokio::select! {
+        output = work => output,
+        _ = spawn_blocking(move || held.recv_timeout(HANG_GUARD)) => panic!("not finished within {HANG_GUARD:?}"),
+    };
+    tokio::time::resume();
+    drop(hold);
+    output
+}
+
 /// Runs `work` on the clock of [`within`], for tests in which a short timeout must not expire.
 pub(crate) async fn steadily<T>(work: impl Future<Output = T>) -> T {
     within(HANG_GUARD, work).await

@@ -10,7 +10,10 @@ use d_engine::{ClientError, LocalRouter, LogId, MembershipError, Node, NodeConfi
 use tokio::sync::watch;
 
 use crate::support::in_process as address;
-use crate::support::{WITHIN, builder, digests_are_equal, eventually, in_memory, purge_beyond, until, until_voter};
+use crate::support::{
+    WITHIN, builder, digests_are_equal, eventually, in_memory, make_leader, purge_beyond, stable_leader, until,
+    until_voter,
+};
 
 /// Nodes that join one by one. `testing::Cluster` adds only nodes that become voters.
 #[derive(Default)]
@@ -20,7 +23,7 @@ struct Cluster {
 }
 
 fn config(id: u64) -> NodeConfig {
-    let mut config = NodeConfig::new(id, "unused").allow_unsafe_voters(true);
+    let mut config = stable_leader(NodeConfig::new(id, "unused").allow_unsafe_voters(true));
     // Everything up to a snapshot is purged.
     config.snapshot.max_entries_behind = 0;
     config
@@ -122,7 +125,7 @@ async fn what_cannot_be_added_or_removed_is_refused_with_the_arithmetic() {
     // Without one that answers, the two that are left are one that answers and one that does not.
     cluster.router.isolate(3);
     let leader = cluster.leader().await;
-    let silent = || leader.status().members.iter().any(|m| m.node == 3 && m.silent_for_ms.is_none_or(|ms| ms > 1500));
+    let silent = || leader.status().members.iter().any(|m| m.node == 3 && m.silent_for_ms.is_none_or(|ms| ms > 3000));
     until("node 3 is silent", silent).await;
     let why = refusal(leader.remove(2).await);
     assert_eq!(why, MembershipError::QuorumLost { node: 2, voters: 2, answering: 1, needed: 2 });
@@ -195,16 +198,7 @@ async fn leadership_moves_under_load_and_no_acknowledged_write_is_lost() {
         acknowledged
     });
     for to in [2, 3, 1, 2] {
-        eventually(|| async {
-            match cluster.nodes[&1].transfer_leadership(to).await {
-                // A machine under load: the old leader goes on, and is asked again.
-                Err(ClientError::Rejected { why: Reason::Membership(MembershipError::NotTransferred { .. }) }) => {
-                    Err(ClientError::Busy)
-                }
-                other => other,
-            }
-        })
-        .await;
+        make_leader(&cluster.nodes[&1], to).await;
         let before = written.load(Ordering::Relaxed);
         until("writes go on under the new leader", || written.load(Ordering::Relaxed) > before + 10).await;
     }

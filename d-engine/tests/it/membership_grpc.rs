@@ -4,7 +4,8 @@
 use d_engine::{Client, ClientError, Compression, MembershipError, Node, NodeConfig, Operation, Reason};
 
 use crate::support::{
-    self, OverTcp, digests_are_equal, eventually, on_files, purge_beyond, ready, shut_down, until, until_voter,
+    self, OverTcp, digests_are_equal, eventually, make_leader, on_files, purge_beyond, ready, shut_down, until,
+    until_voter,
 };
 
 struct Cluster {
@@ -209,14 +210,14 @@ async fn a_new_member_replays_memberships_in_which_the_leader_had_another_direct
         former.put("k", vec![0; 1_000]).await.unwrap();
     }
     let second = join(2, 2, &former).await;
-    eventually(|| former.transfer_leadership(2)).await;
+    make_leader(&former, 2).await;
     until_accepted(|| second.remove(1)).await;
     // A removed node ends with that as its error.
     let _ = former.shutdown().await;
     let first = join(1, 4, &second).await;
-    eventually(|| second.transfer_leadership(1)).await;
+    make_leader(&second, 1).await;
     let third = join(3, 3, &first).await;
-    assert_eq!(third.get("k").await.unwrap().value.unwrap().len(), 1_000);
+    assert_eq!(eventually(|| third.get("k")).await.value.unwrap().len(), 1_000);
     shut_down([first, second, third]).await;
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use d_engine::testing::Cluster;
 use d_engine::{ClientError, Node, NodeConfig};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{WITHIN, eventually, show_log, stable_leader, until};
 
@@ -64,7 +64,7 @@ async fn a_leader_with_the_only_slow_disk_hands_over_without_failing_a_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_stalled_disk_is_not_ready_and_is_not_counted_on() {
-    let (cluster, leader, [stalled, healthy]) = cluster(|config| config).await;
+    let (cluster, leader, [stalled, healthy]) = cluster(stable_leader).await;
     cluster.stall_disk(stalled.id());
     eventually(|| leader.put("key", "value")).await;
     until("the node reports its disk", || stalled.readiness().is_err_and(|why| why.contains("stalled disk"))).await;
@@ -74,6 +74,9 @@ async fn a_follower_with_a_stalled_disk_is_not_ready_and_is_not_counted_on() {
     let view = healthy.cluster_view().await;
     assert!(!view.nodes.iter().find(|node| node.node == Some(stalled.id())).unwrap().takes_part, "{view:?}");
     assert_ne!(view.may_fail(), Some(1));
+    // The leader starts its own timeout a heartbeat later than the follower. The read brings its status up to date.
+    sleep(Duration::from_millis(500)).await;
+    leader.get("key").await.unwrap();
     let refused = leader.remove(healthy.id()).await.unwrap_err();
     assert!(matches!(refused, ClientError::Rejected { .. }), "the two that are left could not commit: {refused}");
 

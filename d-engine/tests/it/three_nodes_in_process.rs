@@ -5,11 +5,12 @@ use std::time::Duration;
 use d_engine::testing::Cluster;
 use d_engine::{ClientError, LocalRouter, NodeConfig, StartupError};
 
-use crate::support::{builder, eventually, founder_in_process, in_memory, show_log};
+use crate::support::{builder, eventually, founder_in_process, in_memory, show_log, stable_leader};
 
 async fn cluster(request_timeout_ms: u64) -> Cluster {
     show_log();
-    let builder = Cluster::builder(3).configure(move |config| config.request_timeout_ms(request_timeout_ms));
+    let builder =
+        Cluster::builder(3).configure(move |config| stable_leader(config).request_timeout_ms(request_timeout_ms));
     builder.stores(|node, _| Ok(in_memory(node))).start().await.unwrap()
 }
 

@@ -8,7 +8,7 @@ use d_engine::testing::Cluster;
 use d_engine::{Client, ClientError, Delete, Node, NodeConfig, Watch, Watched, Watcher};
 use tokio::time::timeout;
 
-use crate::support::{OverTcp, WITHIN, client_of, eventually, on_files, ready, shut_down, stable_leader};
+use crate::support::{OverTcp, WITHIN, client_of, eventually, on_files, ready, shut_down, stable_leader, until};
 
 /// The next change as `revision key`, whatever comes between.
 async fn next(watcher: &mut Watcher) -> String {
@@ -67,7 +67,7 @@ async fn a_watch_on_a_node_that_an_installed_snapshot_takes_forward_misses_nothi
     let mut expected = vec![put(&leader, "k", b"first".to_vec()).await];
     assert_eq!(next(&mut watcher).await, format!("{} k", expected[0]));
     cluster.isolate(late.id());
-    let purged_beyond = late.status().last;
+    let purged_beyond = leader.status().last;
     // A replica that has just been heard is waited for.
     let purge = async {
         while leader.status().purged <= purged_beyond {
@@ -81,7 +81,7 @@ async fn a_watch_on_a_node_that_an_installed_snapshot_takes_forward_misses_nothi
     for revision in &expected[1..] {
         assert_eq!(next(&mut watcher).await, format!("{revision} k"));
     }
-    assert!(late.status().purged > purged_beyond, "it came by a snapshot");
+    until("it came by a snapshot", || late.status().purged > purged_beyond).await;
     late.shutdown().await.unwrap();
     let end = timeout(WITHIN, watcher.next()).await.expect("it ends with its node");
     assert_eq!(end, Err(ClientError::ShuttingDown));
