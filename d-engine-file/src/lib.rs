@@ -68,6 +68,8 @@ pub struct FileStorageOptions {
     /// Purged segments whose files are kept to be written again, which costs half of a new file's first use. The default
     /// holds what a log that grows to 256 MiB between snapshots gives back: no more than it takes up before each.
     pub spare_segments_max: usize,
+    /// The spare files are removed once the log has not been written for this long.
+    pub spare_segments_idle: std::time::Duration,
 }
 
 /// How the data of batches is compressed; short batches never are.
@@ -89,6 +91,7 @@ impl Default for FileStorageOptions {
             tail_cache_bytes: 16 << 20,
             compression: Compression::None,
             spare_segments_max: 4,
+            spare_segments_idle: std::time::Duration::from_secs(15),
         }
     }
 }

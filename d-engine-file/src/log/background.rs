@@ -4,6 +4,7 @@
 //! * It saves the synced position in the state file once no flush has come for 50 ms.
 //! * It checks whether the active segment's file still has a name.
 //! * It frees entries that the cache has dropped, and closes the files of removed segments.
+//! * It removes the spare files of an idle log.
 //!
 //! The log store owns and joins it. It never writes to a file that has the name of a segment.
 
@@ -42,6 +43,7 @@ struct Requests {
     state: Mutex<State>,
     changed: Condvar,
     spares_max: usize,
+    spares_idle: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -76,9 +78,14 @@ struct State {
 }
 
 impl Background {
-    pub(crate) fn start(files: Arc<LogFiles>, spares: Vec<Prepared>, spares_max: usize) -> Result<Self> {
+    pub(crate) fn start(
+        files: Arc<LogFiles>,
+        spares: Vec<Prepared>,
+        spares_max: usize,
+        spares_idle: Duration,
+    ) -> Result<Self> {
         let state = Mutex::new(State { spares, ..State::default() });
-        let requests = Arc::new(Requests { state, changed: Condvar::new(), spares_max });
+        let requests = Arc::new(Requests { state, changed: Condvar::new(), spares_max, spares_idle });
         let (at_work, wal) = (Arc::clone(&requests), files.wal.clone());
         let thread = std::thread::Builder::new()
             .name("d-engine-wal".into())
@@ -286,6 +293,16 @@ fn run(files: &LogFiles, requests: &Requests) {
                     state = lock(&requests.state);
                 }
                 seen = synced;
+            }
+            _ if !state.spares.is_empty() => {
+                let (guard, waited) = unpoisoned(requests.changed.wait_timeout(state, requests.spares_idle));
+                state = guard;
+                if waited.timed_out() && !state.unsaved && !state.urgent {
+                    let spares = std::mem::take(&mut state.spares);
+                    drop(state);
+                    spares.into_iter().for_each(|spare| files.wal.discard(&spare));
+                    state = lock(&requests.state);
+                }
             }
             _ => state = unpoisoned(requests.changed.wait(state)),
         }

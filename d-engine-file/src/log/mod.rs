@@ -74,7 +74,8 @@ impl FileLogStore {
     pub(crate) fn new(opened: Opened, options: &FileStorageOptions, lock: Arc<dyn VfsLock>) -> Result<Self> {
         let Opened { files, index, active, spares } = opened;
         let files = Arc::new(files);
-        let background = Background::start(Arc::clone(&files), spares, options.spare_segments_max)?;
+        let background =
+            Background::start(Arc::clone(&files), spares, options.spare_segments_max, options.spare_segments_idle)?;
         let packer = (options.compression == Compression::Lz4).then(Packer::default);
         let store = Self {
             files,

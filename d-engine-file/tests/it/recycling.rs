@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, LogId, LogStore, StorageEngine};
 use d_engine_file::vfs::sim::SimDisk;
@@ -70,6 +71,30 @@ fn a_spare_file_is_kept_over_a_restart_and_only_as_many_as_wanted() {
     options.spare_segments_max = 0;
     drop(FileStorageEngine::open_with(dir.path(), &options).unwrap());
     assert_eq!(spares(dir.path()), 0);
+}
+
+#[test]
+fn an_idle_log_removes_its_spare_files() {
+    let dir = scratch();
+    let mut options = tiny();
+    options.spare_segments_max = 4;
+    let open = |options: &_| FileStorageEngine::open_with(dir.path(), options).unwrap().log_store();
+    let log = open(&options);
+    (1..=100).for_each(|index| now(log.persist_entries(vec![long_entry(index, 1, 1000)])).unwrap());
+    now(log.purge(LogId::new(1, 99))).unwrap();
+    drop(log);
+    assert!(spares(dir.path()) > 2);
+
+    options.spare_segments_idle = Duration::from_millis(1);
+    let log = open(&options);
+    let until = Instant::now() + Duration::from_secs(60);
+    // One may have become the next segment.
+    while spares(dir.path()) > 1 {
+        assert!(Instant::now() < until, "{} spare files remain", spares(dir.path()));
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    (101..=150).for_each(|index| now(log.persist_entries(vec![long_entry(index, 1, 1000)])).unwrap());
+    log.verify().unwrap();
 }
 
 #[test]

@@ -53,6 +53,7 @@ pub fn tiny() -> FileStorageOptions {
     let mut options = FileStorageOptions::default();
     options.segment_bytes_min = 8 << 10;
     options.segment_bytes_max = 16 << 10;
+    options.spare_segments_idle = std::time::Duration::from_secs(3600);
     options.tail_cache_bytes = 1 << 10;
     options
 }
