@@ -73,6 +73,19 @@ pub trait KvStore: Send + Sync + 'static {
     /// returned.
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error>;
 
+    /// Like [`replace_all`](KvStore::replace_all), but a store that keeps its data in memory may free the old contents before it
+    /// loads the new ones, so that it never holds both. The default calls `replace_all`.
+    ///
+    /// Reads and writes may wait until this returns, even if the store [never waits](KvStore::never_waits) otherwise. After an
+    /// error the store is unchanged, unless the error is [`Error::Poisoned`]: then it may refuse every call until it is reopened
+    /// with the old or the new contents. The caller should therefore verify the source of the pairs first.
+    fn replace_all_in_place(
+        &self,
+        sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
+    ) -> Result<(), Error> {
+        self.replace_all(sorted)
+    }
+
     /// Makes every completed write durable. This may cost O(state), because a state machine is flushed only at shutdown and by
     /// policy.
     fn flush(&self) -> Result<(), Error>;
@@ -110,6 +123,12 @@ pub trait KvStore: Send + Sync + 'static {
             }
         }
         Ok(out)
+    }
+
+    /// Returns an estimate of the heap memory that the current contents occupy, including overhead, or `None` if the data is kept
+    /// on disk. Must take constant time and must not block.
+    fn memory_bytes(&self) -> Option<u64> {
+        None
     }
 
     /// Returns true if all data is lost when the process restarts.

@@ -176,6 +176,17 @@ pub trait StateMachine: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
+    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half. It may cost O(state). A
+    /// wrapper around the built-in state machine should forward this call.
+    fn release_space(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block. A wrapper around the
+    /// built-in state machine should forward this call.
+    fn limit_history(&self, _bytes: u64) {}
+
     /// Registers a watcher. Event buffering must be bounded and must never block apply.
     fn watch(&self, _request: Bytes, _sink: Box<dyn WatchSink>) -> Result<(), Error> {
         Err(Error::unsupported("this state machine does not implement watches (StateMachine::watch)"))
@@ -279,6 +290,10 @@ pub struct KeyValueCounts {
     pub sessions: u64,
     /// The number of watches on this node. A watch is still counted for a few seconds after its watcher disconnects.
     pub watchers: u64,
+    /// The estimated heap memory that the state occupies on this node, including history. `None` if the data is kept on disk.
+    pub memory_bytes: Option<u64>,
+    /// The estimated size of the history, in bytes.
+    pub history_bytes: u64,
 }
 
 /// The result of applying one command, returned to the caller that proposed it.

@@ -28,11 +28,14 @@ use crate::vfs::{OsDisk, Vfs, VfsDir, VfsFile, VfsLock};
 const LOCK: &str = "LOCK";
 const CHECKPOINT: &str = "checkpoint";
 const TEMPORARY: &str = "checkpoint.tmp";
+/// At least the number of pairs that [`OrderedMap::from_sorted`] holds before it copies the short ones.
+const PAIRS_HELD: usize = 256;
 
 /// A key-value store that lives in memory and is checkpointed to a file by [`flush`](KvStore::flush).
 ///
-/// Reads and writes cost no I/O; `flush` and `replace_all` write the whole state, while reads, writes and views go on. Data
-/// larger than memory need another backend. Dropping the store flushes it as well as it can.
+/// Reads and writes cost no I/O; `flush` and `replace_all` write the whole state, while reads, writes and views go on. They
+/// wait only while `replace_all_in_place` loads the new state. Data larger than memory needs another backend. Dropping the store
+/// flushes it, ignoring errors.
 ///
 /// Clone-able through `Arc` only: one directory, one store.
 #[derive(Debug)]
@@ -90,7 +93,12 @@ impl FileKvStore {
             // Best effort: only the owner of a directory may change its permissions.
             let _ = disk.make_private(&dir);
         }
-        let map = if has(CHECKPOINT) { load(&*disk, &dir.join(CHECKPOINT))? } else { OrderedMap::new() };
+        let map = if has(CHECKPOINT) {
+            let path = dir.join(CHECKPOINT);
+            load(&*disk.open(&path).map_err(|source| name_read(&path, source))?, &path)?
+        } else {
+            OrderedMap::new()
+        };
         // The file was synced before it got its name; a crash may have come before the name was durable.
         disk.sync_dir(&dir).map_err(|e| Error::io(format!("syncing the directory {}", dir.display()), e))?;
         let held =
@@ -129,7 +137,7 @@ impl KvStore for FileKvStore {
         let new = OrderedMap::from_sorted(sorted)?;
         let mut checkpoint = self.checkpoint();
         self.map.read(|_| ())?;
-        checkpoint.write(&new)?;
+        checkpoint.write(new.slices(KeyRange::ALL).map(Ok))?;
         // The file has the new content already: if a concurrent write has panicked meanwhile, its half batch goes with the old map.
         let old = self.map.replace(new, || checkpoint.holds = 1 + self.writes.fetch_add(1, Ordering::Relaxed));
         drop(checkpoint);
@@ -138,15 +146,33 @@ impl KvStore for FileKvStore {
         Ok(())
     }
 
+    /// Streams the pairs into a new checkpoint and then loads it. The old contents are freed only once the new ones are durable.
+    fn replace_all_in_place(
+        &self,
+        sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
+    ) -> Result<(), Error> {
+        let mut checkpoint = self.checkpoint();
+        self.map.read(|_| ())?;
+        let file = checkpoint.write(sorted)?;
+        self.map.reload(|| {
+            checkpoint.holds = 1 + self.writes.fetch_add(1, Ordering::Relaxed);
+            load(&*file, &checkpoint.dir.join(CHECKPOINT))
+        })
+    }
+
     /// Writes a checkpoint if anything was written since the last one.
     fn flush(&self) -> Result<(), Error> {
         let mut checkpoint = self.checkpoint();
         let (view, writes) = self.map.read(|map| (map.clone(), self.writes.load(Ordering::Relaxed)))?;
         if checkpoint.holds != writes {
-            checkpoint.write(&view)?;
+            checkpoint.write(view.slices(KeyRange::ALL).map(Ok))?;
             checkpoint.holds = writes;
         }
         Ok(())
+    }
+
+    fn memory_bytes(&self) -> Option<u64> {
+        Some(self.map.memory_bytes())
     }
 
     fn never_waits(&self) -> bool {
@@ -176,55 +202,63 @@ impl Drop for FileKvStore {
 }
 
 impl Checkpoint {
-    /// Replaces the file by one with the content of `map`, durably. After an error the old one is there, unless the
-    /// last steps failed: then it may be either, and no more writes are accepted.
-    fn write(&mut self, map: &OrderedMap) -> Result<()> {
+    /// Durably replaces the checkpoint with the given pairs, and returns the new file. After an error the old checkpoint remains,
+    /// unless the last steps failed: then it may be either, and no more writes are accepted.
+    fn write<B: AsRef<[u8]>>(&mut self, sorted: impl Iterator<Item = Result<(B, B)>>) -> Result<Arc<dyn VfsFile>> {
         if let Some(why) = &self.poisoned {
             return Err(Error::Poisoned { why: why.clone() });
         }
         let (temporary, path) = (self.dir.join(TEMPORARY), self.dir.join(CHECKPOINT));
-        if let Err(error) = self.write_temporary(map, &temporary) {
+        let file = self.write_temporary(sorted, &temporary).inspect_err(|_| {
             // Best effort: open removes it too. The next attempt writes a new file, so no failed sync is retried.
             let _ = self.disk.remove(&temporary);
-            return Err(error);
-        }
+        })?;
         let doing = || format!("renaming the new checkpoint to {}", path.display());
         let named = self.disk.rename(&temporary, &path).map_err(|source| Error::refused(doing(), source));
         if matches!(&named, Err(error) if error.severity() == Severity::Retryable) {
             let _ = self.disk.remove(&temporary);
-            return named;
+            return named.map(|()| file);
         }
         named
             .and_then(|()| {
                 let synced = self.held.as_ref().map_or_else(|| self.disk.sync_dir(&self.dir), |dir| dir.sync());
-                synced.map_err(|source| Error::io(doing(), source))
+                synced.map(|()| file).map_err(|source| Error::io(doing(), source))
             })
             .inspect_err(|error| self.poisoned = Some(error.to_string()))
     }
 
-    fn write_temporary(&self, map: &OrderedMap, path: &Path) -> Result<()> {
+    fn write_temporary<B: AsRef<[u8]>>(
+        &self,
+        sorted: impl Iterator<Item = Result<(B, B)>>,
+        path: &Path,
+    ) -> Result<Arc<dyn VfsFile>> {
         let doing = || format!("writing the checkpoint {}", path.display());
         let file = self.disk.create(path).map_err(|source| Error::refused(doing(), source))?;
         let output = Steady::new(Sequential { file: &*file, position: 0 });
         let mut writer = SnapshotWriter::new(output, SnapshotHeader::default()).map_err(|e| name_write(doing(), e))?;
-        for (key, value) in map.slices(KeyRange::ALL) {
-            writer.push(key, value).map_err(|e| name_write(doing(), e))?;
+        for pair in sorted {
+            let (key, value) = pair?;
+            writer.push(key.as_ref(), value.as_ref()).map_err(|e| name_write(doing(), e))?;
         }
         writer.finish().map_err(|e| name_write(doing(), e))?;
-        file.sync_data().map_err(|source| Error::refused(format!("syncing the checkpoint {}", path.display()), source))
+        file.sync_data()
+            .map_err(|source| Error::refused(format!("syncing the checkpoint {}", path.display()), source))?;
+        Ok(file)
     }
 }
 
-fn load(disk: &dyn Vfs, path: &Path) -> Result<OrderedMap> {
-    let reading = |source| Error::io(format!("reading the checkpoint {}", path.display()), source);
-    let file = disk.open(path).map_err(reading)?;
-    let input = Input { len: file.len().map_err(reading)?, input: Sequential { file: &*file, position: 0 } };
+fn load(file: &dyn VfsFile, path: &Path) -> Result<OrderedMap> {
+    let len = file.len().map_err(|source| name_read(path, source))?;
+    let input = Input { len, input: Sequential { file, position: 0 } };
     let records = SnapshotReader::new(input).map_err(|error| name_damage(path, error))?;
-    // A slice would keep its whole block in memory. The map copies short pairs itself.
-    let own = |(key, value): (Bytes, Bytes)| {
-        if value.len() > SHORT_VALUE_MAX { compact_pair(&key, &value) } else { (key, value) }
+    // A slice keeps its whole block in memory. The map copies short pairs itself, but only a chunk at a time, and near long values
+    // each of them may be in a large block of its own.
+    let mut since_long = PAIRS_HELD;
+    let mut own = |(key, value): (Bytes, Bytes)| {
+        since_long = if value.len() > SHORT_VALUE_MAX { 0 } else { since_long + 1 };
+        if since_long < PAIRS_HELD { compact_pair(&key, &value) } else { (key, value) }
     };
-    OrderedMap::from_sorted(records.map(|record| record.map(own))).map_err(|error| name_damage(path, error))
+    OrderedMap::from_sorted(records.map(|record| record.map(&mut own))).map_err(|error| name_damage(path, error))
 }
 
 /// The old checkpoint is untouched until the new one takes its name, so a full disk is clean.
@@ -233,6 +267,10 @@ fn name_write(doing: String, error: Error) -> Error {
         Error::Io { source, .. } => Error::refused(doing, source),
         other => other,
     }
+}
+
+fn name_read(path: &Path, source: io::Error) -> Error {
+    Error::io(format!("reading the checkpoint {}", path.display()), source)
 }
 
 fn name_damage(path: &Path, error: Error) -> Error {

@@ -32,7 +32,7 @@ mod watch;
 
 pub use inspect::SnapshotContent;
 pub use machine::KvStateMachine;
-pub use snapshot::SNAPSHOT_FILE;
+pub use snapshot::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

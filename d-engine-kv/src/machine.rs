@@ -381,6 +381,11 @@ impl StateMachine for KvStateMachine {
         self.store.flush()
     }
 
+    fn release_space(&self) -> Result<(), Error> {
+        self.watches.release_large();
+        self.store.flush()
+    }
+
     async fn reset(&self) -> Result<(), Error> {
         let mut live = write_lock(&self.applying);
         let emptied = || self.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
@@ -422,6 +427,7 @@ impl StateMachine for KvStateMachine {
         counts.leases = self.leases_count.load(Ordering::Relaxed);
         counts.sessions = self.sessions_count.load(Ordering::Relaxed);
         counts.watchers = self.watches.count();
+        counts.memory_bytes = self.store.memory_bytes();
         Some(counts)
     }
 

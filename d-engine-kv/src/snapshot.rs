@@ -32,6 +32,11 @@ use crate::watch::{History, snapshot_history};
 /// Name of the file that a snapshot is, in the directory that it is written into.
 pub const SNAPSHOT_FILE: &str = "snapshot.bin";
 
+/// A state that occupies more memory than this is freed before a snapshot is loaded, and reads wait meanwhile. A smaller one stays
+/// readable until the snapshot replaces it.
+#[doc(hidden)]
+pub const INSTALL_IN_PLACE_BYTES: u64 = 16 << 20;
+
 /// Writes the state of `view`, to which `book` belongs, into `dir`, which must exist. Synced on return, the directory
 /// too; until then there is no file of that name.
 pub(crate) fn write(
@@ -124,7 +129,12 @@ impl Verified {
         let records = reader.map(|record| record.map(copied));
         // A machine in its initial state has no bookkeeping record.
         let book = (self.book != Bookkeeping::default()).then(|| self.book.to_pair());
-        store.replace_all(&mut WithBook { book, records: records.peekable() })?;
+        let mut pairs = WithBook { book, records: records.peekable() };
+        if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
+            store.replace_all_in_place(&mut pairs)?;
+        } else {
+            store.replace_all(&mut pairs)?;
+        }
         Ok(self.book)
     }
 }

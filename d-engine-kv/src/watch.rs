@@ -116,6 +116,11 @@ impl Watches {
         self.shared.change(|state| state.history.set_bytes_max(bytes));
     }
 
+    /// Drops the large revisions that exceed the history's limit and that every watcher has received.
+    pub(crate) fn release_large(&self) {
+        self.shared.change(|state| state.history.release_large());
+    }
+
     /// The history to be kept with a snapshot of the present state; `None` where nobody has watched.
     pub(crate) fn for_snapshot(&self) -> Option<History> {
         let is_watched = lock(&self.thread).is_some();

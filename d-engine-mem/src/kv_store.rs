@@ -41,8 +41,19 @@ impl KvStore for MemKvStore {
         Ok(())
     }
 
+    fn replace_all_in_place(
+        &self,
+        sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
+    ) -> Result<(), Error> {
+        self.map.reload(|| OrderedMap::from_sorted(sorted))
+    }
+
     fn flush(&self) -> Result<(), Error> {
         Ok(())
+    }
+
+    fn memory_bytes(&self) -> Option<u64> {
+        Some(self.map.memory_bytes())
     }
 
     fn never_waits(&self) -> bool {

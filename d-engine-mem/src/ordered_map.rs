@@ -28,7 +28,7 @@ use ahead::{GROUP, Likely};
 use chunks::{Chunk, Chunks};
 use copies::Copies;
 use leaf::{Hashing, KeyHeads, Leaf};
-use pairs::{Handle, Pair, handle_if_long};
+use pairs::{Handle, Pair, handle_if_long, long_bytes};
 use range::Cursor;
 pub use range::Range;
 
@@ -48,6 +48,8 @@ const FEW: usize = 2;
 pub struct OrderedMap {
     chunks: Arc<Chunks>,
     len: usize,
+    /// See [`OrderedMap::memory_bytes`].
+    bytes: usize,
     hashing: Hashing,
 }
 
@@ -65,7 +67,7 @@ impl OrderedMap {
         let hashing = Hashing::default();
         let mut chunks = Chunks::default();
         let mut filling: Vec<(Bytes, Bytes)> = Vec::new();
-        let mut len = 0;
+        let (mut len, mut bytes) = (0, 0);
         for pair in sorted {
             let (key, value) = pair?;
             if filling.last().is_some_and(|(before, _)| *before >= key) {
@@ -74,16 +76,16 @@ impl OrderedMap {
                 )));
             }
             if filling.len() == CHUNK_FILL {
-                chunks.push(chunk_of(&filling, &hashing));
+                chunks.push(chunk_of(&filling, &hashing, &mut bytes));
                 filling.clear();
             }
             filling.push((key, value));
             len += 1;
         }
         if !filling.is_empty() {
-            chunks.push(chunk_of(&filling, &hashing));
+            chunks.push(chunk_of(&filling, &hashing, &mut bytes));
         }
-        Ok(Self { chunks: Arc::new(chunks), len, hashing })
+        Ok(Self { chunks: Arc::new(chunks), len, bytes, hashing })
     }
 
     /// Number of pairs.
@@ -94,6 +96,16 @@ impl OrderedMap {
     /// Whether there are no pairs.
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// An estimate of the heap memory that the map occupies. It excludes old pages that only views still hold, and is too low
+    /// after [`get`](OrderedMap::get) or [`range`](OrderedMap::range) have made copies.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn count_bytes(&mut self, removed: usize, added: usize) {
+        self.bytes = (self.bytes + added).saturating_sub(removed);
     }
 
     /// The value of `key`: a copy of a short one, a handle of a long one.
@@ -140,25 +152,34 @@ impl OrderedMap {
         let Likely { chunk: slot, head, hash } = likely;
         let handle = handle_if_long(key, value);
         let pair = handle.as_ref().map_or(Pair::Short { key, value }, Pair::Long);
+        let mut added = long_bytes(handle.as_ref());
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
             chunks.push(Chunk::new(Leaf::new(&[pair], &self.hashing)));
-            self.len = 1;
+            (self.len, self.bytes) = (1, added + chunks[0].leaf.memory_bytes());
             return None;
         }
         let heads = KeyHeads { asked: head, of_leaf: chunks.head(slot) };
         let leaf = chunks.leaf_mut(slot);
+        let removed = leaf.memory_bytes();
         if let Some(place) = leaf.find(key, hash) {
-            return leaf.replace(place, pair);
+            let old = leaf.replace(place, pair);
+            added += leaf.memory_bytes();
+            self.count_bytes(removed + long_bytes(old.as_ref()), added);
+            return old;
         }
         self.len += 1;
         let rank = leaf.rank_for(key, heads);
-        if let Some(upper) = leaf.insert(rank, pair, hash, &self.hashing) {
+        let upper = leaf.insert(rank, pair, hash, &self.hashing);
+        added += leaf.memory_bytes();
+        if let Some(upper) = upper {
+            added += upper.memory_bytes();
             chunks.insert(slot + 1, Chunk::new(upper));
         }
         if rank == 0 {
             chunks.renew_first(slot);
         }
+        self.count_bytes(removed, added);
         None
     }
 
@@ -176,16 +197,20 @@ impl OrderedMap {
         let chunks = Arc::make_mut(&mut self.chunks);
         let leaf = chunks.leaf_mut(slot);
         let was_first = leaf.is_first(place);
+        let before = leaf.memory_bytes();
         let handle = leaf.remove(place, hash);
+        let (removed, added) = (before + long_bytes(handle.as_ref()), leaf.memory_bytes());
         self.len -= 1;
         if leaf.len() == 0 {
             chunks.remove(slot);
+            self.count_bytes(removed, 0);
             return handle;
         }
         if was_first {
             chunks.renew_first(slot);
         }
-        chunks.maybe_merge(slot, &self.hashing);
+        let (unmerged, merged) = chunks.maybe_merge(slot, &self.hashing);
+        self.count_bytes(removed + unmerged, added + merged);
         handle
     }
 
@@ -253,11 +278,14 @@ impl OrderedMap {
     }
 }
 
-fn chunk_of(sorted: &[(Bytes, Bytes)], hashing: &Hashing) -> Chunk {
+/// Builds a chunk, and adds its memory to `bytes`.
+fn chunk_of(sorted: &[(Bytes, Bytes)], hashing: &Hashing, bytes: &mut usize) -> Chunk {
     let handles: Vec<_> = sorted.iter().map(|(key, value)| handle_if_long(key, value)).collect();
     let pairs = sorted.iter().zip(&handles);
     let pairs = pairs.map(|((key, value), handle)| handle.as_ref().map_or(Pair::Short { key, value }, Pair::Long));
-    Chunk::new(Leaf::new(&pairs.collect::<Vec<_>>(), hashing))
+    let leaf = Leaf::new(&pairs.collect::<Vec<_>>(), hashing);
+    *bytes += leaf.memory_bytes() + handles.iter().map(|handle| long_bytes(handle.as_ref())).sum::<usize>();
+    Chunk::new(leaf)
 }
 
 fn key_of(op: &WriteOp) -> &[u8] {
@@ -430,6 +458,32 @@ mod tests {
             let found = map.get_many(&asked.iter().cloned().map(Bytes::from).collect::<Vec<_>>());
             let expected: Vec<_> = asked.iter().map(|key| model.get(key).cloned().map(Bytes::from)).collect();
             prop_assert_eq!(found, expected);
+        }
+
+        #[test]
+        fn the_running_count_of_memory_equals_a_recount(
+            first in prop::collection::btree_map(key(), value(), 0..60),
+            ops in prop::collection::vec(op(), 0..200),
+        ) {
+            let mut map = OrderedMap::from_sorted(first.into_iter().map(|(k, v)| Ok((k.into(), v.into())))).unwrap();
+            let mut views = Vec::new();
+            for op in ops {
+                match op {
+                    Op::Put(key, value) => drop(map.insert(key.into(), value.into())),
+                    Op::Delete(key) => drop(map.remove(&key)),
+                    Op::TakeView => views.push(map.clone()),
+                }
+            }
+            let leaves = map.chunks.iter().map(|chunk| chunk.leaf.memory_bytes());
+            let long = Cursor::new(&map.chunks, KeyRange::ALL).map(|(leaf, place)| match leaf.at(place) {
+                Pair::Long(handle) => long_bytes(Some(handle)),
+                Pair::Short { .. } => 0,
+            });
+            prop_assert_eq!(map.memory_bytes(), leaves.chain(long).sum::<usize>());
+            for (key, _) in map.scan(KeyRange::ALL, usize::MAX, Direction::Forward) {
+                map.remove(&key);
+            }
+            prop_assert_eq!(map.memory_bytes(), 0);
         }
 
         #[test]

@@ -10,7 +10,7 @@ use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
 use d_engine_core::sync::write_lock;
-use d_engine_core::{Error, Result};
+use d_engine_core::{Error, Result, release_free_memory};
 
 use crate::OrderedMap;
 
@@ -27,7 +27,13 @@ const LOOKS: usize = 500;
 #[derive(Debug)]
 pub struct SharedMap {
     handles: Box<[Handle]>,
+    /// On the heap, because every write stores to it and every read loads `handles`.
+    memory: Box<MemoryBytes>,
 }
+
+#[derive(Debug)]
+#[repr(align(128))]
+struct MemoryBytes(AtomicUsize);
 
 /// A lock with nothing else in its cache lines; without a map while that is being changed.
 #[derive(Debug)]
@@ -52,7 +58,13 @@ impl SharedMap {
     pub fn new(map: OrderedMap) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let locks = threads.next_power_of_two().clamp(LOCKS.0, LOCKS.1);
-        Self { handles: (0..locks).map(|_| Handle(RwLock::new(Some(map.clone())))).collect() }
+        let memory = Box::new(MemoryBytes(AtomicUsize::new(map.memory_bytes())));
+        Self { handles: (0..locks).map(|_| Handle(RwLock::new(Some(map.clone())))).collect(), memory }
+    }
+
+    /// An estimate of the heap memory that the map occupies, excluding old pages that only views still hold. Never waits.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory.0.load(Ordering::Relaxed) as u64
     }
 
     /// Runs `f` on the map. Writers wait meanwhile, so `f` should take no longer than a few look-ups.
@@ -94,34 +106,58 @@ impl SharedMap {
         let mut map = taken.next().flatten().ok_or_else(half_a_write)?;
         taken.for_each(drop);
         let result = f(&mut map);
-        publish(&mut handles, map);
+        self.publish(&mut handles, map);
         Ok(result)
     }
 
     /// Replaces the map, also after a panic; `then` runs before the new one can be read. Returns the old one, which may take a
     /// while to be freed.
     pub fn replace(&self, new: OrderedMap, then: impl FnOnce()) -> Option<OrderedMap> {
+        let mut handles = self.lock_to_replace();
+        let old = handles.iter_mut().filter_map(|handle| handle.take()).last();
+        self.publish(&mut handles, new);
+        then();
+        old
+    }
+
+    /// Frees the map and then replaces it with the result of `load`. Readers and writers wait meanwhile, and views keep the old map.
+    ///
+    /// # Errors
+    /// `Poisoned` if `load` fails. Every read and write then fails until the map is replaced.
+    pub fn reload(&self, load: impl FnOnce() -> Result<OrderedMap>) -> Result<()> {
+        let mut handles = self.lock_to_replace();
+        handles.iter_mut().for_each(|handle| **handle = None);
+        // Another thread may have allocated the old map, and this thread could then not reuse its memory.
+        release_free_memory();
+        let new = load().map_err(|error| Error::Poisoned {
+            why: format!(
+                "loading the new contents of the key-value store failed after the old ones were freed: {error}"
+            ),
+        })?;
+        self.publish(&mut handles, new);
+        Ok(())
+    }
+
+    fn lock_to_replace(&self) -> Vec<RwLockWriteGuard<'_, Option<OrderedMap>>> {
         let mut handles = Vec::with_capacity(self.handles.len());
         for handle in &self.handles {
             handles.push(write_lock(&handle.0));
             handle.0.clear_poison();
         }
-        let old = handles.iter_mut().filter_map(|handle| handle.take()).last();
-        publish(&mut handles, new);
-        then();
-        old
+        handles
+    }
+
+    fn publish(&self, handles: &mut [RwLockWriteGuard<'_, Option<OrderedMap>>], map: OrderedMap) {
+        self.memory.0.store(map.memory_bytes(), Ordering::Relaxed);
+        for handle in handles {
+            **handle = Some(map.clone());
+        }
     }
 }
 
 impl Default for SharedMap {
     fn default() -> Self {
         Self::new(OrderedMap::new())
-    }
-}
-
-fn publish(handles: &mut [RwLockWriteGuard<'_, Option<OrderedMap>>], map: OrderedMap) {
-    for handle in handles {
-        **handle = Some(map.clone());
     }
 }
 
@@ -141,7 +177,7 @@ fn thread_number() -> usize {
 }
 
 fn half_a_write() -> Error {
-    Error::Poisoned { why: "a write to the key-value store panicked".into() }
+    Error::Poisoned { why: "a write to the key-value store panicked, or its contents failed to load".into() }
 }
 
 #[cfg(test)]
@@ -200,6 +236,31 @@ mod tests {
         put(1);
         assert_ne!(shared.read(place).unwrap(), before);
         assert_eq!(place(&view), before);
+    }
+
+    #[test]
+    fn a_read_that_begins_during_a_reload_sees_the_new_map_and_a_view_keeps_the_old_one() {
+        let shared = SharedMap::default();
+        shared.write(|map| map.insert(key(1), key(1))).unwrap();
+        let view = shared.view().unwrap();
+        std::thread::scope(|scope| {
+            let mut reader = None;
+            let load = || {
+                reader = Some(scope.spawn(|| shared.get(&key(1))));
+                OrderedMap::from_sorted([Ok((key(1), key(2)))])
+            };
+            shared.reload(load).unwrap();
+            assert_eq!(reader.unwrap().join().unwrap().unwrap(), Some(key(2)));
+        });
+        assert_eq!(view.value(&key(1)), Some(key(1)));
+    }
+
+    #[test]
+    fn after_a_failed_reload_the_map_is_unreadable_rather_than_empty() {
+        let shared = SharedMap::default();
+        assert!(matches!(shared.reload(|| Err(Error::corrupt("block 3"))), Err(Error::Poisoned { .. })));
+        assert!(matches!(shared.get(b"k"), Err(Error::Poisoned { .. })));
+        assert!(matches!(shared.write(|_| ()), Err(Error::Poisoned { .. })));
     }
 
     #[test]

@@ -69,9 +69,11 @@ fn run(store: &FileKvStore, rng: &mut fastrand::Rng, calls: u32) -> Vec<Content>
             _ => {
                 let new: Content = (0..rng.u8(..9)).map(|n| (vec![b'r', n].into(), vec![n; 300].into())).collect();
                 possible.push(new.clone());
-                if store.replace_all(&mut new.clone().into_iter().map(Ok)).is_err() {
+                let replace = if rng.bool() { FileKvStore::replace_all } else { FileKvStore::replace_all_in_place };
+                if replace(store, &mut new.clone().into_iter().map(Ok)).is_err() {
                     return possible;
                 }
+                assert_eq!(content(store), new);
                 model = new;
                 possible = vec![model.clone()];
             }
@@ -140,15 +142,32 @@ fn a_failed_checkpoint_is_an_error_and_the_old_one_remains() {
         store.flush().unwrap_err();
         assert_eq!(content(&open(&disk.after_kill()).unwrap()), old);
 
-        break_disk(&disk);
-        store.replace_all(&mut std::iter::empty()).unwrap_err();
-        assert_eq!(content(&store).len(), 2, "a failed replace_all changes nothing");
-        assert_eq!(disk.list(Path::new("data")).unwrap(), ["checkpoint"], "no temporary file stays");
+        for replace in [FileKvStore::replace_all, FileKvStore::replace_all_in_place] {
+            break_disk(&disk);
+            replace(&store, &mut std::iter::empty()).unwrap_err();
+            assert_eq!(content(&store).len(), 2, "a failed replacement changes nothing");
+            assert_eq!(disk.list(Path::new("data")).unwrap(), ["checkpoint"], "no temporary file stays");
+        }
 
         disk.set_full(false);
         store.flush().unwrap();
         assert_eq!(content(&open(&disk.after_kill()).unwrap()), content(&store));
     }
+}
+
+#[test]
+fn bad_input_for_a_replacement_in_place_leaves_the_old_contents() {
+    let disk = SimDisk::default();
+    let store = open(&disk).unwrap();
+    put(&store, "a", "1");
+    let old = content(&store);
+    let pair = || Ok((Bytes::from("k"), Bytes::new()));
+    let damaged = store.replace_all_in_place(&mut [pair(), Err(Error::corrupt("block 2"))].into_iter());
+    assert!(matches!(damaged, Err(Error::Corrupt { .. })));
+    assert!(matches!(store.replace_all_in_place(&mut [pair(), pair()].into_iter()), Err(Error::Invalid { .. })));
+    assert_eq!(content(&store), old);
+    drop(store);
+    assert_eq!(content(&open(&disk).unwrap()), old);
 }
 
 #[test]

@@ -262,6 +262,12 @@ impl History {
         self.trim();
     }
 
+    /// Counts the large revisions that every watcher has received towards the limit, like any other revision.
+    pub(crate) fn release_large(&mut self) {
+        self.large.retain(|large| large.numbers.end > self.wanted.changes);
+        self.trim();
+    }
+
     fn trim(&mut self) {
         if self.bytes > self.bytes_max {
             self.drop_prevs();
@@ -405,6 +411,18 @@ mod tests {
         history.extend(vec![change(4, 40_000)]);
         assert_eq!((history.first_revision(), history.place(&touched, 2, false)), (4, Err(4)));
         assert_eq!(history.place(&quiet, 1, true), Ok(12), "it has not missed anything");
+    }
+
+    #[test]
+    fn a_large_revision_is_released_on_request_once_every_watcher_has_it() {
+        let mut history = History::new(0, 10_000);
+        history.want_also(0, false);
+        history.extend(deletion(1, 0..400, 0));
+        history.release_large();
+        history.want(Wanted::NOTHING);
+        assert_eq!(history.first_revision(), 1);
+        history.release_large();
+        assert_eq!((history.first_revision(), history.bytes), (2, 0));
     }
 
     #[test]

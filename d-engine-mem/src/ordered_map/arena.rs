@@ -24,6 +24,11 @@ impl Arena {
         self.len
     }
 
+    /// Heap memory of the pages.
+    pub(super) const fn memory_bytes(&self) -> usize {
+        self.pages.len() * (STRIDE + size_of::<usize>())
+    }
+
     /// Whether a clone shares the page of this offset.
     pub(super) fn is_shared(&self, at: usize) -> bool {
         self.pages.get(at / STRIDE).is_some_and(|page| Arc::strong_count(page) > 1)

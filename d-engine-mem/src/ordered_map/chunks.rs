@@ -105,11 +105,12 @@ impl Chunks {
         self.heads[at] = head(&chunk.first);
     }
 
-    /// Moves the pairs of a small chunk into a neighbour with room, so that removals do not leave crumbs behind.
-    pub(super) fn maybe_merge(&mut self, at: usize, hashing: &Hashing) {
+    /// Moves the pairs of a small chunk into a neighbour with room, so that removals do not leave crumbs behind. Returns the
+    /// memory of the affected leaves before and after.
+    pub(super) fn maybe_merge(&mut self, at: usize, hashing: &Hashing) -> (usize, usize) {
         let len = |at: usize| self.list[at].leaf.len();
         if len(at) >= CHUNK_MIN {
-            return;
+            return (0, 0);
         }
         let fits = |left: usize| left + 1 < self.list.len() && len(left) + len(left + 1) <= CHUNK_FILL;
         let left = if fits(at) {
@@ -117,10 +118,13 @@ impl Chunks {
         } else if at > 0 && fits(at - 1) {
             at - 1
         } else {
-            return;
+            return (0, 0);
         };
         let right = self.remove(left + 1);
-        self.leaf_mut(left).append(&right.leaf, hashing);
+        let leaf = self.leaf_mut(left);
+        let before = leaf.memory_bytes() + right.leaf.memory_bytes();
+        leaf.append(&right.leaf, hashing);
+        (before, leaf.memory_bytes())
     }
 }
 

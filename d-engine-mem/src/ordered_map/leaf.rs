@@ -84,6 +84,11 @@ impl Leaf {
         self.heads.len()
     }
 
+    /// Heap memory, excluding the long pairs. The heads are counted as those of a full leaf.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + CHUNK_MAX * size_of::<u64>() + self.pairs.memory_bytes()
+    }
+
     /// The pair at a place that was found.
     pub(super) fn at(&self, place: usize) -> Pair<'_> {
         self.pairs.at(place)

@@ -15,6 +15,8 @@ use super::arena::Arena;
 const SPARE: u8 = 6;
 /// The arena is rebuilt once this part of it is unused.
 const UNUSED_PART: usize = 6;
+/// Memory of a long pair besides its bytes: the handle, and the reference counts and allocator headers of its key and value.
+const LONG_OVERHEAD: usize = 176;
 
 /// A key and its value, each with a reference count.
 pub(super) type Handle = Arc<(Bytes, Bytes)>;
@@ -26,6 +28,14 @@ pub(super) fn handle_if_long(key: &Bytes, value: &Bytes) -> Option<Handle> {
     }
     // The stores promise to copy every short value.
     (key.len() > usize::from(u8::MAX)).then(|| Arc::new(compact_pair(key, value)))
+}
+
+/// Heap memory of a long pair. The copy of a short pair that [`Pairs::handle`] keeps is not counted.
+pub(super) fn long_bytes(handle: Option<&Handle>) -> usize {
+    match handle.map(|handle| (handle.0.len(), handle.1.len())) {
+        Some((key, value)) if value > SHORT_VALUE_MAX || key > usize::from(u8::MAX) => key + value + LONG_OVERHEAD,
+        _ => 0,
+    }
 }
 
 /// A pair as a leaf holds it.
@@ -111,6 +121,11 @@ impl Pairs {
 
     fn cell(&self, place: usize) -> &OnceLock<Handle> {
         &self.handles.get_or_init(|| Box::new([const { OnceLock::new() }; CHUNK_MAX]))[place]
+    }
+
+    /// Heap memory, excluding the long pairs.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.arena.memory_bytes() + self.handles.get().map_or(0, |handles| size_of_val(&**handles))
     }
 
     /// Reads what every access begins with.
