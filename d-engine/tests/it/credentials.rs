@@ -110,7 +110,11 @@ async fn backup_and_monitor_each_allow_one_request_and_nothing_else() {
                 others.0.is_err() && others.1.is_err() && others.2.is_err() && others.3.is_err(),
                 "{user}: {others:?}"
             );
-            [saved.is_ok(), inspected.is_ok()]
+            [saved.err(), inspected.err()].map(|error| match error {
+                None => true,
+                Some(ClientError::Rejected { why: Reason::Access(_) }) => false,
+                Some(other) => panic!("{user}: {other}"),
+            })
         };
         assert_eq!(allowed().await, [rights.backup, rights.monitor]);
         node.access_revoke(user, rights.clone()).await.unwrap();

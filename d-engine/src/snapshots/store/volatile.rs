@@ -25,7 +25,9 @@ fn place_in(dir: &Path, seed: u64) -> PathBuf {
 
 /// Best effort: it may be another user's.
 fn remove_abandoned(place: &Path) {
-    if let Ok(dir) = File::open(place)
+    // A node locks its place after creating it, but before writing to it, so an empty one may be about to be locked.
+    if fs::read_dir(place).is_ok_and(|mut entries| entries.next().is_some())
+        && let Ok(dir) = File::open(place)
         && dir.try_lock().is_ok()
     {
         let _ = fs::remove_dir_all(place);
@@ -50,5 +52,14 @@ mod tests {
         assert!(!killed.exists() && living.exists());
         drop(store);
         assert!(!living.exists());
+    }
+
+    #[test]
+    fn a_place_that_its_node_has_not_locked_yet_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let new = place_in(dir.path(), 1);
+        fs::create_dir(&new).unwrap();
+        place_in(dir.path(), 2);
+        assert!(new.exists());
     }
 }
