@@ -57,6 +57,8 @@ impl KeyValue {
     }
 
     /// Reads one page of a key range at a past revision.
+    ///
+    /// If more pages follow, the node keeps the revision readable for them for a limited time, even if it is compacted.
     pub async fn range_at(&self, range: Range, revision: u64) -> Result<RangeResponse> {
         let RecordsResponse { records, more, index, revision, .. } = self.read_at(range, false, revision).await?;
         Ok(RangeResponse::new(records, more, index, revision))
@@ -105,8 +107,8 @@ impl KeyValue {
     /// Turns history on or off.
     ///
     /// With `Some(duration)`, revisions from now on are kept for that long, so that they can be read and watches can
-    /// start from them. A duration of zero keeps them until you call [`compact`](KeyValue::compact). `None` turns
-    /// history off and discards it.
+    /// start from them. They are compacted earlier if history exceeds its size limit. A duration of zero keeps them until
+    /// you call [`compact`](KeyValue::compact). `None` turns history off and discards it.
     ///
     /// Upgrade every member to a version with history first. The request is rejected if a member is known to be older;
     /// an older member that receives the command anyway stops.

@@ -61,10 +61,9 @@ pub(crate) fn evaluate(
     let batch = match chunk.last() {
         Some(last) if fresh => {
             book.last_applied = last.id();
-            if let Some(kept) = &tables.settings.history {
-                past::keep(&changes, kept, &mut batch);
+            if tables.settings.history.is_some() {
+                past::keep(&changes, &mut batch);
             }
-            past::remove_old(store, tables, changes.len(), &mut batch)?;
             tables.write(&mut batch);
             let (key, value) = book.to_pair();
             batch.put(key, value);

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `0x00 "A"` + node | the URLs at which the member serves the etcd API |
+//! | `0x00 "A"` + node | the URLs at which the member serves the etcd API; for node 0, the ages of revisions |
 //! | `0x00 "G"` + name | the role: its grants |
 //! | `0x00 "K"` + lease + user key | nothing: the key belongs to the lease |
 //! | `0x00 "L"` + lease | the lease: its time, what is left of it, its renewals |
@@ -23,7 +23,7 @@
 
 use std::ops::Bound;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use d_engine_core::command::{KeySpan, KvRange};
 use d_engine_core::{Direction, Error, KeyRange, KvView, LogId, Reader, Result};
 
@@ -289,9 +289,13 @@ impl<'a> VersionKey<'a> {
         is_whole.then_some(Self { stem, revision: u64::from_be_bytes(*revision) })
     }
 
-    /// The user's key.
-    pub(crate) fn user_key(&self) -> Bytes {
-        let escaped = &self.stem[1..self.stem.len() - KEY_END.len()];
+    /// The user's key in a store key that [`of`](Self::of) accepts. It is copied only if it contains an escape.
+    pub(crate) fn into_user_key(mut escaped: Bytes) -> Bytes {
+        escaped.truncate(escaped.len() - KEY_END.len() - REVISION_LEN);
+        escaped.advance(1);
+        if !escaped.contains(&0) {
+            return escaped;
+        }
         let mut key = BytesMut::with_capacity(escaped.len());
         let mut parts = escaped.split(|byte| *byte == 0);
         key.extend_from_slice(parts.next().unwrap_or_default());
@@ -367,7 +371,7 @@ pub(crate) fn result_key(session: u64, sequence: u64) -> Bytes {
 }
 
 /// A part of the store.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoreRange {
     start: Bytes,
     end: Bytes,
@@ -387,19 +391,46 @@ impl StoreRange {
     /// The user keys of a page: those of its range that stand behind the page before.
     pub(crate) fn of(page: &KvRange) -> Self {
         let KeySpan { start, end } = &page.span;
-        let mut range = Self::of_keys(start, end.as_deref());
+        let range = Self::of_keys(start, end.as_deref());
         match &page.after {
-            None => {}
-            Some(after) if page.reverse => range.end = range.end.min(store_key(after)),
-            Some(after) => {
-                let mut next = BytesMut::with_capacity(after.len() + 2);
-                next.put_u8(USER_PREFIX);
-                next.put_slice(after);
-                next.put_u8(0);
-                range.start = range.start.max(next.freeze());
-            }
+            None => range,
+            Some(after) => range.after(after, page.reverse),
         }
-        range
+    }
+
+    /// The part of a range of user keys that follows `key`, in descending order if `reverse`.
+    pub(crate) fn after(mut self, key: &[u8], reverse: bool) -> Self {
+        if reverse {
+            self.end = self.end.min(store_key(key));
+        } else {
+            self.start = self.start.max([&[USER_PREFIX], key, &[0]].concat().into());
+        }
+        self
+    }
+
+    /// Moves the start to a key of the store.
+    pub(crate) fn start_at(&mut self, key: Bytes) {
+        self.start = key;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.start >= self.end
+    }
+
+    /// The combined length of both bounds.
+    pub(crate) fn bounds_len(&self) -> usize {
+        self.start.len() + self.end.len()
+    }
+
+    /// Whether it contains `part` and shares a bound with it.
+    pub(crate) fn extends(&self, part: &Self) -> bool {
+        self.end == part.end && self.start <= part.start || self.start == part.start && self.end >= part.end
+    }
+
+    /// What remains without a `part` that it [`extends`](Self::extends).
+    pub(crate) fn without(&self, part: &Self) -> Self {
+        let (start, end) = if self.end == part.end { (&self.start, &part.start) } else { (&part.end, &self.end) };
+        Self { start: start.clone(), end: end.clone() }
     }
 
     /// Everything that is no user key.
@@ -526,7 +557,8 @@ mod tests {
                 let stored = version_key(stem.clone(), revision);
                 assert!(stored > last, "{key:?} {revision}");
                 let found = VersionKey::of(&stored).unwrap();
-                assert_eq!((found.user_key(), found.revision, found.stem), (Bytes::from(key), revision, &stem[..]));
+                assert_eq!((found.revision, found.stem), (revision, &stem[..]));
+                assert_eq!(VersionKey::into_user_key(stored.clone()), key);
                 assert_eq!(Place::of(&stored), Some(Place::Version));
                 last = stored;
             }

@@ -17,11 +17,12 @@ use d_engine_core::{
 };
 
 use crate::evaluate::evaluate;
-use crate::history_clock::HistoryClock;
-use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, history_key, store_key, with_store_key};
+use crate::history_clock::{AGES_NODE, HistoryClock};
+use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
 use crate::lease_clock::LeaseClock;
-use crate::query::answer;
+use crate::query::{Paging, answer};
 use crate::record::Record;
+use crate::retention::Retention;
 use crate::scan::{Present, Scan};
 use crate::shown_book::ShownBook;
 use crate::snapshot;
@@ -54,6 +55,10 @@ pub struct KvStateMachine {
     /// How many leases and sessions there are, to be read without waiting for a chunk that is applied.
     leases_count: AtomicU64,
     sessions_count: AtomicU64,
+    /// The estimated size of the stored history, and the limit above which the leader compacts it.
+    history_bytes: AtomicU64,
+    history_bytes_max: AtomicU64,
+    paging: Paging,
     clock: Mutex<Clock>,
     watches: Watches,
     access: Arc<AccessControl>,
@@ -68,6 +73,7 @@ struct Live {
     stale: bool,
     /// Where the store holds the history of watches up to its present state. It goes with the next chunk.
     saved_history: Vec<Bytes>,
+    retention: Retention,
 }
 
 /// What depends on this node's clock.
@@ -99,11 +105,16 @@ impl KvStateMachine {
         let (saved_history, saved) = load_history(&Present(&*store))?;
         let access = Arc::new(AccessControl::default());
         tables.access.show(&access);
+        let paging = Paging::default();
+        let retention = Retention::new(tables.settings.history, book.revision, &paging.holds);
         Ok(Self {
             leases_count: AtomicU64::new(tables.leases.len() as u64),
             sessions_count: AtomicU64::new(tables.sessions.len() as u64),
             has_views,
-            applying: RwLock::new(Live { tables, stale: false, saved_history }),
+            applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
+            history_bytes: AtomicU64::new(0),
+            history_bytes_max: AtomicU64::new(u64::MAX),
+            paging,
             book: ShownBook::new(book),
             clock: Mutex::default(),
             watches: Watches::new(&store, &book, &saved),
@@ -146,15 +157,21 @@ impl KvStateMachine {
         let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk)?;
         if let Some(mut batch) = evaluated.batch {
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
+            let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
+            let removal = live.retention.plan_with_chunk(&*self.store, holds, evaluated.changes.len(), &mut batch)?;
+            if kept.is_none() {
+                holds.interrupt();
+            }
             // Before the changes: no reader or watcher sees one that was made after its right was taken away.
             live.tables.access.show_changes(&self.access);
             let written = self.book.change(|| self.store.write(batch).map(|()| evaluated.book));
             written.inspect_err(|_| self.show_stored_access())?;
             live.saved_history.clear();
+            live.retention.written(removal, &evaluated.changes, (kept, evaluated.book.revision), holds);
             self.restart_leases(&mut live.tables);
             self.watches.publish(evaluated.changes);
         }
-        self.show_counts(&live.tables);
+        self.show_counts(&live);
         live.stale = false;
         Ok(evaluated.responses)
     }
@@ -163,6 +180,21 @@ impl KvStateMachine {
     fn show_stored_access(&self) {
         if let Ok(stored) = Tables::load(&Present(&*self.store)) {
             stored.access.show(&self.access);
+        }
+    }
+
+    /// Removes some compacted history, or measures some. After an error, the next tick tries again; the next chunk repeats a failed
+    /// removal and reports its error.
+    fn maintain_history(&self) {
+        // Checked first, because the exclusive lock waits for the readers of a store without views.
+        if !read_lock(&self.applying).retention.has_work(&self.paging.holds) {
+            return;
+        }
+        let mut live = write_lock(&self.applying);
+        // After a failed write or install, it is not known which history the store has.
+        if !live.stale {
+            let _ = live.retention.maintain(&*self.store, &self.paging.holds);
+            self.show_counts(&live);
         }
     }
 
@@ -186,12 +218,15 @@ impl KvStateMachine {
         self.watches.reset(book.revision);
         live.tables = Tables::load(&Present(&*self.store))?;
         live.tables.access.show(&self.access);
-        self.show_counts(&live.tables);
+        self.paging.counts.clear();
+        live.retention = Retention::new(live.tables.settings.history, book.revision, &self.paging.holds);
+        self.show_counts(live);
         live.stale = false;
         Ok(())
     }
 
-    fn show_counts(&self, tables: &Tables) {
+    fn show_counts(&self, Live { tables, retention, .. }: &Live) {
+        self.history_bytes.store(retention.bytes(), Ordering::Relaxed);
         self.leases_count.store(tables.leases.len() as u64, Ordering::Relaxed);
         self.sessions_count.store(tables.sessions.len() as u64, Ordering::Relaxed);
     }
@@ -228,10 +263,17 @@ impl KvStateMachine {
         if let KvQuery::Get { key } = query {
             return self.get_record(key);
         }
+        let _page = match query {
+            KvQuery::Range(range) if self.paging.may_hold(range) => {
+                let revision = if range.revision == 0 { self.book.now().revision } else { range.revision };
+                Some(self.paging.holds.begin_page(revision))
+            }
+            _ => None,
+        };
         let mut found = None;
         self.at_one_point(&mut |view| {
             let book = Bookkeeping::load(view)?;
-            found = Some((answer(view, &book, query)?, book.last_applied));
+            found = Some((answer(view, &book, query, &self.paging)?, book.last_applied));
             Ok(())
         })?;
         let (mut answer, last_applied) = found.ok_or_else(view_not_run)?;
@@ -366,6 +408,7 @@ impl StateMachine for KvStateMachine {
         // Before its keys can be read.
         live.stale = true;
         verified.access.show(&self.access);
+        self.paging.holds.interrupt();
         let book = self.book.change(|| verified.install(&*self.store)).inspect_err(|_| self.show_stored_access())?;
         self.replaced(&mut live, book)?;
         self.watches.restore(&snapshot_history::load(&path), &book);
@@ -388,12 +431,14 @@ impl StateMachine for KvStateMachine {
 
     async fn reset(&self) -> Result<(), Error> {
         let mut live = write_lock(&self.applying);
+        self.paging.holds.interrupt();
         let emptied = || self.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
         let book = self.book.change(emptied)?;
         self.replaced(&mut live, book)
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
+        self.maintain_history();
         let live = read_lock(&self.applying);
         let mut clock = self.clock();
         match (leads, clock.leases.leads()) {
@@ -402,7 +447,12 @@ impl StateMachine for KvStateMachine {
             (false, true) => clock.leases.end(),
             _ => {}
         }
-        clock.history.tick(now, live.tables.settings.history.filter(|_| leads), self.book.now().revision);
+        let (kept, holds) = (live.retention.kept(), &self.paging.holds);
+        holds.expire(now, kept.map_or(0, |kept| kept.compacted));
+        let excess = live.retention.enforce(self.history_bytes_max.load(Ordering::Relaxed), holds);
+        // Without the recorded ages, history is only kept for longer.
+        let ages = || self.store.get(&advertised_key(AGES_NODE)).ok().flatten();
+        clock.history.tick(now, kept, self.book.now().revision, excess, ages);
         let since = now.saturating_sub(clock.progress_sent_at);
         if since >= PROGRESS_INTERVAL || since >= BUSY_PROGRESS_INTERVAL && self.watches.has_moved_on() {
             clock.progress_sent_at = now;
@@ -412,8 +462,12 @@ impl StateMachine for KvStateMachine {
 
     fn due(&self, now: Duration) -> Vec<Bytes> {
         let mut clock = self.clock();
-        let compact = clock.history.due();
-        clock.leases.due(now).iter().chain(&compact).map(KvCommand::encode).collect()
+        let history = clock.history.due(now);
+        clock.leases.due(now).iter().chain(&history).map(KvCommand::encode).collect()
+    }
+
+    fn limit_history(&self, bytes: u64) {
+        self.history_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {
@@ -426,6 +480,7 @@ impl StateMachine for KvStateMachine {
         (counts.keys, counts.revision) = (book.keys, book.revision);
         counts.leases = self.leases_count.load(Ordering::Relaxed);
         counts.sessions = self.sessions_count.load(Ordering::Relaxed);
+        counts.history_bytes = self.history_bytes.load(Ordering::Relaxed);
         counts.watchers = self.watches.count();
         counts.memory_bytes = self.store.memory_bytes();
         Some(counts)

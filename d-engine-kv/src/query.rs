@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
-use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvView, Result};
+use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvReject, KvView, Result};
 use sha2::{Digest, Sha256};
 
+use crate::holds::Holds;
 use crate::layout::{ACCESS_KEY, BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, advertised_key, lease_key};
 use crate::leases::Lease;
 use crate::past;
+use crate::past_range::{Counts, Past};
 use crate::record::Record;
 use crate::scan::Scan;
 use crate::tables::{Settings, Tables};
@@ -19,38 +21,37 @@ const DEFAULT_PAGE: u32 = 1_000;
 /// A page ends once its records reach this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
+/// What a replica remembers between the pages of a read.
+#[derive(Default)]
+pub(crate) struct Paging {
+    pub(crate) holds: Holds,
+    pub(crate) counts: Counts,
+}
+
+impl Paging {
+    /// Whether `range` may be one of several pages at the same revision.
+    pub(crate) fn may_hold(&self, range: &KvRange) -> bool {
+        self.holds.are_possible() && !range.whole && !range.count_only && (range.revision != 0 || range.after.is_none())
+    }
+
+    /// Prepares for the page that follows `page`, which has read `keys` at `revision`.
+    fn turn(&self, range: &KvRange, keys: StoreRange, revision: u64, page: &Page) {
+        if self.may_hold(range) && (page.more || range.after.is_some()) {
+            self.holds.renew(revision, range.after.is_some(), page.more);
+        }
+        if let Some(last) = page.records.last().filter(|_| page.more && self.holds.are_possible())
+            && let Some(count) = if page.counts() { Some(page.count) } else { self.counts.known(revision, &keys) }
+        {
+            self.counts.remember(revision, keys.after(&last.key, range.reverse), count - page.records.len() as u64);
+        }
+    }
+}
+
 /// Answers `query`, which is not about one key, from `view`, to which `book` belongs.
-pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery) -> Result<KvAnswer> {
+pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery, paging: &Paging) -> Result<KvAnswer> {
     let revision = book.revision;
     match query {
-        KvQuery::Range(range) => {
-            let is_present = match range.revision {
-                0 => true,
-                earlier => match past::check(earlier, book, &Settings::load(view)?) {
-                    Ok(is_present) => is_present,
-                    Err(reject) => return Ok(KvAnswer::Rejected(reject)),
-                },
-            };
-            let (mut page, keys, direction) = (Page::new(range), StoreRange::of(range), direction(range));
-            if !is_present {
-                past::each_at(view, &keys, direction, range.revision, &mut |key, record| page.take(key, record))?;
-                return Ok(page.into_answer(revision));
-            }
-            let known = page.counts().then(|| view.count_keys(keys.behind(None, direction))).flatten();
-            let wanted = match known {
-                None if page.counts() => usize::MAX,
-                Some(_) if page.count_only => 0,
-                _ => page.limit.saturating_add(1),
-            };
-            let mut scan = Scan::new(view, keys, direction, wanted);
-            while let Some((key, record)) = scan.next()? {
-                if !page.take(key, record) {
-                    break;
-                }
-            }
-            page.count = known.unwrap_or(page.count);
-            Ok(page.into_answer(revision))
-        }
+        KvQuery::Range(range) => read_range(view, book, range, paging),
         KvQuery::History => {
             let history = Settings::load(view)?.history;
             Ok(KvAnswer::History {
@@ -71,6 +72,42 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery) -> 
         KvQuery::AccessDetails => access(view, revision, true),
         _ => Err(Error::unsupported("this state machine does not implement the requested query")),
     }
+}
+
+fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &Paging) -> Result<KvAnswer> {
+    let revision = if range.revision == 0 { book.revision } else { range.revision };
+    let (mut page, keys, direction) = (Page::new(range), StoreRange::of(range), direction(range));
+    if revision == book.revision {
+        let known = page.counts().then(|| view.count_keys(keys.behind(None, direction))).flatten();
+        let wanted = match known {
+            None if page.counts() => usize::MAX,
+            Some(_) if page.count_only => 0,
+            _ => page.limit.saturating_add(1),
+        };
+        let mut scan = Scan::new(view, keys.clone(), direction, wanted);
+        while let Some((key, record)) = scan.next()? {
+            if !page.take(key, record) {
+                break;
+            }
+        }
+        page.count = known.unwrap_or(page.count);
+    } else {
+        match past::check(revision, book, &Settings::load(view)?) {
+            Ok(()) => {}
+            // Only a read that has begun may go on. A new one is rejected as on every other replica.
+            Err(KvReject::Compacted { .. }) if range.after.is_some() && paging.holds.is_held(revision) => {}
+            Err(reject) => return Ok(KvAnswer::Rejected(reject)),
+        }
+        let past = Past { view, revision, current: book.revision };
+        if !page.count_only {
+            past.each(&keys, direction, page.limit, &mut |key, record| page.take(key, record) && !page.more)?;
+        }
+        if page.count_only || page.with_count && page.more {
+            page.count = paging.counts.count(past, &keys)?;
+        }
+    }
+    paging.turn(range, keys, revision, &page);
+    Ok(page.into_answer(book.revision))
 }
 
 /// The order that a range is asked for in.
@@ -164,8 +201,11 @@ fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<KvLease>> {
     let Lease { ttl_ms, remaining_ms, renewals, .. } = Lease::decode(&record)?;
     let mut lease = KvLease::new(id, ttl_ms, remaining_ms, renewals);
     let mut bytes = 0;
+    let known = view.count_keys(StoreRange::leased(id).behind(None, Direction::Forward));
     let mut scan = Scan::new(view, StoreRange::leased(id), Direction::Forward, usize::MAX);
-    while let Some((key, _)) = scan.next_pair()? {
+    while (known.is_none() || keys && bytes < PAGE_BYTES)
+        && let Some((key, _)) = scan.next_pair()?
+    {
         lease.key_count += 1;
         if keys
             && bytes < PAGE_BYTES
@@ -175,6 +215,7 @@ fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<KvLease>> {
             lease.keys.push(key.slice_ref(user_key));
         }
     }
+    lease.key_count = known.unwrap_or(lease.key_count);
     Ok(Some(lease))
 }
 

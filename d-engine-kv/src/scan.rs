@@ -13,6 +13,7 @@ pub(crate) struct Scan<'a> {
     range: StoreRange,
     direction: Direction,
     step: usize,
+    largest_step: usize,
     /// How many pairs the caller may still ask for.
     wanted: usize,
     pending: std::vec::IntoIter<(Bytes, Bytes)>,
@@ -29,7 +30,13 @@ impl<'a> Scan<'a> {
     pub(crate) fn new(view: &'a dyn KvView, range: StoreRange, direction: Direction, wanted: usize) -> Self {
         let ended = range.behind(None, direction).is_empty();
         let pending = Vec::new().into_iter();
-        Self { view, range, direction, step: Self::FIRST_STEP, wanted, pending, last: None, ended }
+        let (step, largest_step) = (Self::FIRST_STEP, Self::LARGEST_STEP);
+        Self { view, range, direction, step, largest_step, wanted, pending, last: None, ended }
+    }
+
+    /// Limits the steps, so that a caller that stops after about `pairs` pairs has not read many more.
+    pub(crate) fn expecting(self, pairs: usize) -> Self {
+        Self { largest_step: (pairs / 8).clamp(Self::FIRST_STEP, Self::LARGEST_STEP), ..self }
     }
 
     /// The next user key and its record.
@@ -42,10 +49,26 @@ impl<'a> Scan<'a> {
 
     /// The next pair as the store holds it.
     pub(crate) fn next_pair(&mut self) -> Result<Option<(Bytes, Bytes)>> {
-        if self.pending.len() == 0 && !self.ended {
+        self.next_pair_if(|_| true)
+    }
+
+    /// The next pair, if its key is accepted.
+    pub(crate) fn next_pair_if(&mut self, accepts: impl FnOnce(&[u8]) -> bool) -> Result<Option<(Bytes, Bytes)>> {
+        if self.must_fetch() {
             self.fetch()?;
         }
-        Ok(self.pending.next())
+        let is_accepted = self.pending.as_slice().first().is_some_and(|(key, _)| accepts(key));
+        Ok(if is_accepted { self.pending.next() } else { None })
+    }
+
+    /// Whether the next pair requires another read of the store.
+    pub(crate) fn must_fetch(&self) -> bool {
+        self.pending.len() == 0 && !self.ended
+    }
+
+    /// Whether the rest of the range ends within the current step.
+    pub(crate) fn fits_one_step(&mut self) -> Result<bool> {
+        self.next_pair_if(|_| false).map(|_| self.ended)
     }
 
     fn fetch(&mut self) -> Result<()> {
@@ -56,7 +79,7 @@ impl<'a> Scan<'a> {
         self.ended = pairs.len() < limit || limit == 0;
         self.wanted -= pairs.len().min(self.wanted);
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        self.step = if bytes < Self::STEP_BYTES { self.step * 4 } else { self.step / 4 }.clamp(1, Self::LARGEST_STEP);
+        self.step = if bytes < Self::STEP_BYTES { self.step * 4 } else { self.step / 4 }.clamp(1, self.largest_step);
         if let Some((key, _)) = pairs.last() {
             self.last = Some(key.clone());
         }

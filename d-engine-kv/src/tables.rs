@@ -52,11 +52,6 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The store keys of the revisions whose changes are no longer kept.
-    pub(crate) fn compacted_revisions(&self) -> StoreRange {
-        StoreRange::revisions(0, self.history.map_or(u64::MAX, |kept| kept.compacted.saturating_add(1)))
-    }
-
     /// `version u8 = 1 | limit of sessions u32 | next lease u64`, little-endian. With history the version is 2, and `keep u64 |
     /// compacted u64` follow.
     fn encode(self) -> Bytes {
@@ -104,8 +99,6 @@ pub(crate) struct Tables {
     pub(crate) settings: Settings,
     /// What the store holds.
     stored: Settings,
-    /// The store may hold history that is not kept any more.
-    pub(crate) has_old_history: bool,
 }
 
 impl Tables {
@@ -122,9 +115,6 @@ impl Tables {
             }
         }
         tables.loaded()?;
-        let compacted = tables.settings.compacted_revisions();
-        tables.has_old_history =
-            !view.scan(compacted.behind(None, Direction::Forward), 1, Direction::Forward)?.is_empty();
         Ok(tables)
     }
 
@@ -151,11 +141,6 @@ impl Tables {
             }
         }
         Ok(())
-    }
-
-    /// Whether commands of this chunk have changed which history is kept.
-    pub(crate) fn has_compacted(&self) -> bool {
-        self.settings.history != self.stored.history
     }
 
     /// That everything belongs to something, once all has been taken in.

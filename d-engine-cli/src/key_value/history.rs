@@ -58,7 +58,7 @@ fn print(kept: &Kept, client: &ClientArguments) {
     let Kept { keep, first_revision, index, revision, .. } = *kept;
     let until = match keep {
         Some(Duration::ZERO) => "until they are compacted".to_owned(),
-        Some(keep) => format!("for at least {} s", keep.as_secs_f64()),
+        Some(keep) => format!("for {} s, up to the size limit", keep.as_secs_f64()),
         None => String::new(),
     };
     let people = match first_revision {

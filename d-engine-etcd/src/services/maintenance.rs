@@ -96,7 +96,7 @@ pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<p
     call.check_admin().await?;
     call.maybe_catch_up().await;
     let revisions = call.revisions(ReadMode::Local).await?;
-    let mut pages = Pages::at(machine_revision(request.revision).unwrap_or(revisions.current));
+    let (mut pages, current) = Pages::begin(call, machine_revision(request.revision)).await?;
     let mut hasher = crc32fast::Hasher::new();
     // Or the hash of an empty store would be 0, which clients take for none.
     hasher.update(b"key");
@@ -104,7 +104,7 @@ pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<p
         page.iter().for_each(|kv| hasher.update(&kv.encode_length_delimited_to_vec()));
     }
     let compact_revision = if revisions.first > 0 { etcd_revision(revisions.first) } else { -1 };
-    Ok(pb::HashKvResponse { header: call.header(revisions.current), hash: hasher.finalize(), compact_revision })
+    Ok(pb::HashKvResponse { header: call.header(current), hash: hasher.finalize(), compact_revision })
 }
 
 /// Keys and leases in etcd's file format.
@@ -130,17 +130,18 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
 }
 
 async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
-    let revision = call.revisions(ReadMode::Linearizable).await?.current;
+    call.revisions(ReadMode::Linearizable).await?;
     let audited = call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     // The backup permission covers every key and lease, although it allows no other read.
     let call = &Call { caller: Arc::clone(&call.own), ..call.clone() };
+    let (mut pages, revision) = Pages::begin(call, None).await?;
     let leases = lease::all(call).await?;
     let mut leases: BTreeMap<_, _> =
         leases.iter().map(|lease| (lease.id.cast_signed(), lease::seconds(lease.ttl_ms))).collect();
     let directory = call.node.config().node.data_dir.clone();
     // A container may have no other place to write to; a node in memory has no directory.
     let create = move || Writer::new(tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())?);
-    let (mut writer, mut pages) = (on_disk(call, create).await?, Pages::at(revision));
+    let mut writer = on_disk(call, create).await?;
     while let Some(page) = pages.next(call).await? {
         for kv in page.iter().filter(|kv| kv.lease != 0) {
             // The lease has ended since the revision; its keys must not live for ever after a restore.
@@ -162,23 +163,45 @@ fn failed(error: io::Error) -> Status {
     errors::own(Code::Internal, format!("failed to access the temporary snapshot file: {error}"))
 }
 
-/// All of this node's records at one revision; holds the query of the next page.
-struct Pages(Option<KvRange>);
+/// All of this node's records at one revision. Each page holds the revision for the next one, even if it is compacted meanwhile.
+struct Pages {
+    first: Option<Vec<KeyValue>>,
+    next: Option<KvRange>,
+}
 
 impl Pages {
-    fn at(revision: u64) -> Self {
+    /// Reads the first page at `revision`, or at the current one, and returns the current revision. A revision that was looked up
+    /// beforehand could be compacted before the first page holds it.
+    async fn begin(call: &Call, revision: Option<u64>) -> Result<(Self, u64)> {
+        let mut pages = Self { first: None, next: None };
+        if revision == Some(0) {
+            // The empty store.
+            return Ok((pages, call.revisions(ReadMode::Local).await?.current));
+        }
         let mut range = KvRange::new(KeySpan::ALL);
-        range.revision = revision;
-        Self((revision > 0).then_some(range))
+        range.revision = revision.unwrap_or(0);
+        let (first, current) = pages.read(call, range).await?;
+        pages.first = Some(first);
+        Ok((pages, current))
     }
 
     async fn next(&mut self, call: &Call) -> Result<Option<Vec<KeyValue>>> {
-        let Some(mut range) = self.0.take() else { return Ok(None) };
-        let KvAnswer::Range { records, more, .. } = call.scan(range.clone(), ReadMode::Local).await? else {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
+        let Some(range) = self.next.take() else { return Ok(None) };
+        Ok(Some(self.read(call, range).await?.0))
+    }
+
+    async fn read(&mut self, call: &Call, mut range: KvRange) -> Result<(Vec<KeyValue>, u64)> {
+        let KvAnswer::Range { records, more, revision } = call.scan(range.clone(), ReadMode::Local).await? else {
             return Err(errors::unexpected());
         };
+        if range.revision == 0 {
+            range.revision = revision;
+        }
         range.after = records.last().map(|record| record.key.clone());
-        self.0 = more.then_some(range);
-        Ok(Some(records.into_iter().map(key_value).collect()))
+        self.next = more.then_some(range);
+        Ok((records.into_iter().map(key_value).collect(), revision))
     }
 }

@@ -1,5 +1,7 @@
 //! History: earlier revisions can be read, and watched from, as long as they are kept.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvChange, KvDelete, KvRange, WatchEnd};
 use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine};
@@ -15,14 +17,44 @@ const ON: KvCommand = KvCommand::HistoryLimit { keep_ms: Some(0) };
 fn at(machine: &KvStateMachine, revision: u64) -> Result<String, KvReject> {
     let mut range = KvRange::new(KeySpan::ALL);
     (range.revision, range.whole) = (revision, true);
+    read(machine, range)
+}
+
+fn read(machine: &KvStateMachine, range: KvRange) -> Result<String, KvReject> {
     match ask(machine, &KvQuery::Range(range)).0 {
-        KvAnswer::Range { records, more: false, .. } => {
+        KvAnswer::Range { records, .. } => {
             let shown = records.iter().map(|record| [&record.key[..], b"=", &record.value].concat());
             Ok(String::from_utf8(shown.collect::<Vec<_>>().join(&b' ')).unwrap())
         }
         KvAnswer::Rejected(reject) => Err(reject),
         other => panic!("{other:?}"),
     }
+}
+
+/// A page of one record.
+fn page(machine: &KvStateMachine, revision: u64, after: Option<&'static str>) -> Result<String, KvReject> {
+    let mut range = KvRange::new(KeySpan::ALL);
+    (range.revision, range.limit, range.after) = (revision, 1, after.map(Bytes::from));
+    read(machine, range)
+}
+
+fn run(machine: &KvStateMachine, commands: &[KvCommand]) {
+    outcomes(machine, machine.last_applied().index + 1, commands);
+}
+
+/// Does what a node does on a tick, and commits the proposals.
+fn tick(machine: &KvStateMachine, leads: bool, second: u64) {
+    let now = Duration::from_secs(second);
+    machine.leadership(leads, now);
+    if leads {
+        run(machine, &machine.due(now).iter().map(|due| KvCommand::decode(due).unwrap()).collect::<Vec<_>>());
+    }
+    // The next tick removes what this one has released.
+    machine.leadership(leads, now);
+}
+
+fn history_bytes(machine: &KvStateMachine) -> u64 {
+    machine.key_value_counts().unwrap().history_bytes
 }
 
 #[test]
@@ -65,9 +97,131 @@ fn what_is_not_kept_any_more_leaves_the_store() {
     }
     assert_eq!(len(), 2_000);
     outcomes(&machine, 1_002, &[KvCommand::Compact { revision: 990 }]);
+    tick(&machine, false, 0);
     assert_eq!(len(), 20);
     outcomes(&machine, 1_003, &[KvCommand::HistoryLimit { keep_ms: None }]);
-    assert_eq!(len(), 0);
+    tick(&machine, false, 0);
+    assert_eq!((len(), history_bytes(&machine)), (0, 0));
+}
+
+#[test]
+fn a_large_revision_is_removed_in_steps_without_writes_and_after_a_restart() {
+    let store = MemKvStore::new();
+    let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    run(&machine, &(0..30_000).map(|n| put(&n.to_string(), "x")).collect::<Vec<_>>());
+    run(&machine, &[ON, KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, false))]);
+    run(&machine, &[KvCommand::Compact { revision: 30_001 }]);
+    machine.leadership(false, Duration::ZERO);
+    assert!((1..10_000).contains(&len()), "{}", len());
+    drop(machine);
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    tick(&machine, false, 0);
+    assert_eq!((len(), history_bytes(&machine)), (0, 0));
+}
+
+#[test]
+fn chunks_remove_history_faster_than_they_add_it() {
+    let machine = machine();
+    run(&machine, &[ON]);
+    for round in 1..50 {
+        run(&machine, &vec![put("k", "x"); 100]);
+        run(&machine, &[KvCommand::Compact { revision: 100 * round }]);
+        assert!(history_bytes(&machine) < 20_000, "{} in round {round}", history_bytes(&machine));
+    }
+}
+
+#[test]
+fn the_leader_compacts_history_that_exceeds_its_limit_also_after_a_restart() {
+    const LIMIT: u64 = 100_000;
+    let store = MemKvStore::new();
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    run(&machine, &[KvCommand::HistoryLimit { keep_ms: Some(600_000) }]);
+    run(&machine, &vec![put("k", &"x".repeat(1_000)); 500]);
+    let before = history_bytes(&machine);
+    assert!((500_000..600_000).contains(&before), "{before}");
+    drop(machine);
+
+    let machine = KvStateMachine::new(store).unwrap();
+    tick(&machine, false, 0);
+    assert_eq!(history_bytes(&machine), before);
+    machine.limit_history(LIMIT);
+    (0..2).for_each(|second| tick(&machine, true, second));
+    assert!((LIMIT * 3 / 4..LIMIT).contains(&history_bytes(&machine)), "{}", history_bytes(&machine));
+    assert!(at(&machine, 450).is_ok() && at(&machine, 400).is_err());
+
+    run(&machine, &[put("k", &"x".repeat(200_000)), delete("k")]);
+    (2..4).for_each(|second| tick(&machine, true, second));
+    assert_eq!(history_bytes(&machine), 0, "a single revision may exceed the limit");
+}
+
+#[test]
+fn ages_survive_leader_changes_and_restarts() {
+    let start = || {
+        let store = MemKvStore::new();
+        let machine = KvStateMachine::new(store.clone()).unwrap();
+        run(&machine, &[KvCommand::HistoryLimit { keep_ms: Some(100_000) }, put("k", "old"), put("k", "new")]);
+        (store, machine)
+    };
+    let (_, follower) = start();
+    (0..99).for_each(|second| tick(&follower, false, second));
+    tick(&follower, true, 99);
+    assert!(at(&follower, 1).is_ok());
+    tick(&follower, true, 100);
+    assert!(at(&follower, 1).is_err());
+
+    let (store, _) = start();
+    let is_kept_after_25_s = |_| {
+        let machine = KvStateMachine::new(store.clone()).unwrap();
+        (0..=25).for_each(|second| tick(&machine, true, second));
+        at(&machine, 1).is_ok()
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(is_kept_after_25_s), [true, true, true, true, false]);
+}
+
+/// A machine with the keys `a` to `c` at revision 3, whose first page has been read and whose revision was then compacted.
+fn compacted_during_a_read() -> KvStateMachine {
+    let machine = machine();
+    run(&machine, &[ON, put("a", "1"), put("b", "2"), put("c", "3")]);
+    assert_eq!(page(&machine, 0, None), Ok("a=1".into()));
+    run(&machine, &[delete("b"), put("c", "5"), KvCommand::Compact { revision: 5 }]);
+    tick(&machine, false, 0);
+    machine
+}
+
+#[test]
+fn a_paginated_read_holds_its_revision_until_it_is_idle() {
+    let machine = compacted_during_a_read();
+    assert!(page(&machine, 3, None).is_err(), "a new read is rejected");
+    assert_eq!(page(&machine, 3, Some("a")), Ok("b=2".into()));
+    (0..50).for_each(|second| tick(&machine, false, second));
+    assert_eq!(page(&machine, 3, Some("b")), Ok("c=3".into()));
+    assert_eq!(page(&machine, 4, Some("a")), Ok("c=3".into()));
+    (50..70).for_each(|second| tick(&machine, false, second));
+    assert_eq!(page(&machine, 3, Some("b")), Err(KvReject::Compacted { revision: 3, first_revision: 5 }));
+    assert_eq!(history_bytes(&machine), 0);
+}
+
+#[test]
+fn a_hold_is_bounded_in_time_and_bytes_and_never_spans_a_gap() {
+    let machine = compacted_during_a_read();
+    let is_served = |second: &u64| {
+        tick(&machine, false, *second);
+        page(&machine, 3, Some("a")).is_ok()
+    };
+    assert_eq!((0..400).take_while(is_served).count(), 300);
+
+    let machine = compacted_during_a_read();
+    machine.limit_history(0);
+    run(&machine, &vec![put("large", &"x".repeat(1 << 20)); 36]);
+    run(&machine, &[KvCommand::Compact { revision: 41 }]);
+    tick(&machine, false, 0);
+    assert!(page(&machine, 3, Some("a")).is_err() && history_bytes(&machine) == 0);
+
+    let machine = compacted_during_a_read();
+    run(&machine, &[KvCommand::HistoryLimit { keep_ms: None }, put("b", "6")]);
+    run(&machine, &[ON]);
+    assert!(page(&machine, 3, Some("a")).is_err());
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod commands;
 mod history;
 mod leases;
 mod machine;
+mod past_pages;
 mod sessions;
 mod snapshot;
 mod support;

@@ -1,0 +1,156 @@
+//! Pages at a past revision: what they return, and how much of the store they read.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use d_engine_core::command::{KeySpan, KvDelete, KvRange};
+use d_engine_core::{
+    Direction, KeyRange, KvAnswer, KvCommand, KvQuery, KvRecord, KvStore, KvView, Result, StateMachine, WriteBatch,
+};
+use d_engine_kv::KvStateMachine;
+use d_engine_mem::MemKvStore;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::support::{delete, machine, machine_without_views, outcomes, put};
+
+const ON: KvCommand = KvCommand::HistoryLimit { keep_ms: Some(0) };
+
+/// Applies the commands and returns the store's revision.
+fn run(machine: &KvStateMachine, commands: impl IntoIterator<Item = KvCommand>) -> u64 {
+    for chunk in Vec::from_iter(commands).chunks(1_000) {
+        outcomes(machine, machine.last_applied().index + 1, chunk);
+    }
+    machine.key_value_counts().unwrap().revision
+}
+
+/// Reads up to `pages` pages with their counts. Like an etcd client, it moves the span instead of setting `after`.
+fn list(machine: &KvStateMachine, mut range: KvRange, pages: usize) -> Vec<(Vec<KvRecord>, u64)> {
+    range.with_count = true;
+    let mut found = Vec::new();
+    loop {
+        let (answer, _) = machine.answer(&KvQuery::Range(range.clone())).unwrap().unwrap();
+        let KvAnswer::Counted { records, more, count, .. } = answer else { panic!("{answer:?}") };
+        let last = records.last().map(|record| record.key.clone());
+        found.push((records, count));
+        match last.filter(|_| more && found.len() < pages) {
+            None => return found,
+            Some(last) if range.reverse => range.span.end = Some(last),
+            Some(last) => range.span.start = [&last[..], &[0]].concat().into(),
+        }
+    }
+}
+
+fn query(span: KeySpan, revision: u64, limit: u32, reverse: bool) -> KvRange {
+    let mut range = KvRange::new(span);
+    (range.revision, range.limit, range.reverse) = (revision, limit, reverse);
+    range
+}
+
+/// A few keys change very often, and some contain the byte that history escapes.
+fn commands(len: std::ops::Range<usize>) -> impl Strategy<Value = Vec<KvCommand>> {
+    let key = || {
+        let name = |number: usize| format!("{}{}", number / 3, ["", "\0", "\0x"][number % 3]);
+        prop_oneof![0..90_usize, 10..13_usize].prop_map(name)
+    };
+    let command = prop_oneof![
+        30 => key().prop_map(|key| put(&key, "x")),
+        8 => key().prop_map(|key| delete(&key)),
+        1 => key().prop_map(|key| KvCommand::DeleteRange(KvDelete::new(KeySpan::prefix(key), false))),
+    ];
+    vec(command, len)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn pages_and_counts_stay_as_they_were(
+        before in commands(1..300),
+        after in prop_oneof![commands(1..8), commands(1..300)],
+        reads in vec(("[0-4]?", proptest::option::of("[5-9]"), 1..40_u32, any::<bool>()), 6),
+        has_views: bool,
+    ) {
+        let open = if has_views { machine } else { machine_without_views };
+        let (machine, unchanged) = (open(), open());
+        let before = [ON, put("first", "x")].into_iter().chain(before);
+        let revision = run(&machine, before.clone());
+        run(&unchanged, before);
+        run(&machine, after);
+        for (start, end, limit, reverse) in reads {
+            let range = query(KeySpan::new(start, end.map(Bytes::from)), revision, limit, reverse);
+            prop_assert_eq!(list(&machine, range.clone(), usize::MAX), list(&unchanged, range, usize::MAX));
+        }
+    }
+}
+
+/// Fills the store with `versions` versions of `keys` keys, then overwrites `changed` of them. Returns the revision between the two.
+fn fill(machine: &KvStateMachine, keys: usize, versions: usize, changed: usize) -> u64 {
+    let put = |number: usize| put(&format!("k/{:07}", number % keys), "a value of 20 bytes.");
+    let revision = run(machine, [ON].into_iter().chain((0..keys * versions).map(put)));
+    run(machine, (0..changed).map(|number| put(number * (keys / changed))));
+    revision
+}
+
+#[test]
+fn a_past_page_reads_at_most_three_times_as_much_as_a_present_one() {
+    for (versions, changed) in [(1, 1), (1, 1_000), (4, 10)] {
+        let pairs = Arc::new(AtomicUsize::new(0));
+        let machine = KvStateMachine::new(Counting(MemKvStore::new(), pairs.clone())).unwrap();
+        let revision = fill(&machine, 5_000, versions, changed);
+        for reverse in [false, true] {
+            let cost = |revision| {
+                pairs.store(0, Ordering::Relaxed);
+                list(&machine, query(KeySpan::ALL, revision, 200, reverse), usize::MAX);
+                pairs.load(Ordering::Relaxed)
+            };
+            let (present, past) = (cost(0), cost(revision));
+            assert!(past <= 3 * present, "{past} and {present} pairs: {versions} versions, {changed} changed");
+        }
+    }
+}
+
+/// Counts the pairs that are read through its views.
+struct Counting<T>(T, Arc<AtomicUsize>);
+
+impl KvStore for Counting<MemKvStore> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan(range, limit, direction)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.0.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.0.replace_all(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.0.flush()
+    }
+
+    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        self.0.with_view(&mut |view| f(&Counting(view, self.1.clone())))
+    }
+}
+
+impl KvView for Counting<&dyn KvView> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan(range, limit, direction).inspect(|pairs| _ = self.1.fetch_add(pairs.len(), Ordering::Relaxed))
+    }
+
+    fn count_keys(&self, range: KeyRange<'_>) -> Option<u64> {
+        self.0.count_keys(range)
+    }
+}
