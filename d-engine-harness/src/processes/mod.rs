@@ -6,6 +6,7 @@ mod cluster;
 mod descriptors;
 mod ports;
 mod process;
+mod sockets;
 mod usage;
 
 use std::fmt::Display;
@@ -15,6 +16,7 @@ use std::process::Command;
 pub use cluster::{LocalCluster, log_tails};
 pub use ports::free_ports;
 pub use process::{Lifetime, Process};
+pub use sockets::socket_owner;
 pub use usage::Usage;
 
 /// `d-engine serve` of `program` for node `id`; the caller adds further flags.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use d_engine_net::{Client, ClientError, Digest, NodeStatus, Operation};
 use tokio::time::{sleep, timeout};
 
+use crate::availability::Availability;
 use crate::network::{Cuts, Id, Network};
 use crate::nodes::{LOOPBACK_IP, LOOPBACK_NAME, Nodes};
 use crate::schedule::{Fault, Kind, Target};
@@ -17,11 +18,15 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a slow name lookup takes.
 const SLOW_LOOKUP: Duration = Duration::from_millis(1500);
+/// The minimum duration of a fault during which availability is checked: several election timeouts.
+const HOLD_MIN: Duration = Duration::from_secs(3);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,
     pub(crate) network: Network,
     pub(crate) client: Client,
+    /// If set, availability is checked during each fault.
+    pub(crate) availability: Option<Availability>,
 }
 
 impl Cluster {
@@ -49,9 +54,11 @@ impl Cluster {
 
     /// Injects a fault and reverts it. False if the cluster refused what the operator asked for.
     pub(crate) async fn inject(&mut self, fault: &Fault) -> Result<bool, String> {
+        self.connect_probes().await?;
         let node = match fault.target {
             Target::Node(id) => id,
             Target::Leader => self.leader().await.map_or(1, |(id, _)| id),
+            Target::Follower => self.next(self.leader().await.map_or(1, |(id, _)| id)),
         };
         let lasts = Duration::from_millis(fault.lasts_ms);
         let others: Vec<Id> = self.nodes.ids().into_iter().filter(|id| *id != node).collect();
@@ -60,7 +67,7 @@ impl Cluster {
         let ok = match fault.kind {
             Kind::Kill => {
                 self.nodes.processes.kill(node)?;
-                sleep(lasts).await;
+                self.hold(lasts).await?;
                 self.nodes.start(node, false, &self.network)?;
                 true
             }
@@ -72,14 +79,16 @@ impl Cluster {
             }
             Kind::Pause => {
                 self.nodes.processes.pause(node, true)?;
-                sleep(lasts).await;
+                self.hold(lasts).await?;
                 self.nodes.processes.pause(node, false)?;
                 true
             }
-            Kind::Isolate => self.cut(self.around(node), lasts).await,
-            Kind::Mute => self.cut(from().collect(), lasts).await,
-            Kind::Deaf => self.cut(to().collect(), lasts).await,
-            Kind::Cut => self.cut(others.iter().take(1).flat_map(|o| [(node, *o), (*o, node)]).collect(), lasts).await,
+            Kind::Isolate => self.cut(self.around(node), lasts).await?,
+            Kind::Mute => self.cut(from().collect(), lasts).await?,
+            Kind::Deaf => self.cut(to().collect(), lasts).await?,
+            Kind::Cut => {
+                self.cut(others.iter().take(1).flat_map(|o| [(node, *o), (*o, node)]).collect(), lasts).await?
+            }
             Kind::Transfer => self.client.operate(Operation::Transfer { to: node }).await.is_ok(),
             Kind::Snapshot => self.client.make_snapshot_of(self.nodes.address(node)).await.is_ok(),
             Kind::Replace => self.replace(node, false).await?,
@@ -98,6 +107,11 @@ impl Cluster {
             Kind::Elsewhere => self.restart_elsewhere(vec![node], LOOPBACK_IP, lasts).await?,
             Kind::AllElsewhere => self.restart_elsewhere(self.nodes.ids(), LOOPBACK_IP, lasts).await?,
             Kind::SlowNames => self.restart_with_slow_names(lasts).await?,
+            Kind::SlowDisk => self.slow_disks(vec![node], lasts).await?,
+            Kind::SlowDisks => self.slow_disks(self.nodes.ids(), lasts).await?,
+            Kind::StalledDisk => self.stall_disk(node, lasts).await?,
+            Kind::Narrow => self.narrow_links(node, lasts).await?,
+            Kind::Empty => self.lose_volume(node, lasts).await?,
             kind => self.overlap(kind, node, lasts).await?,
         };
         sleep(Duration::from_millis(fault.rest_ms)).await;
@@ -105,11 +119,33 @@ impl Cluster {
         Ok(ok)
     }
 
-    async fn cut(&self, cuts: Cuts, lasts: Duration) -> bool {
+    /// If availability is checked, waits until the earlier faults have left no node behind, and connects the probes.
+    pub(crate) async fn connect_probes(&mut self) -> Result<(), String> {
+        if self.availability.is_some() {
+            self.until_caught_up().await?;
+        }
+        let Some(availability) = &mut self.availability else { return Ok(()) };
+        availability.connect().await
+    }
+
+    /// Lets a fault that leaves a healthy majority last for at least this long, and checks availability meanwhile.
+    pub(crate) async fn hold(&mut self, lasts: Duration) -> Result<(), String> {
+        let Some(availability) = &mut self.availability else {
+            sleep(lasts).await;
+            return Ok(());
+        };
+        let started = Instant::now();
+        while started.elapsed() < HOLD_MIN + lasts {
+            availability.check().await?;
+        }
+        Ok(())
+    }
+
+    async fn cut(&mut self, cuts: Cuts, lasts: Duration) -> Result<bool, String> {
         self.network.cut(cuts);
-        sleep(lasts).await;
+        self.hold(lasts).await?;
         self.network.cut(Cuts::new());
-        true
+        Ok(true)
     }
 
     /// Kills nodes and restarts them at new addresses of `host`. Nothing listens at their old addresses.
@@ -152,7 +188,7 @@ impl Cluster {
         let address = self.nodes.processes.advertised(node).to_owned();
         let add = match in_steps {
             true => Operation::AddLearner { node, address, promote: false },
-            false => Operation::Replace { old: node, node, address, promote: true },
+            false => self.replacement(node),
         };
         // The leader promotes it by itself, but may have lost leadership meanwhile.
         self.ask_until_done(add).await?;
@@ -165,20 +201,23 @@ impl Cluster {
     async fn replace_and_kill(&mut self, node: Id, lasts: Duration) -> Result<(), String> {
         self.until_caught_up().await?;
         self.wipe(node)?;
-        let replace = Operation::Replace {
-            old: node,
-            node,
-            address: self.nodes.processes.advertised(node).to_owned(),
-            promote: true,
-        };
         for part in [16, 4] {
-            self.ask_until_done(replace.clone()).await?;
+            self.ask_until_done(self.replacement(node)).await?;
             sleep(lasts / part).await;
             self.nodes.processes.kill(node)?;
             self.nodes.start(node, true, &self.network)?;
         }
-        self.ask_until_done(replace).await?;
+        self.replace_empty(node).await
+    }
+
+    /// Makes an empty node a voter in place of the member with its id.
+    pub(crate) async fn replace_empty(&mut self, node: Id) -> Result<(), String> {
+        self.ask_until_done(self.replacement(node)).await?;
         self.ask_until_done(Operation::Promote { node }).await
+    }
+
+    fn replacement(&self, node: Id) -> Operation {
+        Operation::Replace { old: node, node, address: self.nodes.processes.advertised(node).to_owned(), promote: true }
     }
 
     /// Restarts a node with an empty directory; it waits to be added.

@@ -3,8 +3,11 @@
 //! The seed alone decides the faults. After each round of them all faults are reverted. Then the cluster must serve again, the
 //! history must be linearizable by two independent checks, every watch must have delivered every change once and in order,
 //! and all replicas must hold the same state. With `--etcd` the clients and their checks are those of the module `etcd`.
+//! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
+mod availability;
+mod degraded;
 mod etcd;
 mod faults;
 mod forbidden;
@@ -31,6 +34,7 @@ use clap::Parser;
 use fastrand::Rng;
 use tokio::time::sleep;
 
+use availability::{Availability, Probe};
 use etcd::ApiServer;
 use faults::Cluster;
 use native::Native;
@@ -79,13 +83,21 @@ struct Arguments {
     /// Calls the etcd API as a Kubernetes API server does, and compares its paged lists with its watches
     #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "sabotage"])]
     etcd: bool,
+    /// Injects faults that leave a healthy majority, including slow disks, narrow links and empty nodes, and holds each one until
+    /// requests, leases and watches have made progress
+    #[arg(long, conflicts_with_all = ["upgrade_from", "etcd"])]
+    degraded: bool,
+    /// The time within which they must make progress
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "degraded")]
+    progress_within: u64,
     /// Prints one JSON object instead of the table
     #[arg(long)]
     json: bool,
     /// The d-engine binary; by default the one in the directory of this program
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Restores old copies of all directories, which loses acknowledged writes; succeeds only if the checks notice
+    /// Restores old copies of all directories, which loses acknowledged writes, or with --degraded withholds all responses;
+    /// succeeds only if the checks notice
     #[arg(long)]
     sabotage: bool,
     /// The binary of a released version: begins with it, and upgrades node by node instead of injecting random faults
@@ -104,15 +116,34 @@ impl Arguments {
         }
         let only: Vec<String> = self.only.iter().map(|kind| kind.name()).collect();
         let only = if only.is_empty() { String::new() } else { format!(" --only {}", only.join(",")) };
-        let flags = [(self.keep_members, " --keep-members"), (self.secure, " --secure"), (self.etcd, " --etcd")];
+        let flags = [
+            (self.keep_members, " --keep-members"),
+            (self.secure, " --secure"),
+            (self.etcd, " --etcd"),
+            (self.degraded, " --degraded"),
+        ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}", self.nodes)
+    }
+
+    /// Fails if `--only` names a fault that the rounds do not contain.
+    fn check(&self) -> Result<(), String> {
+        let (kinds, advice): (&[Kind], _) =
+            if self.degraded { (&schedule::DEGRADED, "remove") } else { (&schedule::KINDS, "add") };
+        match self.only.iter().find(|kind| !kinds.contains(kind)) {
+            Some(kind) => Err(format!("this run does not inject {}; {advice} --degraded", kind.name())),
+            None => Ok(()),
+        }
     }
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Err(why) = arguments.check() {
+        eprintln!("error: {why}");
+        return ExitCode::FAILURE;
+    }
     let directory = match tempfile::Builder::new().prefix("d-engine-chaos-").tempdir() {
         Ok(directory) => directory,
         Err(error) => {
@@ -135,14 +166,14 @@ async fn main() -> ExitCode {
         print!("{}", report.table())
     }
     if arguments.sabotage {
-        let found = !report.violations.is_empty();
+        let text = report.violations.join("\n");
+        let found = match arguments.degraded {
+            true => Probe::ALL.iter().all(|probe| text.contains(&probe.violation())),
+            false => !text.is_empty(),
+        };
         eprintln!(
             "{}",
-            if found {
-                "the checks noticed the lost writes"
-            } else {
-                "error: the checks did not notice the lost writes"
-            }
+            if found { "the checks noticed the sabotage" } else { "error: the checks missed the sabotage" }
         );
         return if found { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
@@ -173,9 +204,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // History must also reach a replica through a snapshot.
         nodes.need_snapshots();
     }
-    let caller = nodes.certificates.as_ref().map(Certificates::caller).unwrap_or_default();
+    nodes.can_delay_fsyncs = arguments.degraded;
+    let caller = nodes.caller();
     let client = caller.client_without_session(&nodes.addresses(), Duration::from_secs(5))?;
-    let mut cluster = Cluster { nodes, network, client };
+    let mut cluster = Cluster { nodes, network, client, availability: None };
     let released = arguments.upgrade_from.as_deref();
     let upgrade =
         released.map(|released| Upgrade::new(released.into(), arguments.released_level, program.clone(), &mut cluster));
@@ -192,6 +224,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         true => Native::with_access_control(&mut cluster, &caller).await?,
         false => Native::new(&cluster, caller)?,
     };
+    if arguments.degraded {
+        let limit = Duration::from_secs(arguments.progress_within);
+        cluster.availability = Some(Availability::new(workload.caller.clone(), &cluster.nodes.addresses(), limit));
+    }
     rounds(arguments, cluster, workload, upgrade, directory, report).await
 }
 
@@ -215,7 +251,9 @@ async fn rounds(
         || Instant::now() < until
     {
         workload.start()?;
-        if arguments.sabotage {
+        if arguments.sabotage && arguments.degraded {
+            return cluster.sabotage_availability().await;
+        } else if arguments.sabotage {
             sabotage(&mut cluster, &workload, directory).await?;
         } else if let Some(upgrade) = &mut upgrade {
             upgrade.round(&mut cluster, report).await?;
@@ -247,14 +285,19 @@ async fn rounds(
 
 /// Injects the faults of one round.
 async fn round(cluster: &mut Cluster, rng: &mut Rng, arguments: &Arguments, report: &mut Report) -> Result<(), String> {
-    for fault in schedule::round(rng, arguments.nodes) {
+    let faults = if arguments.degraded { schedule::degraded_round(rng) } else { schedule::round(rng, arguments.nodes) };
+    for fault in faults {
         let is_wanted = arguments.only.is_empty() || arguments.only.contains(&fault.kind);
         if !is_wanted || (arguments.keep_members && fault.kind.changes_members()) {
             continue;
         }
+        if arguments.degraded {
+            eprintln!("{:?} {:?}", fault.kind, fault.target);
+        }
         let done = cluster.inject(&fault).await.map_err(|why| format!("{fault}: {why}"))?;
         report.count_fault(fault.kind.name(), done);
         report.overlaps += u64::from(done && fault.kind.is_overlap());
+        cluster.availability.iter().for_each(|availability| availability.report(report));
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ const WATCHES: usize = 2;
 
 pub(crate) struct Native {
     addresses: Vec<String>,
-    caller: Caller,
+    pub(crate) caller: Caller,
     history: Arc<History>,
     clients: JoinSet<()>,
     watches: Vec<Arc<WatchLog>>,
@@ -94,7 +94,8 @@ impl Workload for Native {
         let read = load::read_all(&cluster.client, &self.history, self.history.keys()).await;
         read.map_err(|error| format!("the final reads: {error}"))?;
         let revision = cluster.client.get("settled").await.map_err(|error| error.to_string())?.revision;
-        check(&self.history, &self.watches, self.rotations.is_some(), revision, directory, report).await;
+        let has_other_keys = self.rotations.is_some() || cluster.availability.is_some();
+        check(&self.history, &self.watches, has_other_keys, revision, directory, report).await;
         Ok(())
     }
 }
@@ -103,7 +104,7 @@ impl Workload for Native {
 async fn check(
     history: &Arc<History>,
     watches: &[Arc<WatchLog>],
-    has_leased_keys: bool,
+    has_other_keys: bool,
     revision: u64,
     directory: &Path,
     report: &mut Report,
@@ -125,8 +126,8 @@ async fn check(
         violations.extend(wrong);
         changes.extend(events);
     }
-    // The watches also deliver the leased keys, which are not part of the history.
-    changes.retain(|change| !has_leased_keys || change.key != history::Key::MAX);
+    // The watches also deliver the leased keys and those of the probes, which are not part of the history.
+    changes.retain(|change| !has_other_keys || change.key != history::Key::MAX);
     report.compacted = watches.iter().map(|log| log.compacted.load(Ordering::Relaxed)).sum();
     report.unknown = history.unknown.load(Ordering::Relaxed);
     report.refused = history.refused.load(Ordering::Relaxed);

@@ -10,7 +10,7 @@ use d_engine_harness::processes::{LocalCluster, free_ports};
 use tokio::task::AbortHandle;
 
 use crate::network::{Id, Network};
-use crate::security::Certificates;
+use crate::security::{Caller, Certificates};
 
 /// Frequent snapshots and purges, so that replicas that were away need a snapshot.
 const SETTINGS: &[&str] = &[
@@ -28,8 +28,8 @@ const SNAPSHOTS_FOR_ALL: &[&str] = &["snapshot.entries=1000", "snapshot.max_entr
 /// Loopback as a number, and as a name that every machine resolves.
 pub(crate) const LOOPBACK_IP: &str = "127.0.0.1";
 pub(crate) const LOOPBACK_NAME: &str = "localhost";
-/// Delays name lookups in the nodes; built with this program (`slow_names.rs`).
-const RESOLVER: &str = "libslow_names.so";
+/// Delays name lookups and fsyncs in the nodes; built with this program (`slow_calls.rs`).
+const PRELOAD: &str = "libslow_calls.so";
 
 pub(crate) struct Nodes {
     pub(crate) processes: LocalCluster,
@@ -40,7 +40,9 @@ pub(crate) struct Nodes {
     pub(crate) certificates: Option<Certificates>,
     /// Where each node serves the etcd API, if it does. No fault cuts clients off, so there is no proxy.
     etcd: BTreeMap<Id, String>,
-    resolver: PathBuf,
+    preload: PathBuf,
+    /// Whether fsyncs can be delayed. Each one then reads a file first.
+    pub(crate) can_delay_fsyncs: bool,
     directory: PathBuf,
     /// Highest resident memory of a node since this was last reset, in bytes.
     pub(crate) resident_max: u64,
@@ -60,9 +62,9 @@ impl Nodes {
         directory: &Path,
         network: &mut Network,
     ) -> Result<Self, String> {
-        let resolver = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(RESOLVER);
-        if !resolver.exists() {
-            return Err(format!("{} does not exist; cargo build -p d-engine-chaos builds it", resolver.display()));
+        let preload = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(PRELOAD);
+        if !preload.exists() {
+            return Err(format!("{} does not exist; cargo build -p d-engine-chaos builds it", preload.display()));
         }
         let mut processes = LocalCluster::new(directory, count as usize)?;
         let mut proxies = BTreeMap::new();
@@ -81,7 +83,8 @@ impl Nodes {
             settings,
             certificates: None,
             etcd: BTreeMap::new(),
-            resolver,
+            preload,
+            can_delay_fsyncs: false,
             directory,
             resident_max: 0,
         })
@@ -101,6 +104,11 @@ impl Nodes {
 
     pub(crate) fn etcd_addresses(&self) -> Vec<String> {
         self.etcd.values().cloned().collect()
+    }
+
+    /// A caller that the nodes accept, without a token.
+    pub(crate) fn caller(&self) -> Caller {
+        self.certificates.as_ref().map(Certificates::caller).unwrap_or_default()
     }
 
     pub(crate) fn program(&self, id: Id) -> &Path {
@@ -146,10 +154,24 @@ impl Nodes {
         self.directory.join("lookup-ms")
     }
 
+    /// Sets how long each fsync of these nodes takes, including those in progress.
+    pub(crate) fn delay_fsyncs(&self, nodes: &[Id], delay: Duration) -> Result<(), String> {
+        let milliseconds = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).to_string();
+        let written = nodes.iter().try_for_each(|id| fs::write(self.fsync_delay(*id), &milliseconds));
+        written.map_err(|error| format!("fsyncs cannot be delayed: {error}"))
+    }
+
+    fn fsync_delay(&self, id: Id) -> PathBuf {
+        self.directory.join(format!("fsync-ms-{id}"))
+    }
+
     /// Starts a node unless it runs. With `join` its directory is empty, and it waits until it is added to the cluster.
     pub(crate) fn start(&mut self, id: Id, join: bool, network: &Network) -> Result<(), String> {
         let mut command = self.processes.serve(self.program(id), id, join);
-        command.env("LD_PRELOAD", &self.resolver).env("CHAOS_SLOW_NAMES", self.lookup_delay());
+        command.env("LD_PRELOAD", &self.preload).env("CHAOS_SLOW_NAMES", self.lookup_delay());
+        if self.can_delay_fsyncs {
+            command.env("CHAOS_SLOW_DISK", self.fsync_delay(id));
+        }
         command.args(["--log", "info"]).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
         if let Some(certificates) = &self.certificates {
             certificates.add_flags(&mut command);

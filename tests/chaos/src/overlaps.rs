@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// The node after `node`.
-    fn next(&self, node: Id) -> Id {
+    pub(crate) fn next(&self, node: Id) -> Id {
         let ids = self.nodes.ids();
         ids.iter().copied().find(|id| *id > node).or(ids.first().copied()).unwrap_or(node)
     }

@@ -12,6 +12,8 @@ use crate::network::Id;
 pub(crate) enum Target {
     /// The leader at that moment.
     Leader,
+    /// The node after the leader.
+    Follower,
     Node(Id),
 }
 
@@ -62,6 +64,16 @@ pub(crate) enum Kind {
     KillInTransfer,
     /// It is wiped and replaced, and killed while it catches up.
     KillInReplace,
+    /// Each of its fsyncs takes 700 ms (with --degraded).
+    SlowDisk,
+    /// Each fsync of every node takes 700 ms (with --degraded).
+    SlowDisks,
+    /// None of its fsyncs completes (with --degraded).
+    StalledDisk,
+    /// Its connections to other nodes carry 1 Mbit/s (with --degraded).
+    Narrow,
+    /// It restarts with an empty directory and stays among the clients' endpoints; it is replaced later (with --degraded).
+    Empty,
 }
 
 impl Kind {
@@ -77,7 +89,7 @@ impl Kind {
 
     /// Whether it wipes a directory or changes the membership.
     pub(crate) fn changes_members(self) -> bool {
-        matches!(self, Self::Replace | Self::Readd | Self::KillInReplace)
+        matches!(self, Self::Replace | Self::Readd | Self::KillInReplace | Self::Empty)
     }
 }
 
@@ -138,6 +150,33 @@ pub(crate) const KINDS: [Kind; 26] = [
     Kind::KillInReplace,
 ];
 
+/// The faults of a round with `--degraded`. Each leaves a healthy majority.
+pub(crate) const DEGRADED: [Kind; 11] = [
+    Kind::Kill,
+    Kind::Pause,
+    Kind::Isolate,
+    Kind::Mute,
+    Kind::Deaf,
+    Kind::Cut,
+    Kind::SlowDisk,
+    Kind::SlowDisks,
+    Kind::StalledDisk,
+    Kind::Narrow,
+    Kind::Empty,
+];
+
+/// The faults of one round with `--degraded`: each kind hits the leader once and a follower once.
+pub(crate) fn degraded_round(rng: &mut Rng) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for kind in DEGRADED {
+        for target in [Target::Leader, Target::Follower] {
+            faults.push(Fault { kind, target, lasts_ms: rng.u64(200..1_800), rest_ms: rng.u64(200..900) });
+        }
+    }
+    rng.shuffle(&mut faults);
+    faults
+}
+
 /// The faults of one round.
 pub(crate) fn round(rng: &mut Rng, nodes: u64) -> Vec<Fault> {
     let mut kinds = KINDS;
@@ -167,6 +206,15 @@ mod tests {
         assert_ne!(rounds(7), rounds(8));
         for kind in KINDS {
             assert!(rounds(7).iter().all(|round| round.iter().any(|fault| fault.kind == kind)));
+        }
+    }
+
+    #[test]
+    fn every_kind_belongs_to_a_round() {
+        let mut rng = Rng::with_seed(7);
+        let faults = [round(&mut rng, 3), degraded_round(&mut rng)].concat();
+        for kind in Kind::value_variants() {
+            assert!(faults.iter().any(|fault| fault.kind == *kind), "{kind:?}");
         }
     }
 }
