@@ -15,6 +15,8 @@ use crate::wire::{FRAME_LEN_MAX, v1};
 
 /// By default, nginx cuts off a request body, and therefore a stream, at 1 MiB.
 const NGINX_BODY_LEN_MAX: usize = 1 << 20;
+const NOT_GRPC: &str =
+    "the response is not gRPC; if this is a proxy, check that it accepts this client and can reach a node";
 
 /// A pipeline that the node has accepted.
 pub(super) struct GrpcStream {
@@ -36,7 +38,14 @@ impl GrpcStream {
         let requests = pipeline.login().credentials.request(requests);
         let response = timeout(OPEN_TIMEOUT, client.open(requests)).await.map_err(|_| NO_ANSWER.to_owned())?;
         let response = response.map_err(|status| stream_end(&status))?;
-        if response.metadata().get("server").is_some_and(|server| server.as_encoded_bytes().starts_with(b"nginx")) {
+        let has = |name, start| {
+            response.metadata().get(name).is_some_and(|value| value.as_encoded_bytes().starts_with(start))
+        };
+        // A proxy's error page is a response too, but no node has accepted the stream.
+        if !has("content-type", b"application/grpc".as_slice()) {
+            return Err(NOT_GRPC.to_owned());
+        }
+        if has("server", b"nginx") {
             pipeline.limit_stream(NGINX_BODY_LEN_MAX);
         }
         let responses = response.into_inner();
