@@ -1,7 +1,7 @@
 //! An in-process cluster with fault injection, for testing applications and state machines.
 //!
 //! Each node runs the production code, with its own threads and data directory. Only the network is replaced, by channels that can be
-//! partitioned and can delay or drop messages. Disks can be slowed down or stalled.
+//! partitioned and can delay, drop or throttle messages. Disks can be slowed down, stalled or erased.
 //! The `wait_` methods let a test wait for a condition instead of sleeping.
 //!
 //! The seed determines the schedule returned by [`Cluster::faults`] and which messages [`Cluster::weather`] drops. Threads and clocks are
@@ -27,12 +27,13 @@ mod builder;
 mod disks;
 mod error;
 mod fault;
+mod narrow;
 mod network;
 mod suffering;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +52,7 @@ pub use error::TestError;
 pub use fault::{Fault, FaultKind, schedule};
 
 use builder::{Options, address};
+use network::Links;
 
 /// Between two looks whether something has come about.
 const LOOK: Duration = Duration::from_millis(5);
@@ -90,6 +92,7 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 pub struct Cluster {
     seats: Mutex<BTreeMap<NodeId, Seat>>,
     router: LocalRouter,
+    links: Arc<Links>,
     options: Options,
     directory: tempfile::TempDir,
 }
@@ -362,18 +365,29 @@ impl Cluster {
     /// # Errors
     /// Fails if the node does not exist or its replacement is not promoted in time.
     pub async fn wipe(&self, id: NodeId) -> Result<Node, TestError> {
+        if let Some(seat) = self.seats().get_mut(&id) {
+            seat.joins = true;
+        }
+        let node = self.erase(id).await?;
+        self.until_done(Operation::Replace { old: id, node: id, address: address(id), promote: true }).await?;
+        self.until_done(Operation::Promote { node: id }).await?;
+        Ok(node)
+    }
+
+    /// Deletes a node's data directory and restarts it with the same configuration, without replacing it in the membership.
+    ///
+    /// The empty node stays among [`nodes`](Cluster::nodes) and refuses requests, as one that has lost its volume does. It never becomes
+    /// ready, so [`wipe`](Cluster::wipe), [`remove`](Cluster::remove) or [`kill`](Cluster::kill) it before you wait for all nodes.
+    ///
+    /// # Errors
+    /// Fails if the node does not exist or cannot start.
+    pub async fn erase(&self, id: NodeId) -> Result<Node, TestError> {
         if self.node(id).is_ok() {
             self.kill(id).await?;
         }
         let path = self.directory(id);
         std::fs::remove_dir_all(&path).map_err(|source| TestError::Directory { path, source })?;
-        if let Some(seat) = self.seats().get_mut(&id) {
-            seat.joins = true;
-        }
-        let node = self.restart(id).await?;
-        self.until_done(Operation::Replace { old: id, node: id, address: address(id), promote: true }).await?;
-        self.until_done(Operation::Promote { node: id }).await?;
-        Ok(node)
+        self.restart(id).await
     }
 
     /// Removes a node from the membership and stops it.

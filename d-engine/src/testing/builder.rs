@@ -142,7 +142,8 @@ impl ClusterBuilder {
         let directory = tempfile::Builder::new().prefix("d-engine-testing-").tempdir();
         let directory = directory.map_err(|source| TestError::Directory { path: std::env::temp_dir(), source })?;
         let seats = (1..=options.founders).map(|id| (id, Seat::default())).collect();
-        let cluster = Cluster { seats: Mutex::new(seats), router: LocalRouter::new(), options, directory };
+        let cluster =
+            Cluster { seats: Mutex::new(seats), router: LocalRouter::new(), links: Arc::default(), options, directory };
         for id in cluster.ids() {
             cluster.restart(id).await?;
         }

@@ -4,13 +4,52 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use d_engine_raft::{Message, NodeId};
 use tokio::runtime::Handle;
 
 use super::Cluster;
 use super::fault::Random;
+use super::narrow::NarrowLink;
 use crate::transport::in_process::{LocalRouter, Weather};
 use crate::util::sync::lock;
+
+/// The faults of the links that are not cut.
+#[derive(Default)]
+pub(super) struct Links {
+    weather: Mutex<Option<Arc<SeededWeather>>>,
+    /// By sender and receiver.
+    narrow: Mutex<BTreeMap<(NodeId, NodeId), NarrowLink>>,
+}
+
+#[async_trait]
+impl Weather for Links {
+    fn carry(&self, router: &LocalRouter, from: NodeId, to: NodeId, message: Message) {
+        let weather = lock(&self.weather).clone();
+        let Some(delay) = weather.as_ref().map_or(Some(Duration::ZERO), |weather| weather.next(from, to)) else {
+            return;
+        };
+        if let Some(link) = lock(&self.narrow).get(&(from, to)) {
+            return link.send(router, message, delay);
+        }
+        let Some(weather) = weather.filter(|_| !delay.is_zero()) else {
+            return router.deliver(from, to, vec![message]);
+        };
+        let router = router.clone();
+        // The router checks on arrival whether the link has been cut.
+        weather.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            router.deliver(from, to, vec![message]);
+        });
+    }
+
+    async fn carry_chunk(&self, from: NodeId, to: NodeId, len: usize) {
+        let bandwidth = lock(&self.narrow).get(&(from, to)).map(NarrowLink::bandwidth);
+        if let Some(mut bandwidth) = bandwidth {
+            bandwidth.transmit(tokio::time::Instant::now(), len).await;
+        }
+    }
+}
 
 /// Loses and delays messages: the fate of each follows from the seed, its link, and how many went over it before.
 struct SeededWeather {
@@ -32,23 +71,6 @@ impl SeededWeather {
         let is_lost = random.below(100) < self.loss_percent;
         let micros = u64::try_from(self.delay_max.as_micros()).unwrap_or(u64::MAX);
         (!is_lost).then(|| Duration::from_micros(random.below(micros.saturating_add(1))))
-    }
-}
-
-impl Weather for SeededWeather {
-    fn carry(&self, router: &LocalRouter, from: NodeId, to: NodeId, message: Message) {
-        match self.next(from, to) {
-            None => {}
-            Some(Duration::ZERO) => router.deliver(from, to, vec![message]),
-            Some(delay) => {
-                let router = router.clone();
-                // Ends by itself; whether the link is there is seen on arrival.
-                self.runtime.spawn(async move {
-                    tokio::time::sleep(delay).await;
-                    router.deliver(from, to, vec![message]);
-                });
-            }
-        }
     }
 }
 
@@ -78,19 +100,31 @@ impl Cluster {
 
     /// Drops `loss_percent` percent of the messages between nodes, and delays the rest by up to `delay_max`, which also reorders them.
     pub fn weather(&self, loss_percent: u8, delay_max: Duration) {
-        self.router.set_weather(Some(Arc::new(SeededWeather {
+        *lock(&self.links.weather) = Some(Arc::new(SeededWeather {
             seed: self.seed(),
             loss_percent: loss_percent.into(),
             delay_max,
             counts: Mutex::default(),
             runtime: Handle::current(),
-        })));
+        }));
+        self.router.set_weather(Some(self.links.clone()));
     }
 
-    /// Removes all partitions, message loss and delays, and restores slow and stalled disks.
+    /// Limits the link from `from` to `to` to `bytes_per_s`, until [`heal`](Cluster::heal) or the next call for this link.
+    ///
+    /// Raft messages queue in order, so a heartbeat waits for the entries before it. A snapshot has the same bandwidth to itself.
+    /// Forwarded requests are not limited.
+    pub fn narrow(&self, from: NodeId, to: NodeId, bytes_per_s: u64) {
+        lock(&self.links.narrow).insert((from, to), NarrowLink::new(from, to, bytes_per_s));
+        self.router.set_weather(Some(self.links.clone()));
+    }
+
+    /// Removes all partitions, message loss, delays and bandwidth limits, and restores slow and stalled disks.
     pub fn heal(&self) {
         self.router.mend();
         self.router.set_weather(None);
+        *lock(&self.links.weather) = None;
+        lock(&self.links.narrow).clear();
         self.ids().into_iter().for_each(|id| self.slow_disk(id, Duration::ZERO));
     }
 

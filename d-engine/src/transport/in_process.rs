@@ -47,11 +47,15 @@ struct LocalNode {
     service: Arc<dyn NodeService>,
 }
 
-/// Loses and delays messages.
+/// Loses and delays messages, and delays snapshots.
 #[cfg(feature = "testing")]
+#[async_trait]
 pub(crate) trait Weather: Send + Sync {
     /// Lets the router [`deliver`](LocalRouter::deliver) a message now, later or never.
     fn carry(&self, router: &LocalRouter, from: NodeId, to: NodeId, message: Message);
+
+    /// Waits until a snapshot chunk of `len` bytes has crossed the link.
+    async fn carry_chunk(&self, from: NodeId, to: NodeId, len: usize);
 }
 
 impl Net {
@@ -258,6 +262,13 @@ impl SnapshotSink for Chunks {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
+        #[cfg(feature = "testing")]
+        {
+            let weather = self.router.read().weather.clone();
+            if let Some(weather) = weather {
+                weather.carry_chunk(self.from, self.to, chunk.len()).await;
+            }
+        }
         self.check()?;
         self.sink.write(offset, chunk).await
     }

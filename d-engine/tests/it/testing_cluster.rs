@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine::ClientError;
 use d_engine::file::FileStorageEngine;
+use d_engine::key_value::Watch;
 use d_engine::testing::{Cluster, TestError, schedule};
+use d_engine::{ClientError, KvQuery, Operation};
 
 use crate::support;
 use crate::support::adder::Adder;
-use crate::support::{WITHIN, eventually};
+use crate::support::{WITHIN, eventually, purge_beyond, stable_leader, until};
 
 /// Short deadlines of calls, so that a minority soon says that it is one.
 async fn of_three(seed: u64) -> Cluster {
@@ -154,6 +155,67 @@ async fn nodes_are_added_wiped_and_removed_and_all_hold_the_same() {
         voters.iter().map(|member| (member.node, &*member.kind)).collect::<Vec<_>>(),
         [(1, "voter"), (3, "voter")]
     );
+    cluster.digests_agree().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erased_node_refuses_every_request_while_the_others_serve() {
+    let cluster = of_three(1).await;
+    put(&cluster, "key").await;
+    cluster.wait_until_level().await.unwrap();
+    let query = KvQuery::Get { key: "key".into() }.encode();
+    let expected = cluster.read(query.clone()).await.unwrap().response;
+    let empty = cluster.erase(cluster.wait_for_leader().await.unwrap().id()).await.unwrap();
+    assert_eq!(cluster.nodes().len(), 3);
+    // There is no leader yet, so this asks every node in turn.
+    assert_eq!(cluster.read(query).await.unwrap().response, expected);
+
+    let errors = [
+        empty.put("key", "y").await.err(),
+        empty.get("key").await.err(),
+        empty.get_local("key").await.err(),
+        empty.lease_keep_alive(1).await.err(),
+        empty.watch(Watch::all()).await.err(),
+        empty.operate(Operation::Remove { node: empty.id() }).await.err(),
+    ];
+    assert!(errors.iter().all(|error| matches!(error, Some(ClientError::Unavailable { .. }))), "{errors:#?}");
+    assert!(empty.readiness().is_err());
+    put(&cluster, "meanwhile").await;
+    cluster.wipe(empty.id()).await.unwrap();
+    assert_eq!(cluster.digests_agree().await.unwrap().keys, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_behind_narrow_links_delays_no_write_and_catches_up_once_they_are_healed() {
+    let cluster = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
+    let far = cluster.wait_for_leader().await.unwrap().id() % 3 + 1;
+    // Enough for heartbeats, but the value takes several minutes.
+    cluster.ids().into_iter().for_each(|from| cluster.narrow(from, far, 3_000));
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let first = eventually(|| leader.put("large", vec![0; 1 << 20])).await.index;
+    put(&cluster, "small").await;
+    assert!(cluster.node(far).unwrap().status().last < first);
+    cluster.heal();
+    assert_eq!(cluster.digests_agree().await.unwrap().keys, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_takes_longer_than_an_election_timeout_crosses_a_narrow_link() {
+    const LEN: usize = 100_000;
+    let cluster = Cluster::builder(1).configure(|mut config| {
+        config.snapshot.max_entries_behind = 0;
+        config
+    });
+    let cluster = cluster.start().await.unwrap();
+    let leader = cluster.node(1).unwrap();
+    let incompressible: Bytes = std::iter::repeat_with(|| fastrand::u8(..)).take(LEN).collect();
+    let index = eventually(|| leader.put("key", incompressible.clone())).await.index;
+    purge_beyond(&leader, index).await;
+    cluster.narrow(1, 2, LEN as u64 / 2);
+    let started = std::time::Instant::now();
+    let added = cluster.add().await.unwrap();
+    until("the snapshot is installed", || added.status().applied >= index).await;
+    assert!(started.elapsed() >= Duration::from_secs(2), "the link did not limit the snapshot");
     cluster.digests_agree().await.unwrap();
 }
 
