@@ -19,6 +19,7 @@ mod doctor;
 mod engines;
 mod help;
 mod key_value;
+mod load_balancers;
 mod log;
 mod metrics;
 mod mistakes;

@@ -1,6 +1,6 @@
 //! Commands work through one address when the members' own addresses are unreachable, as they are behind a load balancer.
 
-use std::io::{Read as _, Write as _, copy};
+use std::io::{self, Read as _, Write as _, copy};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread::spawn;
@@ -12,9 +12,7 @@ type Dropped = Arc<Mutex<Vec<TcpStream>>>;
 
 /// Returns an address that leads to `target` for nodes, and stays silent for clients.
 fn firewall(target: String, dropped: Dropped) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let pass = move |mut from: TcpStream| -> std::io::Result<()> {
+    listen(move |mut from| {
         let mut first = [0; 4096];
         let len = from.read(&mut first)?;
         // A client without a token sends no credentials after this line; nodes do.
@@ -24,12 +22,14 @@ fn firewall(target: String, dropped: Dropped) -> String {
         }
         let mut to = TcpStream::connect(&target)?;
         to.write_all(&first[..len])?;
-        for (mut reader, mut writer) in [(from.try_clone()?, to.try_clone()?), (to, from)] {
-            writer.set_nodelay(true)?;
-            spawn(move || (copy(&mut reader, &mut writer), writer.shutdown(Shutdown::Both)));
-        }
-        Ok(())
-    };
+        relay(from, to)
+    })
+}
+
+/// Returns an address at which `pass` handles each connection on its own thread.
+pub(crate) fn listen(pass: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
     spawn(move || {
         for from in listener.incoming().flatten() {
             let pass = pass.clone();
@@ -37,6 +37,15 @@ fn firewall(target: String, dropped: Dropped) -> String {
         }
     });
     address
+}
+
+/// Copies bytes in both directions, in the background.
+pub(crate) fn relay(from: TcpStream, to: TcpStream) -> io::Result<()> {
+    for (mut reader, mut writer) in [(from.try_clone()?, to.try_clone()?), (to, from)] {
+        writer.set_nodelay(true)?;
+        spawn(move || (copy(&mut reader, &mut writer), writer.shutdown(Shutdown::Both)));
+    }
+    Ok(())
 }
 
 #[test]

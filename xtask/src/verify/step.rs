@@ -28,7 +28,7 @@ pub(super) enum Lane {
     Rocksdb,
     /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler and the git history
     Soak,
-    /// Clients in other languages, the test suites of etcd's clients, the browser and OpenTelemetry
+    /// Clients in other languages, the test suites of etcd's clients, load balancers, the browser and OpenTelemetry
     Clients,
     /// Dependency licences, crate packages, the adaptor template, the SQLite example, the Debian package and containers; requires root
     Packages,

@@ -148,6 +148,13 @@ pub(super) const STEPS: &[Step] = &[
         Tests("--locked -p unify-features -p d-engine-cli --test=it -- --ignored ui::"),
     )
     .with(CHROMIUM),
+    step(
+        Clients,
+        "proxies",
+        "the configurations in docs/proxies.md work with HAProxy and nginx, with and without TLS",
+        Tests("--locked -p unify-features -p d-engine-cli --test=it -- --ignored load_balancers::"),
+    )
+    .with(BALANCERS),
     built(Clients, "etcd", "etcdctl and the test suites of three etcd clients, compared with etcd", Xtask("etcd"))
         .with(ETCD),
     step(
@@ -173,12 +180,14 @@ pub(super) const STEPS: &[Step] = &[
     built(
         Soak,
         "chaos-long",
-        "60 faults and 200,000 checked operations; runs with TLS and the etcd API; a planted fault is detected",
+        "60 faults and 200,000 checked operations; runs with TLS, the etcd API and degraded nodes; sabotage is detected",
         Programs(&[
             "chaos --json --seed 1 --operations 200000 --faults 60",
             "chaos --json --secure --seed=2 --faults=1 --only=kill,killall,replace",
             "chaos --json --etcd --seed=1 --faults=1 --only=kill,killall,isolate,replace,killsuccessor",
+            "chaos --json --degraded --seed=1 --faults=1",
             "chaos --json --seed 1 --sabotage",
+            "chaos --json --degraded --seed=1 --sabotage --progress-within=3",
         ]),
     ),
     built(
@@ -291,11 +300,17 @@ const NODE: Tool = Tool { name: "Node.js and the client's packages", is_present:
 const GO: Tool = Tool { name: "Debian's packages of Go and gRPC", is_present: || clients::GO.is_installed() };
 const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_present: etcd::is_ready };
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
+const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
 const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
 const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux and dpkg", is_present: dist::check::can_run };
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
+
+/// Debian installs servers in /usr/sbin, which is only in root's PATH.
+fn has_server(name: &str) -> bool {
+    [name.to_owned(), format!("/usr/sbin/{name}")].iter().any(|program| succeeds(Command::new(program).arg("-v")))
+}
 
 const fn step(lane: Lane, name: &'static str, title: &'static str, work: Work) -> Step {
     Step { name, lane, title, needs: &[], tool: None, work }
