@@ -189,8 +189,8 @@ impl Raft {
             RoleState::Failed(why) => Some(why.clone()),
             RoleState::Unformed(formation) if !formation.refused_by.is_empty() => Some(format!(
                 "this node's data directory is empty, but according to {}, the cluster was already formed without it. \
-                 If this node is a member that lost its data, it must be replaced before it can rejoin; the cluster \
-                 keeps running in the meantime",
+                 If this node is a member that lost its data, it must be replaced before it can rejoin, which requires a \
+                 quorum of the existing voters",
                 nodes(&formation.refused_by)
             )),
             _ => None,
