@@ -1,6 +1,7 @@
 //! Behaviour that every kind of port must have.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,10 @@ const RST_STREAM: u8 = 3;
 const END_STREAM: u8 = 1;
 
 /// Answers a gRPC call for the key `k` with a large value, and other requests with `ok`.
-struct Other;
+struct Other {
+    /// The gRPC calls that it has begun to work on.
+    started: Arc<AtomicUsize>,
+}
 
 impl Protocol for Other {
     fn is_lasting(&self, _: &str) -> bool {
@@ -34,7 +38,9 @@ impl Protocol for Other {
     }
 
     fn grpc(&self, _: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(async {
+        let started = Arc::clone(&self.started);
+        Box::pin(async move {
+            started.fetch_add(1, Ordering::Relaxed);
             let is_found = request.into_body().collect().await.is_ok_and(|body| body.to_bytes().ends_with(b"k"));
             Response::new(Body::new(Full::new(Bytes::from(vec![7; if is_found { VALUE_LEN_MAX } else { 0 }]))))
         })
@@ -49,6 +55,7 @@ impl Protocol for Other {
 struct Ports {
     server: FakeServer,
     other: String,
+    started: Arc<AtomicUsize>,
     _task: JoinSet<()>,
 }
 
@@ -57,16 +64,15 @@ impl Ports {
         let server = FakeServer::start_limited(limits).await;
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (other, mut task) = (socket.local_addr().unwrap().to_string(), JoinSet::new());
-        task.spawn(port::serve(socket, None, server.node.clone(), Box::new(Other), std::future::pending().boxed()));
-        Self { server, other, _task: task }
+        let started = Arc::default();
+        let protocol = Box::new(Other { started: Arc::clone(&started) });
+        task.spawn(port::serve(socket, None, server.node.clone(), protocol, std::future::pending().boxed()));
+        Self { server, other, started, _task: task }
     }
 
     /// Starts with a large value in the key `k`.
     async fn with_value() -> Self {
-        let mut limits = ServerLimits::default();
-        // This is also the limit on cancelled calls that the server has read but not started.
-        limits.streams_per_connection = 2_000;
-        let ports = Self::start(limits).await;
+        let ports = Self::start(ServerLimits::default()).await;
         let client = Client::new([ports.server.address.clone()]).unwrap();
         steadily(client.put("k", vec![7; VALUE_LEN_MAX])).await.unwrap();
         ports
@@ -149,13 +155,16 @@ async fn the_connection_limit_rejects_everything_but_health_checks() {
 }
 
 #[tokio::test]
-async fn cancelled_calls_do_not_close_the_connection() {
+async fn a_burst_of_cancelled_calls_is_not_executed_and_does_not_close_the_connection() {
     let ports = Ports::with_value().await;
     let cancelled = |stream| [get(stream, "-"), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat();
     let frames: Vec<u8> = (1..8_001).step_by(2).flat_map(cancelled).chain(get(8_001, "k")).collect();
     for address in ports.grpc() {
         read_value(&mut http2(address, &frames).await, 8_001).await.unwrap();
     }
+    // A few calls are started whenever the server has caught up with the client.
+    let started = ports.started.load(Ordering::Relaxed);
+    assert!((1..400).contains(&started), "{started} of 4,000");
 }
 
 #[tokio::test]

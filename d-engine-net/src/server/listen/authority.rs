@@ -6,7 +6,7 @@
 //! valid ones in the bytes that arrive, at equal length.
 
 /// Bytes of the client's connection preface.
-const PREFACE_LEN: usize = 24;
+pub(super) const PREFACE_LEN: usize = 24;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x8;

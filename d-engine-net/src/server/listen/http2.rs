@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use hyper::body::Incoming;
@@ -21,6 +21,7 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::task::yield_now;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -64,25 +65,28 @@ pub(super) async fn serve<F, B>(
         .max_frame_size(frame_len_max)
         .max_header_list_size(shared.allowed.header_bytes)
         .max_concurrent_streams(streams)
-        // A client may cancel all of its calls at once, for example when their deadlines pass while the node is stalled.
+        // A client may cancel any number of calls at once, for example when their deadlines pass while the node is stalled. The stream
+        // paces them, so they reach this limit only while the client does not read.
         .max_pending_accept_reset_streams(EARLY_RESETS_MIN.max(streams as usize))
         // This count covers the whole life of the connection, and cancelled calls add to it.
         .max_local_error_reset_streams(None);
     // Reads that may wait for a disk must run in parallel.
     let may_share = shared.gate.node().never_waits();
-    let accepted = &executor.0;
+    let (accepted, turn_end) = (&executor.0, stream.pause_after_turn());
     let service = service_fn(|request: Request<Incoming>| {
         lock(accepted).is_next_short = may_share && is_grpc(request.headers()) && is_short(request.uri().path());
-        answer(request.map(Body::new))
+        let call = answer(request.map(Body::new));
+        // hyper drops a cancelled call only when it is pending, so a call that is probably cancelled yields before it does any work.
+        OptionFuture::from(turn_end.is_cancelling.load(Ordering::Relaxed).then(yield_now)).then(|_| call)
     });
-    let is_paused = stream.pause_after_turn();
     let stream = Watched::until_silent(stream, SILENT_TICKS_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut stop = shared.stop.clone();
     let mut stopping = pin!(stop.reached(Phase::Stopping).fuse());
     let mut calls = FuturesUnordered::new();
     poll_fn(|context| {
-        is_paused.store(false, Ordering::Relaxed);
+        turn_end.is_paused.store(false, Ordering::Relaxed);
+        turn_end.is_cancelling.store(false, Ordering::Relaxed);
         if stopping.as_mut().poll(context).is_ready() {
             connection.as_mut().graceful_shutdown();
         }

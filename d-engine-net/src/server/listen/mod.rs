@@ -15,6 +15,7 @@
 mod accept;
 mod authority;
 mod caller;
+mod cancellations;
 mod connection;
 mod descriptors;
 mod http1;

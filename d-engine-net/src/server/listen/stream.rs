@@ -5,14 +5,17 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
 
 use super::authority::Scanner;
 use super::caller::Wire;
+use super::cancellations::Cancellations;
 use crate::server::identity::{PeerIdentity, PeerInfo};
 use crate::server::limits::quota::Place;
 use crate::server::limits::unread::Reader;
@@ -21,6 +24,9 @@ use crate::tls::Stream;
 /// Bytes that one connection may read before the tasks of others get their turn: a flood of tiny frames takes much more
 /// time than its length suggests.
 const TURN_LEN: usize = 64 << 10;
+/// The pause after a turn that cancellations have ended. Yielding is not enough: while tasks are ready to run, tokio checks the other
+/// sockets only once in 61 polls.
+const REST: Duration = Duration::from_millis(1);
 
 /// A client's connection.
 pub(crate) struct ClientStream {
@@ -30,17 +36,30 @@ pub(crate) struct ClientStream {
     identity: PeerIdentity,
     /// `None`: the client names one address, or speaks HTTP/1.1.
     scanner: Option<Box<Scanner>>,
+    /// `None`: the client does not speak HTTP/2.
+    cancellations: Option<Cancellations>,
+    /// Blocks reads for [`REST`].
+    rest: Option<Pin<Box<Sleep>>>,
     reader: Arc<Reader>,
     /// Bytes read in this turn.
     turn: usize,
     /// See [`ClientStream::pause_after_turn`].
-    is_paused: Option<Arc<AtomicBool>>,
+    turn_end: Option<Arc<TurnEnd>>,
     /// It speaks HTTP/2, and nothing has been written yet.
     is_new_http2: bool,
     /// See [`ClientStream::fail_on_close`].
     fails_on_close: Option<Arc<AtomicBool>>,
     /// Its part of the limits, until it ends.
     _held: Option<Place<IpAddr>>,
+}
+
+/// How a connection's turn has ended. The owner of the stream clears both flags to start the next turn.
+#[derive(Default)]
+pub(super) struct TurnEnd {
+    /// The turn is over, and reads are blocked.
+    pub(super) is_paused: AtomicBool,
+    /// The client has cancelled many calls in this turn.
+    pub(super) is_cancelling: AtomicBool,
 }
 
 impl ClientStream {
@@ -61,9 +80,11 @@ impl ClientStream {
             identity,
             reader,
             turn: 0,
-            is_paused: None,
+            turn_end: None,
             is_new_http2,
             scanner,
+            cancellations: is_new_http2.then(Cancellations::new),
+            rest: None,
             fails_on_close: None,
             _held: held,
         }
@@ -82,10 +103,10 @@ impl ClientStream {
         Arc::clone(self.fails_on_close.get_or_insert_default())
     }
 
-    /// Returns a flag that is set when the connection has used up its turn, and blocks reads until the caller clears it. hyper polls
-    /// the stream again for each call that it accepts, so it would otherwise read calls much faster than it starts them.
-    pub(super) fn pause_after_turn(&mut self) -> Arc<AtomicBool> {
-        Arc::clone(self.is_paused.get_or_insert_default())
+    /// Blocks reads once the connection has used up its turn, until the caller starts the next one. hyper polls the stream again for
+    /// each call that it accepts, so it would otherwise read calls much faster than it starts them.
+    pub(super) fn pause_after_turn(&mut self) -> Arc<TurnEnd> {
+        Arc::clone(self.turn_end.get_or_insert_default())
     }
 
     pub(super) fn socket(&self) -> &TcpStream {
@@ -111,6 +132,16 @@ impl ClientStream {
         Ok(())
     }
 
+    /// Ends the turn if the bytes that were read from `start` on cancel too many calls, and keeps the excess for later turns.
+    fn limit_cancellations(&mut self, buffer: &mut ReadBuf<'_>, start: usize) {
+        let Some(cancellations) = &mut self.cancellations else { return };
+        let Some(len) = cancellations.consume(&buffer.filled()[start..]) else { return };
+        self.begun = [&buffer.filled()[start + len..], &self.begun[..]].concat().into();
+        buffer.set_filled(start + len);
+        (self.turn, self.rest) = (TURN_LEN, Some(Box::pin(sleep(REST))));
+        self.turn_end.iter().for_each(|end| end.is_cancelling.store(true, Ordering::Relaxed));
+    }
+
     fn written(&mut self, polled: Poll<io::Result<usize>>, context: &Context<'_>) -> Poll<io::Result<usize>> {
         self.is_new_http2 = false;
         match &polled {
@@ -125,11 +156,15 @@ impl ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.turn >= TURN_LEN || this.is_paused.as_ref().is_some_and(|paused| paused.load(Ordering::Relaxed)) {
+        if this.turn >= TURN_LEN || this.turn_end.as_ref().is_some_and(|end| end.is_paused.load(Ordering::Relaxed)) {
             this.turn = 0;
-            this.is_paused.iter().for_each(|paused| paused.store(true, Ordering::Relaxed));
+            this.turn_end.iter().for_each(|end| end.is_paused.store(true, Ordering::Relaxed));
             context.waker().wake_by_ref();
             return Poll::Pending;
+        }
+        if let Some(rest) = &mut this.rest {
+            ready!(rest.as_mut().poll(context));
+            this.rest = None;
         }
         let before = buffer.filled().len();
         let polled = if this.begun.is_empty() {
@@ -140,8 +175,10 @@ impl AsyncRead for ClientStream {
         };
         if polled.is_pending() {
             this.turn = 0;
+            this.cancellations.iter_mut().for_each(Cancellations::caught_up);
             this.reader.check(context)?;
         }
+        this.limit_cancellations(buffer, before);
         let read = buffer.filled().len() - before;
         this.reader.traffic().from_clients.add(read as u64);
         this.turn += read;
