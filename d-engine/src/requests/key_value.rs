@@ -194,8 +194,7 @@ impl NodeCore {
                 Ok(messages) => {
                     // Not noted as a watch of this node, or it would be cancelled again and again while the node is cut off.
                     let (sink, local, _) = watch_queue_with_progress();
-                    self.with_machine(|machine| machine.watch(nothing.encode(), sink))?;
-                    self.check_serves()?;
+                    self.attach_unnoted(nothing.encode(), sink)?;
                     return Ok(watch_within(messages, local));
                 }
                 Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
@@ -223,11 +222,15 @@ impl NodeCore {
         })
     }
 
-    /// Passes a watch to the state machine. A node that has failed or was removed refuses: no change would ever come.
+    /// Passes a watch to the state machine, and notes that it must be cancelled if the node is cut off.
     fn attach_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.attach_unnoted(request, sink).inspect(|()| self.availability.note_watch())
+    }
+
+    /// Passes a watch to the state machine. A node that has failed or was removed refuses: no change would ever come.
+    fn attach_unnoted(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
         self.check_serves()?;
         self.with_machine(|machine| machine.watch(request, sink))?;
-        self.availability.note_watch();
         if self.check_serves().is_err() {
             // The watches may have been ended before this one began.
             self.end_watches();

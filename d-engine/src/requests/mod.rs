@@ -163,39 +163,43 @@ impl NodeCore {
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
             let mut is_in_doubt = false;
-            loop {
-                let attempt = match self.view.leader() {
+            let error = loop {
+                match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
-                        let attempt = match self.transport.propose(leader, command.clone(), deadline).await {
-                            Err(ClientError::Unknown) if self.is_idempotent(&command) => {
-                                is_in_doubt = true;
-                                Attempt::NotLeader
+                        match self.transport.propose(leader, command.clone(), deadline).await {
+                            Ok(Attempt::Done(reply)) => {
+                                spans::passed_on(leader, &reply);
+                                return Ok(reply);
                             }
-                            attempt => attempt.map_err(unknown_if(is_in_doubt))?,
-                        };
-                        if let Attempt::Done(reply) = &attempt {
-                            spans::passed_on(leader, reply);
+                            Ok(Attempt::NotLeader) => {}
+                            Err(ClientError::Unknown) if self.is_idempotent(&command) => is_in_doubt = true,
+                            Err(error) => break error,
                         }
-                        attempt
                     }
-                    None if forward == Forward::ToLeader && self.view.failure().is_none() => Attempt::NotLeader,
-                    None if self.view.failure().is_some() => return Err(unknown_if(is_in_doubt)(self.ended())),
+                    None if self.view.failure().is_some() => break self.ended(),
+                    None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
-                        let proposed = self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?));
-                        let reply = proposed.map_err(unknown_if(is_in_doubt))?.reply();
-                        match self.outcome_here(reply.await).map_err(unknown_if(is_in_doubt))? {
-                            Attempt::NotLeader if forward == Forward::Never => return Err(self.not_leader()),
-                            attempt => attempt,
+                        let reply =
+                            match self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?)) {
+                                Ok(proposed) => proposed.reply(),
+                                Err(error) => break error,
+                            };
+                        match self.outcome_here(reply.await) {
+                            Ok(Attempt::Done(reply)) => return Ok(reply),
+                            Ok(Attempt::NotLeader) if forward == Forward::Never => break self.not_leader(),
+                            Ok(Attempt::NotLeader) => {}
+                            Err(error) => break error,
                         }
                     }
-                };
-                if let Attempt::Done(reply) = attempt {
-                    return Ok(reply);
                 }
                 // Boxed, or the future of every call would carry the room for its timer.
-                Box::pin(self.wait_for_leader(deadline)).await.map_err(unknown_if(is_in_doubt))?;
-            }
+                if let Err(error) = Box::pin(self.wait_for_leader(deadline)).await {
+                    break error;
+                }
+            };
+            // Once an attempt may have been applied, no later error may claim that the write had no effect.
+            Err(if is_in_doubt { ClientError::Unknown } else { error })
         };
         let failed = |error: &ClientError| {
             Trace::current_failed(error);
@@ -375,11 +379,6 @@ impl NodeCore {
     pub(crate) fn end_tasks(&self) {
         lock(&self.tasks).abort_all();
     }
-}
-
-/// Once an attempt may have been applied, no later error may claim that the write had no effect.
-fn unknown_if(is_in_doubt: bool) -> impl Fn(ClientError) -> ClientError {
-    move |error| if is_in_doubt { ClientError::Unknown } else { error }
 }
 
 /// What the reply to a write means, which may have had an effect.
