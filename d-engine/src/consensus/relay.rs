@@ -89,3 +89,33 @@ impl Relay {
 pub(super) fn message(status: &Status, body: Body) -> Message {
     Message { term: status.term, incarnation: status.identity.incarnation, group: 0, body }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use d_engine_raft::{Boot, Config, Raft, Restored};
+
+    use super::*;
+
+    #[test]
+    fn a_repeated_request_gets_only_the_results_that_were_not_sent_to_that_member() {
+        let (boot, now) = (Boot { seed: 1, incarnation: 1, cluster: 1 }, Duration::ZERO);
+        let status = Raft::new(Config::new(1, ""), Restored::default(), boot, now).unwrap().status(now);
+        let recent: Arc<Mutex<RecentResults>> = Arc::default();
+        let apply = |index| lock(&recent).push(LogId::new(1, index), Bytes::new());
+        let mut relay = Relay::new(Arc::clone(&recent));
+        let mut ask = |member| {
+            let mut sends = Vec::new();
+            relay.respond(&status, member, 5, 9, &mut sends);
+            let indexes = |(_, message): (NodeId, Message)| match message.body {
+                Body::Results { first, responses } => first.index..first.index + responses.len() as u64,
+                other => panic!("{other:?}"),
+            };
+            sends.into_iter().flat_map(indexes).collect::<Vec<_>>()
+        };
+        (4..=6).for_each(apply);
+        assert_eq!([ask(2), ask(2)], [vec![5, 6], vec![]]);
+        apply(7);
+        assert_eq!([ask(2), ask(3)], [vec![7], vec![5, 6, 7]]);
+    }
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use d_engine::key_value::{Txn, Watch, Watched, Watcher};
 use d_engine::testing::Cluster;
 use d_engine::{Client, ClientError, Node, Operation};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{
     OverTcp, WITHIN, eventually, in_process, make_leader, on_files, stable_leader, until, until_voter,
@@ -32,14 +32,18 @@ async fn leader_and_follower(cluster: &Cluster) -> (Node, Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_leaves_a_node_with_a_stalled_disk_without_a_gap() {
+async fn a_watch_leaves_a_node_with_a_stalled_disk_without_a_gap_and_moves_only_once() {
     let cluster = Cluster::start(3).await.unwrap();
     let (leader, follower) = leader_and_follower(&cluster).await;
     let mut watcher = eventually(|| follower.watch(Watch::all())).await;
     cluster.stall_disk(follower.id());
-    for key in ["a", "b"] {
+    for key in ["a", "b", "c"] {
         eventually(|| leader.txn(Txn::new().if_absent(key).then_put(key, "v"))).await;
         assert_eq!(next_key(&mut watcher).await, key);
+        // Within one process, isolation blocks new watches but not open ones. A node that is cut off checks every 100 ms for watches
+        // to cancel, and this one could not move again.
+        cluster.isolate(follower.id());
+        sleep(Duration::from_millis(250)).await;
     }
     cluster.heal();
 }

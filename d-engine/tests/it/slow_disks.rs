@@ -1,17 +1,25 @@
 //! Clusters with slow and stalled disks, and nodes that run without making progress.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine::testing::Cluster;
-use d_engine::{ClientError, Node, NodeConfig};
+use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::testing::{Cluster, ClusterBuilder};
+use d_engine::{ClientError, Error, KvStateMachine, Node, NodeConfig};
 use tokio::time::{sleep, timeout};
 
+use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::{WITHIN, eventually, show_log, stable_leader, until};
 
 /// Starts three nodes whose requests outlast the test, so that a request never ends merely because it times out.
 async fn cluster(configure: fn(NodeConfig) -> NodeConfig) -> (Cluster, Node, [Node; 2]) {
+    start(Cluster::builder(3), configure).await
+}
+
+async fn start(builder: ClusterBuilder, configure: fn(NodeConfig) -> NodeConfig) -> (Cluster, Node, [Node; 2]) {
     show_log();
-    let builder = Cluster::builder(3).configure(move |config| configure(config).request_timeout_ms(120_000));
+    let builder = builder.configure(move |config| configure(config).request_timeout_ms(120_000));
     let cluster = builder.start().await.unwrap();
     cluster.wait_until_level().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
@@ -108,4 +116,40 @@ async fn forwarded_requests_do_not_wait_for_a_leader_that_has_been_replaced() {
     let (put, keep_alive, ()) = timeout(WITHIN, requests).await.unwrap();
     assert_eq!(put.unwrap_err(), ClientError::Unknown, "a put must not be applied twice");
     keep_alive.unwrap();
+}
+
+/// Fails every write once it is set.
+#[derive(Default)]
+struct Broken(AtomicBool);
+
+impl Fault for Broken {
+    fn at(&self, _: Step) -> Result<(), Error> {
+        if self.0.load(Ordering::SeqCst) { Err(std::io::Error::other("the disk is broken").into()) } else { Ok(()) }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keep_alive_that_may_have_been_applied_stays_unknown_if_its_retry_fails() {
+    let broken = Arc::new(Broken::default());
+    let fault = Arc::clone(&broken);
+    let builder = Cluster::builder(3).stores(move |node, directory| {
+        let engine =
+            FaultyEngine { engine: FileStorageEngine::open(directory.join("log"))?, fault: Arc::clone(&fault) };
+        let machine = KvStateMachine::new(FileKvStore::open(directory.join("machine"))?)?;
+        Ok(node.storage_engine(Arc::new(engine)).state_machine(Arc::new(machine)))
+    });
+    let (cluster, leader, [follower, _]) = start(builder, stable_leader).await;
+    let lease = follower.lease_grant(Duration::from_secs(600)).await.unwrap().id;
+    follower.get("key").await.unwrap();
+    let last = leader.status().last;
+    cluster.ids().into_iter().for_each(|id| cluster.stall_disk(id));
+    let fail = async {
+        until("the follower has received the entry", || follower.status().last > last).await;
+        cluster.kill(leader.id()).await.unwrap();
+        broken.0.store(true, Ordering::SeqCst);
+        cluster.heal();
+    };
+    let (keep_alive, ()) =
+        timeout(WITHIN, async { tokio::join!(follower.lease_keep_alive(lease), fail) }).await.unwrap();
+    assert_eq!(keep_alive.unwrap_err(), ClientError::Unknown);
 }

@@ -1,6 +1,7 @@
 //! The etcd API of nodes in this process, through their ports. `cargo xtask etcd` runs the suites of others.
 
 mod auth;
+mod cut_off;
 mod http;
 mod kv;
 mod lease_permissions;
