@@ -70,6 +70,18 @@ impl Raft {
         self.reset_election_timer();
     }
 
+    /// Treats part of a message from the current leader as a heartbeat, and responds so that the leader passes check-quorum.
+    ///
+    /// The response echoes round 0, which confirms no read and extends no lease, because the bytes may have been sent long ago.
+    pub(crate) fn on_receiving(&mut self, from: NodeId) {
+        let follows = matches!(self.role, RoleState::Follower) && self.leader == Some(from);
+        if follows && !self.config.breaks(Mutant::PartialMessageIsSilence) {
+            self.hear_leader(from);
+            let reply = AppendReply { session: self.leader_session, round: 0, outcome: AppendOutcome::Pending };
+            self.send(from, Body::AppendReply(reply));
+        }
+    }
+
     /// Brings the log in line with the message; returns the message's end.
     fn take_entries(&mut self, append: Append) -> Result<u64, Refusal> {
         let (end, prev) = (append.end(), append.prev);

@@ -124,6 +124,11 @@ pub enum Input {
         /// The peer.
         to: NodeId,
     },
+    /// More bytes have arrived of a message that is still incomplete. On a slow link, heartbeats queue behind such a message.
+    Receiving {
+        /// The sender.
+        from: NodeId,
+    },
     /// The time of [`Raft::poll_timeout`](crate::Raft::poll_timeout) has come.
     Timeout,
 }

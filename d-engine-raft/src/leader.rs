@@ -179,7 +179,8 @@ impl Raft {
         if reply.round > leader.round {
             return self.bad_message(Bad::Impossible);
         }
-        progress.acked_round = progress.acked_round.max(reply.round);
+        let is_guessed = reply.round == 0 && self.config.breaks(Mutant::PartialMessageConfirmsReads);
+        progress.acked_round = progress.acked_round.max(if is_guessed { leader.round } else { reply.round });
         if reply.session != progress.session {
             self.bad_messages.count(Bad::Stale);
         }

@@ -130,6 +130,10 @@ pub enum Mutant {
     ElectionsWithoutBackoff,
     /// Promotions and leadership transfers do not allow for the time that the target's fsync takes.
     RequestsIgnoreDiskTime,
+    /// A follower ignores the bytes of a message from its leader until the message is complete.
+    PartialMessageIsSilence,
+    /// A follower's response to a partial message confirms the leader's latest round.
+    PartialMessageConfirmsReads,
 }
 
 impl Mutant {
@@ -196,6 +200,8 @@ impl Mutant {
         Self::ElectionIgnoresDiskTime,
         Self::ElectionsWithoutBackoff,
         Self::RequestsIgnoreDiskTime,
+        Self::PartialMessageIsSilence,
+        Self::PartialMessageConfirmsReads,
     ];
 }
 

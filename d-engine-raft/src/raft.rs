@@ -192,6 +192,7 @@ impl Raft {
                 self.on_peer_hello(from, incarnation, feature_level);
             }
             Input::Unreachable { to } => self.on_unreachable(to),
+            Input::Receiving { from } => self.on_receiving(from),
             Input::Timeout => self.on_timeout(),
         }
         if cfg!(debug_assertions) {

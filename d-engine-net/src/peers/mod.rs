@@ -9,7 +9,7 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_raft::Message;
 use tokio::runtime::Handle;
@@ -91,6 +91,8 @@ pub struct Peers {
 pub(crate) struct PeersInner {
     pub(crate) hello: watch::Receiver<Hello>,
     pub(crate) sink: PeerSink,
+    /// See [`Peers::on_progress`].
+    on_progress: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     pub(crate) claims: Claims,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) names: &'static Names,
@@ -134,6 +136,7 @@ impl Peers {
         let shared = PeersInner {
             hello,
             sink,
+            on_progress: OnceLock::new(),
             claims: Claims::default(),
             stop: stopped,
             names,
@@ -155,6 +158,13 @@ impl Peers {
             });
         }
         Self { shared: Arc::new(shared), stop }
+    }
+
+    /// Calls `report` with a peer's id, up to 20 times per second, while a message from that peer is arriving slowly.
+    ///
+    /// Like a [`PeerSink`], `report` must not block. Only the first call of this method has an effect.
+    pub fn on_progress(&self, report: impl Fn(u64) + Send + Sync + 'static) {
+        self.shared.on_progress.get_or_init(|| Box::new(report));
     }
 
     /// [`set_members`](Peers::set_members) with one address for each, as `host:port`.

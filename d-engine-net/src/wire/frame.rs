@@ -14,7 +14,7 @@ use prost::Message as _;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::wire::v1::peer_frame::Frame;
 use crate::wire::{FRAME_LEN_MAX, v1};
@@ -26,6 +26,10 @@ const GREETING_LEN_MAX: usize = 64 << 10;
 /// Bytes of the read buffer.
 const READ_LEN: usize = 64 << 10;
 const HEADER_LEN: usize = 4;
+/// The minimum time and bytes between two reports of an incomplete frame. The bytes keep a link that has all but stopped from
+/// counting as alive.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+const PROGRESS_LEN: usize = 4 << 10;
 
 /// Time for a refused connection to be ended by the other side, before this node ends it.
 pub(crate) const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -93,10 +97,14 @@ pub(crate) async fn read_preamble(from: &mut (impl AsyncRead + Unpin)) -> Result
 
 /// Reads a Hello or a Refusal. `None`: a frame of an unknown kind.
 pub(crate) async fn read_greeting(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, ReadError> {
-    read_frame(from, GREETING_LEN_MAX).await
+    read_frame(from, GREETING_LEN_MAX, || ()).await
 }
 
-async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usize) -> Result<Option<Frame>, ReadError> {
+async fn read_frame(
+    from: &mut (impl AsyncRead + Unpin),
+    len_max: usize,
+    mut on_progress: impl FnMut(),
+) -> Result<Option<Frame>, ReadError> {
     let mut header = [0; HEADER_LEN];
     from.read_exact(&mut header).await?;
     let len = u32::from_le_bytes(header) as usize;
@@ -105,7 +113,20 @@ async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usize) -> Resu
     }
     // One allocation for all entries of a frame, which are slices of it.
     let mut bytes = vec![0; len];
-    from.read_exact(&mut bytes).await?;
+    let (mut filled, mut reported) = (0, None);
+    while filled < len {
+        if filled > 0 {
+            let (at, since) = *reported.get_or_insert_with(|| (0, Instant::now()));
+            if filled - at >= PROGRESS_LEN && since.elapsed() >= PROGRESS_INTERVAL {
+                reported = Some((filled, Instant::now()));
+                on_progress();
+            }
+        }
+        match from.read(&mut bytes[filled..]).await? {
+            0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            read => filled += read,
+        }
+    }
     let frame = v1::PeerFrame::decode(Bytes::from(bytes)).map_err(|error| ReadError::Malformed(error.to_string()))?;
     Ok(frame.frame)
 }
@@ -120,9 +141,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { from: BufReader::with_capacity(READ_LEN, from) }
     }
 
-    /// Waits for a frame. `None`: one of an unknown kind.
-    pub(crate) async fn read(&mut self) -> Result<Option<Frame>, ReadError> {
-        read_frame(&mut self.from, FRAME_LEN_MAX).await
+    /// Waits for a frame, and calls `on_progress` repeatedly while it arrives slowly. Returns `None` for an unknown kind of frame.
+    pub(crate) async fn read(&mut self, on_progress: impl FnMut()) -> Result<Option<Frame>, ReadError> {
+        read_frame(&mut self.from, FRAME_LEN_MAX, on_progress).await
     }
 
     /// Whether the next frame is in the buffer as a whole.
@@ -174,11 +195,30 @@ mod tests {
             }
         });
         for why in &whys {
-            assert_eq!(reader.read().await.unwrap(), Some(refusal(why)));
+            assert_eq!(reader.read(|| ()).await.unwrap(), Some(refusal(why)));
         }
         assert!(!reader.has_frame());
         writer.await.unwrap();
-        assert!(reader.read().await.unwrap_err().is_end());
+        assert!(reader.read(|| ()).await.unwrap_err().is_end());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_frame_reports_progress_unless_it_has_all_but_stopped() {
+        let mut bytes = Vec::new();
+        put_frame(&mut bytes, refusal(&"a".repeat(10 * PROGRESS_LEN)));
+        for (piece_len, pause, expected) in [(PROGRESS_LEN, 0, 0), (PROGRESS_LEN, 100, 9), (64, 100, 9)] {
+            let (mut sender, receiver) = tokio::io::duplex(READ_LEN);
+            let (mut reader, mut reports) = (FrameReader::new(receiver), 0);
+            let sending = async {
+                for piece in bytes.chunks(piece_len) {
+                    sender.write_all(piece).await.unwrap();
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
+                }
+            };
+            let (frame, ()) = tokio::join!(reader.read(|| reports += 1), sending);
+            assert!(frame.unwrap().is_some());
+            assert_eq!(reports, expected, "{piece_len} bytes every {pause} ms");
+        }
     }
 
     #[tokio::test]
@@ -187,17 +227,17 @@ mod tests {
         put_frame(&mut bytes, refusal("one"));
         put_frame(&mut bytes, refusal("two"));
         let mut reader = FrameReader::new(&bytes[..]);
-        reader.read().await.unwrap();
+        reader.read(|| ()).await.unwrap();
         assert!(reader.has_frame());
         let mut reader = FrameReader::new(&bytes[..bytes.len() - 1]);
-        reader.read().await.unwrap();
+        reader.read(|| ()).await.unwrap();
         assert!(!reader.has_frame());
     }
 
     #[tokio::test]
     async fn lengths_that_cannot_be_and_bytes_that_are_no_frame_are_malformed() {
         for bytes in [&u32::MAX.to_le_bytes()[..], &[2, 0, 0, 0, 0xff, 0xff]] {
-            assert!(matches!(FrameReader::new(bytes).read().await, Err(ReadError::Malformed(_))));
+            assert!(matches!(FrameReader::new(bytes).read(|| ()).await, Err(ReadError::Malformed(_))));
         }
     }
 

@@ -437,6 +437,14 @@ impl World {
         self.schedule(0, Scheduled::Arrive { from, to, message });
     }
 
+    /// More bytes of an incomplete message from `from` arrive at `to`.
+    ///
+    /// # Errors
+    /// A law is violated.
+    pub fn deliver_part(&mut self, from: NodeId, to: NodeId) -> Result<()> {
+        self.give(to, Input::Receiving { from }).map_err(|breach| self.violation(breach))
+    }
+
     /// The node that leads in the highest term, if one does.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |node: &&Node| {

@@ -20,6 +20,7 @@ mod scenarios_membership;
 mod scenarios_reads;
 mod scenarios_replication;
 mod scenarios_slow_disks;
+mod scenarios_slow_links;
 mod simulation;
 mod three_drivers;
 mod world;

@@ -210,6 +210,8 @@ const RARE: &[Mutant] = &[
     Mutant::ElectionIgnoresDiskTime,
     Mutant::ElectionsWithoutBackoff,
     Mutant::RequestsIgnoreDiskTime,
+    Mutant::PartialMessageIsSilence,
+    Mutant::PartialMessageConfirmsReads,
 ];
 
 #[test]

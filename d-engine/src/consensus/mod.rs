@@ -167,8 +167,10 @@ impl Consensus {
         let calls = &mut self.calls;
         let input = match event {
             Event::Core(event) => {
-                if let CoreEvent::Input(Input::Persisted { seq }) = &*event {
-                    self.parts.writer.persisted(*seq);
+                match &*event {
+                    CoreEvent::Input(Input::Persisted { seq }) => self.parts.writer.persisted(*seq),
+                    CoreEvent::Input(Input::Receiving { from }) => self.stalls.receiving(*from),
+                    _ => {}
                 }
                 return Some(*event);
             }

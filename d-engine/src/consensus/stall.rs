@@ -24,13 +24,15 @@ pub(super) struct StallDetector {
     nonce: u64,
     /// The leader that is being probed, and how many probes in a row it has not answered.
     probed: (Option<NodeId>, u32),
+    /// The responses are queued behind a large message from that leader.
+    is_receiving: bool,
     next_probe: Duration,
 }
 
 impl StallDetector {
     pub(super) fn new(limit: Duration) -> Self {
         let nonce = RandomState::new().build_hasher().finish();
-        Self { limit, behind: None, nonce, probed: (None, 0), next_probe: Duration::ZERO }
+        Self { limit, behind: None, nonce, probed: (None, 0), is_receiving: false, next_probe: Duration::ZERO }
     }
 
     /// Returns why the node is not making progress, if it is not.
@@ -50,7 +52,8 @@ impl StallDetector {
             // Without other members that are ahead, the disk gets more time: one write can take several fsyncs.
             Some(Stall::Disk)
         } else if leader == status.leader && PROBE_INTERVAL * unanswered > self.limit {
-            leader.map(|leader| Stall::LeaderUnreachable { leader })
+            leader
+                .map(|leader| if self.is_receiving { Stall::Replication } else { Stall::LeaderUnreachable { leader } })
         } else {
             (is_stuck && status.leader.is_some()).then_some(Stall::Replication)
         }
@@ -62,7 +65,7 @@ impl StallDetector {
     pub(super) fn maybe_probe(&mut self, status: &Status, now: Duration, sends: &mut Vec<(NodeId, Message)>) {
         let leader = status.leader.filter(|leader| *leader != status.node);
         if self.probed.0 != leader {
-            self.probed = (leader, 0);
+            (self.probed, self.is_receiving) = ((leader, 0), false);
         }
         if let Some(leader) = leader.filter(|_| now >= self.next_probe) {
             self.next_probe = now + PROBE_INTERVAL;
@@ -80,8 +83,13 @@ impl StallDetector {
     /// A response to a probe has arrived.
     pub(super) fn responded(&mut self, from: NodeId) {
         if self.probed.0 == Some(from) {
-            self.probed.1 = 0;
+            (self.probed.1, self.is_receiving) = (0, false);
         }
+    }
+
+    /// Part of a large message has arrived.
+    pub(super) fn receiving(&mut self, from: NodeId) {
+        self.is_receiving |= self.probed.0 == Some(from);
     }
 }
 
@@ -146,6 +154,8 @@ mod tests {
         };
         assert_eq!([0, 60, 61, 62].map(|now| check(&mut detector, now)), [None; 4], "a pause is only one probe");
         assert_eq!(check(&mut detector, 63), Some(Stall::LeaderUnreachable { leader: 2 }));
+        detector.receiving(2);
+        assert_eq!(check(&mut detector, 63), Some(Stall::Replication), "the responses are queued behind entries");
         detector.responded(2);
         assert_eq!(check(&mut detector, 64), None);
     }

@@ -14,7 +14,7 @@ use d_engine_api::{
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
 use d_engine_net::{Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, serve};
-use d_engine_raft::{Message, NodeId};
+use d_engine_raft::{Input, Message, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -105,8 +105,10 @@ impl Tcp {
 
 #[async_trait]
 impl Transport for Tcp {
-    fn begin(&self, _events: &Arc<EventLoop>, service: Arc<dyn NodeService>) {
+    fn begin(&self, events: &Arc<EventLoop>, service: Arc<dyn NodeService>) {
         let Some(listeners) = lock(&self.listeners).take() else { return };
+        let events = Arc::clone(events);
+        self.peers.on_progress(move |from| events.report(Input::Receiving { from }));
         self.set_members(&self.founders);
         self.set_members(&self.view.members());
         let (peers, node, mut stopped) = (Arc::clone(&self.peers), self.node, self.stop.subscribe());

@@ -21,6 +21,7 @@ mod rebuild;
 mod released_data;
 mod single_node_file;
 mod slow_disks;
+mod slow_links;
 mod snapshots;
 mod support;
 mod testing_cluster;

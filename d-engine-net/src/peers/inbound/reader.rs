@@ -44,8 +44,14 @@ impl<'a> Reader<'a> {
         frames: &mut FrameReader<R>,
         is_over: impl Fn() -> bool,
     ) -> Option<Refused> {
+        let (peers, from) = (self.peers, self.from);
+        let on_progress = || {
+            if let Some(report) = peers.on_progress.get().filter(|_| !is_over()) {
+                report(from);
+            }
+        };
         loop {
-            let outcome = match frames.read().await {
+            let outcome = match frames.read(&on_progress).await {
                 Ok(_) if is_over() => return None,
                 Ok(frame) => self.check().and_then(|()| self.take(frame, frames.has_frame())),
                 Err(ReadError::Malformed(why)) => {

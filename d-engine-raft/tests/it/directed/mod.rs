@@ -2,6 +2,7 @@
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
 pub(crate) mod slow_disks;
+mod slow_links;
 
 use d_engine_raft::simulator::{Violation, World};
 use d_engine_raft::{Body, Change, Mutant, NodeId, Role};
@@ -22,7 +23,7 @@ pub(crate) struct Directed {
 }
 
 /// Every rule whose breach random seeds do not find.
-pub(crate) const DIRECTED: [Directed; 15] = [
+pub(crate) const DIRECTED: [Directed; 17] = [
     Directed {
         breaks: Mutant::NoStickiness,
         name: "a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold",
@@ -112,6 +113,18 @@ pub(crate) const DIRECTED: [Directed; 15] = [
         name: "promotions_and_transfers_wait_for_slow_disks",
         nodes: 3,
         run: slow_disks::an_operator_changes_a_slow_cluster,
+    },
+    Directed {
+        breaks: Mutant::PartialMessageIsSilence,
+        name: "a_large_entry_on_a_slow_link_keeps_its_leader",
+        nodes: 3,
+        run: slow_links::a_large_entry_crosses_a_slow_link,
+    },
+    Directed {
+        breaks: Mutant::PartialMessageConfirmsReads,
+        name: "a_partial_message_confirms_no_read_and_extends_no_lease",
+        nodes: 3,
+        run: slow_links::a_read_waits_behind_a_large_entry,
     },
 ];
 
