@@ -46,7 +46,7 @@ pub(crate) struct Directory {
     is_new: bool,
     /// Open, so that syncing its names takes no new file descriptor.
     held: File,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 impl Directory {
@@ -142,12 +142,23 @@ fn make_private(dir: &Path) {
     }
 }
 
-fn lock(dir: &Path) -> Result<File> {
+/// The lock on a directory.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock(dir: &Path) -> Result<DirectoryLock> {
     let doing = |error| Error::io(format!("locking {}", dir.display()), error);
     let mut options = File::options();
     let file = options.create(true).truncate(false).write(true).mode(0o600).open(dir.join(LOCK)).map_err(doing)?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
         Err(TryLockError::Error(error)) => Err(doing(error)),
     }
@@ -189,4 +200,18 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     File::open(dir)
         .and_then(|file| file.sync_all())
         .map_err(|error| Error::io(format!("syncing the directory {}", dir.display()), error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = lock(dir.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        drop(held);
+        lock(dir.path()).unwrap();
+    }
 }

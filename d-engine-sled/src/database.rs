@@ -56,7 +56,7 @@ pub(crate) struct Database {
     /// waits for the sync must get it.
     syncing: Mutex<BTreeSet<OsString>>,
     failure: OnceLock<String>,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 impl fmt::Debug for Database {
@@ -198,7 +198,8 @@ fn close_sled(db: Option<Db>, path: &Path) {
     while let Ok(file) = File::open(path.join("db")) {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(Duration::from_millis(1)),
-            _ => return,
+            // Explicitly, for the same reason as in `DirectoryLock`.
+            _ => return drop(file.unlock()),
         }
     }
 }
@@ -259,11 +260,22 @@ fn make_private(dir: &Path) {
     }
 }
 
-fn lock_directory(dir: &Path) -> Result<File> {
+/// The lock on a directory.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock_directory(dir: &Path) -> Result<DirectoryLock> {
     let doing = |error| Error::io(format!("locking {}", dir.display()), error);
     let file = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(doing)?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
         Err(TryLockError::Error(error)) => Err(doing(error)),
     }
@@ -342,4 +354,18 @@ fn sync_blobs(dir: &Path, synced: &mut BTreeSet<OsString>) -> Result<(), (PathBu
     }
     *synced = present;
     if added { File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = lock_directory(dir.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        drop(held);
+        lock_directory(dir.path()).unwrap();
+    }
 }
