@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use d_engine_api::SnapshotSource;
 use d_engine_core::{
-    Entry, EntryKind, Error, HardState, Identity, LogId, Member, MemberKind, Membership, SnapshotChecksum,
-    SnapshotMetadata, StateMachine,
+    Entry, EntryKind, Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore,
+    SnapshotChecksum, SnapshotMetadata, StateMachine,
 };
 use tokio::runtime::Handle;
 
@@ -33,7 +33,10 @@ const CHUNK_BYTES: usize = 4 << 20;
 pub struct Survivor {
     dir: PathBuf,
     open: Arc<OpenStores>,
-    stores: NodeStores,
+    log: Arc<dyn LogStore>,
+    _meta: Arc<dyn MetaStore>,
+    /// `None` once its state has been written out for the new cluster.
+    machine: Option<Arc<dyn StateMachine>>,
     runtime: Handle,
     term: u64,
     identity: Identity,
@@ -118,7 +121,9 @@ impl Survivor {
         Ok(Self {
             dir,
             open,
-            stores,
+            log: stores.log,
+            _meta: stores.meta,
+            machine: Some(stores.machine),
             runtime,
             term,
             identity,
@@ -189,7 +194,7 @@ impl Survivor {
     }
 
     fn write_snapshot(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
-        let machine = &self.stores.machine;
+        let machine = self.machine.as_ref().expect("the state machine is closed only after its last snapshot");
         match machine.begin_snapshot()? {
             Some(view) => view.write(dir),
             None => self.runtime.block_on(machine.generate_snapshot_data(dir.to_path_buf(), self.applied)),
@@ -215,7 +220,7 @@ impl Survivor {
         blocking(move || self.rebuild()).await
     }
 
-    fn rebuild(self) -> Result<Recovered, RebuildError> {
+    fn rebuild(mut self) -> Result<Recovered, RebuildError> {
         let random = boot()?;
         let (node, cluster) = (self.identity.node, random.cluster.max(1));
         let address = self.membership.member(node).map(|member| member.address.clone()).unwrap_or_default();
@@ -242,8 +247,8 @@ impl Survivor {
     }
 
     /// Builds the new directory; gives the last entry of its state.
-    fn fill(&self, dir: &Path, membership: &Membership) -> Result<LogId, Error> {
-        let runtime = &self.runtime;
+    fn fill(&mut self, dir: &Path, membership: &Membership) -> Result<LogId, Error> {
+        let runtime = &self.runtime.clone();
         let stores = (self.open)(dir)?;
         let making = Making { dir, stores, node: self.identity.node, membership, runtime };
         let machine = Arc::clone(&making.stores.machine);
@@ -271,9 +276,10 @@ impl Survivor {
         Ok(at)
     }
 
-    /// Gives the state as the node has applied it to another machine.
-    fn hand_over(&self, dir: &Path, membership: &Membership, to: &dyn StateMachine) -> Result<(), Error> {
+    /// Moves the applied state to another state machine. The old one is closed first, so that only one state is in memory.
+    fn hand_over(&mut self, dir: &Path, membership: &Membership, to: &dyn StateMachine) -> Result<(), Error> {
         let sum = self.write_snapshot(dir)?;
+        self.close_machine()?;
         let path = settle_data(dir)?;
         let size = fs::metadata(&path).map_err(io_error("reading", &path))?.len();
         let metadata = SnapshotMetadata::new(self.applied, membership.clone(), sum, size);
@@ -282,7 +288,7 @@ impl Survivor {
 
     /// Applies what the log holds beyond the applied state.
     fn apply_rest(&self, machine: &dyn StateMachine) -> Result<(), Error> {
-        let (log, runtime) = (&self.stores.log, &self.runtime);
+        let (log, runtime) = (&self.log, &self.runtime);
         let mut next = self.applied.index + 1;
         while next <= self.last.index {
             let entries = runtime.block_on(log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
@@ -302,7 +308,7 @@ impl Survivor {
     }
 
     /// Closes the old directory; from here on no node starts in it.
-    fn retire(self, cluster: u128) -> Result<(), Error> {
+    fn retire(mut self, cluster: u128) -> Result<(), Error> {
         let why = format!(
             "A recovery created the new cluster {cluster:032x} from this directory. The directory is no longer in \
              use.\nIf this directory still has its original name, the recovery was interrupted and must be run \
@@ -311,7 +317,11 @@ impl Survivor {
         );
         // There already: an earlier recovery was interrupted just here.
         marker::set(&self.dir, REPLACED, &why)?;
-        self.stores.machine.stop()
+        self.close_machine()
+    }
+
+    fn close_machine(&mut self) -> Result<(), Error> {
+        self.machine.take().map_or(Ok(()), |machine| machine.stop())
     }
 }
 
