@@ -117,6 +117,7 @@ enum Command {
 /// Runs the command line of this process. The library exists only for the binary and has no stable API.
 #[doc(hidden)]
 pub fn main() -> ExitCode {
+    common::allocator::configure();
     common::names::use_built_in_lookup();
     if let Err(failure) = common::inline_pem::check() {
         failure.report(Format::Table);

@@ -1,5 +1,6 @@
 //! What all commands share: where the cluster is, what is typed in, what is printed, and how a command fails.
 
+pub(crate) mod allocator;
 pub(crate) mod child;
 pub(crate) mod client;
 pub(crate) mod engine;

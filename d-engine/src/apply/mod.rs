@@ -7,6 +7,7 @@
 pub(crate) mod machine;
 pub(crate) mod pace;
 pub(crate) mod recent;
+mod shrinkage;
 pub(crate) mod snapshots;
 pub(crate) mod ticks;
 mod waiters;
@@ -30,6 +31,7 @@ use crate::util::sync::lock;
 use crate::util::{spans, trace};
 use pace::Pace;
 use recent::RecentResults;
+use shrinkage::Shrinkage;
 use snapshots::{Built, Snapshots};
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
@@ -155,6 +157,7 @@ pub(crate) struct Applier {
     terms: Vec<LogId>,
     recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
+    shrinkage: Shrinkage,
     clock: Ticks,
     /// Threads that have other work may apply.
     may_apply_elsewhere: bool,
@@ -191,6 +194,7 @@ impl Applier {
             decided: Vec::new(),
             terms: Vec::new(),
             recent: Arc::default(),
+            shrinkage: Shrinkage::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
             snapshots,
             clock,
             pace: Pace::new(),
@@ -278,6 +282,7 @@ impl Applier {
     /// There is nothing more to apply: flushes and stops the machine.
     pub(crate) fn end(mut self) {
         self.snapshots.finish();
+        self.shrinkage.finish();
         self.writes.stop();
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = self.machine.flush().and_then(|()| self.machine.stop())
@@ -287,7 +292,9 @@ impl Applier {
     }
 
     fn tick(&mut self, events: &EventLoop) {
-        self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events);
+        if self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events) {
+            self.shrinkage.tick(&mut self.snapshots);
+        }
     }
 
     fn perform(&mut self, job: ApplyJob, may_wait: bool, events: &EventLoop) {
@@ -354,7 +361,7 @@ impl Applier {
             events,
             || is_over(&queue),
             || {
-                // The old state stands until the new one does, so it can be done again.
+                // A shortage leaves the old state, so the installation can be retried.
                 self.snapshots.install(last_included, &runtime).map_err(|error| match error {
                     Error::Io { doing, source } => Error::refused(doing, source),
                     other => other,

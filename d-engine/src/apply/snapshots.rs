@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotView, StateMachine};
+use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 use d_engine_raft::{Input, Rejection};
 use tokio::runtime::Handle;
 
@@ -69,6 +70,8 @@ pub(crate) struct Progress {
     waiting: Vec<ReplySender<LogId>>,
     not_before: Option<Instant>,
     is_supported: bool,
+    /// A snapshot is due regardless of the thresholds.
+    is_wanted: bool,
 }
 
 impl Progress {
@@ -88,6 +91,7 @@ impl Progress {
             waiting: Vec::new(),
             not_before: None,
             is_supported: true,
+            is_wanted: false,
         }
     }
 
@@ -164,7 +168,16 @@ impl Snapshots {
         }
         let entries = progress.label.at.index - progress.last_at;
         let is_long = entries >= self.policy.entries || progress.bytes >= self.policy.bytes.max(progress.last_size);
-        is_long || self.due_in().is_some_and(|time| time.is_zero())
+        is_long || progress.is_wanted || self.due_in().is_some_and(|time| time.is_zero())
+    }
+
+    /// Makes a snapshot due, unless the last one includes every applied entry.
+    pub(crate) fn begin_soon(&mut self) {
+        self.progress.is_wanted = self.progress.is_behind();
+    }
+
+    pub(crate) fn is_building(&self) -> bool {
+        self.progress.building.is_some()
     }
 
     /// A caller wants a snapshot now.
@@ -277,8 +290,9 @@ impl Snapshots {
 
     fn made(&mut self, at: LogId) {
         let progress = &mut self.progress;
-        (progress.last_at, progress.bytes, progress.last_made) = (at.index, 0, Instant::now());
-        progress.not_before = None;
+        // A build may be reported after a newer snapshot was installed.
+        (progress.last_at, progress.bytes, progress.last_made) = (progress.last_at.max(at.index), 0, Instant::now());
+        (progress.not_before, progress.is_wanted) = (None, false);
         progress.last_size = self.store.newest().map_or(0, |record| record.metadata.size);
     }
 
@@ -288,7 +302,17 @@ impl Snapshots {
         let (record, path) =
             marked.ok_or_else(|| Error::invalid(format!("no snapshot for entry {at} has been received")))?;
         let begun = Instant::now();
+        let memory_bytes = self.machine.key_value_counts().and_then(|counts| counts.memory_bytes);
+        let is_in_place = memory_bytes > Some(INSTALL_IN_PLACE_BYTES);
+        if is_in_place && let Some(thread) = &self.progress.building {
+            // Its view would keep the old state in memory. `built` joins the thread.
+            while !thread.is_finished() {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
+        let loading = is_in_place.then(|| self.store.begin_loading());
         runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
+        drop(loading);
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
         tracing::info!(node = self.node, index = at.index, installing_ms, "the received snapshot is installed");

@@ -45,14 +45,15 @@ impl Ticks {
     }
 
     /// Tells the machine, if it is time, and proposes what it finds due. The machine proposes again what was refused or lost.
-    pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) {
+    /// Returns whether the machine got a tick.
+    pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
         if now < self.next {
-            return;
+            return false;
         }
         self.next = now + INTERVAL;
         // None: it has failed.
-        let Some(machine) = machine else { return };
+        let Some(machine) = machine else { return false };
         let Leadership { term, leader } = *self.leadership.borrow();
         // Once an entry of this leader's term has applied, every entry of earlier leaders has.
         let leads = leader == Some(self.node) && term == self.applied_term;
@@ -63,5 +64,6 @@ impl Ticks {
                 drop(events.propose_unbounded(command));
             }
         }
+        true
     }
 }

@@ -179,6 +179,8 @@ sections! {
         /// Interval between periodic snapshots, which are skipped if no entries were applied; 0 disables them.
         interval_s: u64 = 0, SECONDS;
         /// Number of snapshots to keep on disk.
+        ///
+        /// With a value of 2, the older snapshot is also removed if it is twice as large as the newer one, and at least 16 MiB larger.
         kept: usize = 2, PLAIN.from(1);
         /// Maximum number of snapshotted entries retained in the log so that lagging replicas can catch up.
         ///

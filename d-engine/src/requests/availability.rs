@@ -11,7 +11,7 @@ use d_engine_api::{ClientError, Result};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::NodeCore;
+use super::{NodeCore, RETRY_INTERVAL};
 use crate::NodeConfig;
 use crate::util::sync::lock;
 
@@ -62,6 +62,30 @@ impl NodeCore {
         let has_state = is_member && self.applied() >= status.membership_index.max(1);
         self.availability.has_state.fetch_or(has_state, Ordering::Release);
         has_state
+    }
+
+    /// Fails while the state machine is loading a snapshot, because a read would block a runtime thread until it has finished.
+    pub(super) fn check_loaded(&self) -> Result<()> {
+        if !self.snapshots.is_loading() {
+            return Ok(());
+        }
+        Err(ClientError::unavailable(format!("node {} is loading a snapshot; retry, or use another node", self.id())))
+    }
+
+    /// Waits until [`check_loaded`](NodeCore::check_loaded) passes, for at most the request timeout.
+    pub(super) async fn wait_until_loaded(&self) -> Result<()> {
+        if self.snapshots.is_loading() {
+            let loaded = async {
+                while self.snapshots.is_loading() {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            };
+            // Boxed, or the future of every read would carry the timers.
+            if Box::pin(timeout(self.config.request_timeout(), loaded)).await.is_err() {
+                return self.check_loaded();
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the node is unavailable. An initial member of a new cluster is available, and its requests wait for the bootstrap.

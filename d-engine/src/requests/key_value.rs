@@ -41,6 +41,7 @@ impl KvCalls for NodeCore {
     async fn watch(&self, watch: KvWatch) -> Result<WatchStream> {
         self.check_key_value()?;
         let deadline = self.deadline();
+        self.wait_until_loaded().await?;
         loop {
             self.check_serves()?;
             let Err(cut_off) = self.availability.check_progress() else { break };
@@ -149,6 +150,7 @@ impl NodeCore {
     pub(super) async fn ask_typed(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
         // These describe the node's own copy, so they are true even for an empty one.
         if mode == ReadMode::Local && matches!(query, KvQuery::History | KvQuery::Digest | KvQuery::Advertised { .. }) {
+            self.wait_until_loaded().await?;
             self.machine.count_read(mode);
         } else {
             self.make_fresh(query.encoded_len(), mode).await?;
@@ -208,6 +210,7 @@ impl NodeCore {
 
     /// Starts a client's watch on this node's own machine, unless it would stay silent.
     pub(super) fn begin_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.check_loaded()?;
         if let Err(cut_off) = self.availability.check_progress() {
             self.check_delivers(&KvWatch::decode_bytes(request.clone()).map_err(|_| cut_off)?)?;
         }

@@ -251,7 +251,11 @@ impl NodeCore {
     async fn make_fresh(&self, bytes: usize, mode: ReadMode) -> Result<()> {
         if !self.is_fresh(mode) {
             let _permit = self.serving()?.admit(Kind::Other, bytes)?;
-            self.confirm_read(mode == ReadMode::Lease).await?;
+            if mode == ReadMode::Local && self.has_state() {
+                self.wait_until_loaded().await?;
+            } else {
+                self.confirm_read(mode == ReadMode::Lease).await?;
+            }
         }
         self.machine.count_read(mode);
         Ok(())
@@ -260,7 +264,7 @@ impl NodeCore {
     /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
     fn is_fresh(&self, mode: ReadMode) -> bool {
         match mode {
-            ReadMode::Local => self.has_state(),
+            ReadMode::Local => self.has_state() && !self.snapshots.is_loading(),
             ReadMode::Lease => {
                 let index = self.view.lease.read_index(&*self.clock);
                 index.is_some_and(|index| self.applied() >= index) && self.events.takes_calls()

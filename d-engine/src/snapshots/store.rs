@@ -16,6 +16,7 @@ pub(crate) mod volatile;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use d_engine_core::{Error, LogId, Membership, Result, Severity, SnapshotChecksum, SnapshotMetadata};
@@ -33,6 +34,8 @@ const RECEIVING: &str = "receiving";
 const INSTALLING: &str = "installing";
 /// Was `INSTALLING`, and goes.
 const DISCARDED: &str = "discarded";
+/// The spare snapshot is removed if it is twice as large as the newest one, and larger by at least this many bytes.
+const SHRUNK_BYTES_MIN: u64 = 16 << 20;
 
 pub(crate) struct SnapshotStore {
     dir: PathBuf,
@@ -44,6 +47,16 @@ pub(crate) struct SnapshotStore {
     receiving: Mutex<Event>,
     /// The directory, open since something was put there: its names are synced without a new file descriptor.
     held: Mutex<Option<File>>,
+    is_loading: AtomicBool,
+}
+
+/// See [`SnapshotStore::begin_loading`].
+pub(crate) struct Loading<'a>(&'a AtomicBool);
+
+impl Drop for Loading<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
 }
 
 /// A configuration and the index of its entry.
@@ -114,13 +127,14 @@ impl SnapshotStore {
             shelf: Mutex::new(shelf),
             receiving: Mutex::default(),
             held: Mutex::default(),
+            is_loading: AtomicBool::new(false),
         })
     }
 
     /// An empty store that goes with the node.
     pub(crate) fn temporary(dir: PathBuf, kept_max: usize) -> Self {
-        let (shelf, receiving, held) = Default::default();
-        Self { dir, is_temporary: true, kept_max, shelf, receiving, held }
+        let (shelf, receiving, held, is_loading) = Default::default();
+        Self { dir, is_temporary: true, kept_max, shelf, receiving, held, is_loading }
     }
 
     // Poisoned locks are used on: what is under them is consistent wherever their holders could panic.
@@ -291,6 +305,13 @@ impl SnapshotStore {
         shelf.kept.sort_by_key(|record| record.at().index);
         let surplus = shelf.kept.len().saturating_sub(self.kept_max.max(1));
         old.extend(shelf.kept.drain(..surplus));
+        // A single spare must not keep deleted data on an idle node's disk. An operator who keeps more snapshots wants the old ones.
+        if let [spare, newest] = &shelf.kept[..]
+            && self.kept_max == 2
+            && spare.metadata.size >= newest.metadata.size + newest.metadata.size.max(SHRUNK_BYTES_MIN)
+        {
+            old.push(shelf.kept.remove(0));
+        }
         Ok(old)
     }
 
@@ -388,6 +409,16 @@ impl SnapshotStore {
         fs::rename(&marked, &discarded).map_err(io_error("discarding", &marked))?;
         self.sync()?;
         files::remove(&discarded)
+    }
+
+    /// Until the guard is dropped, the state machine is loading the marked snapshot, and a read may block its thread.
+    pub(crate) fn begin_loading(&self) -> Loading<'_> {
+        self.is_loading.store(true, Ordering::Release);
+        Loading(&self.is_loading)
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
     }
 
     /// The state machine holds the marked snapshot, durably.

@@ -12,6 +12,7 @@ mod custom_commands;
 mod cut_off;
 mod failing_storage;
 mod key_value;
+mod large_states;
 mod lease_reads;
 mod leases_and_watches;
 mod membership;

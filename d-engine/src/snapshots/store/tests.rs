@@ -33,6 +33,17 @@ fn offer(bytes: &[u8], at: LogId) -> Record {
 }
 
 #[test]
+fn a_single_spare_snapshot_is_removed_after_the_state_has_shrunk() {
+    for (kept_max, expected) in [(2, 1), (3, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SnapshotStore::open(dir.path(), kept_max, CLUSTER).unwrap();
+        build(&store, LogId::new(1, 1), &vec![0; SHRUNK_BYTES_MIN as usize + 3]);
+        build(&store, LogId::new(1, 2), b"abc");
+        assert_eq!(reopen(store).shelf().kept.len(), expected);
+    }
+}
+
+#[test]
 fn the_newest_snapshots_are_kept_and_found_again() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(&dir.path().join("s"), 2, CLUSTER).unwrap();

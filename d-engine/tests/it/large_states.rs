@@ -1,0 +1,120 @@
+//! What a node does differently when its state occupies a lot of memory.
+#![cfg(feature = "embedded")]
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+
+use bytes::Bytes;
+use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::key_value::Delete;
+use d_engine::testing::Cluster;
+use d_engine::{KvStateMachine, NodeConfig, Result};
+use d_engine_core::{Direction, KeyRange, KvStore, WriteBatch};
+use futures_util::FutureExt as _;
+
+use crate::support::{WITHIN, eventually, on_files, purge_beyond, ready, stable_leader, until};
+
+/// Claims to be large, and pauses a replacement in place until the test lets it continue.
+struct Paused {
+    store: FileKvStore,
+    pause: Arc<Pause>,
+}
+
+struct Pause {
+    is_reached: AtomicBool,
+    resume: Mutex<mpsc::Receiver<()>>,
+}
+
+impl KvStore for Paused {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.store.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.store.scan(range, limit, direction)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.store.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.store.replace_all(sorted)
+    }
+
+    fn replace_all_in_place(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.pause.is_reached.store(true, Ordering::SeqCst);
+        // Ends when the sender is dropped.
+        let _ = self.pause.resume.lock().unwrap().recv();
+        self.store.replace_all_in_place(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.store.flush()
+    }
+
+    fn memory_bytes(&self) -> Option<u64> {
+        Some(20 << 20)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_read_waits_for_an_installation_without_blocking_its_thread() {
+    let (resume, resumed) = mpsc::channel();
+    let pause = Arc::new(Pause { is_reached: AtomicBool::new(false), resume: Mutex::new(resumed) });
+    let shared = Arc::clone(&pause);
+    let configure = |mut config: NodeConfig| {
+        config.snapshot.max_entries_behind = 0;
+        config.limits.request_timeout_ms = WITHIN.as_millis() as u64;
+        stable_leader(config)
+    };
+    let cluster = Cluster::builder(3).configure(configure).stores(move |node, dir| {
+        let store = Paused { store: FileKvStore::open(dir.join("kv"))?, pause: Arc::clone(&shared) };
+        let log = FileStorageEngine::open(dir.join("log"))?;
+        Ok(node.storage_engine(Arc::new(log)).state_machine(Arc::new(KvStateMachine::new(store)?)))
+    });
+    let cluster = cluster.start().await.unwrap();
+    // Dropped before the cluster if an assertion fails.
+    let resume = resume;
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let behind = cluster.ids().into_iter().find(|id| *id != leader.id()).unwrap();
+    eventually(|| leader.put("key", "old")).await;
+    cluster.wait_until_level().await.unwrap();
+    cluster.shut_down(behind).await.unwrap();
+    let written = eventually(|| leader.put("key", "new")).await.index;
+    for node in cluster.nodes() {
+        purge_beyond(&node, written).await;
+    }
+
+    let follower = cluster.restart(behind).await.unwrap();
+    until("the installation has begun", || pause.is_reached.load(Ordering::SeqCst)).await;
+    let mut read = pin!(follower.get_local("key"));
+    assert!(read.as_mut().now_or_never().is_none(), "the read reached the store");
+    drop(resume);
+    assert_eq!(read.await.unwrap().value.as_deref(), Some(&b"new"[..]));
+    cluster.digests_agree().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_node_frees_its_log_snapshots_and_checkpoint_after_its_data_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::for_dir(dir.path());
+    config.limits.request_timeout_ms = WITHIN.as_millis() as u64;
+    let start = async || ready(on_files(config.clone()).await).await;
+    let node = start().await;
+    for n in 0..20 {
+        eventually(|| node.put(format!("key{n}"), vec![1; 1 << 20])).await;
+    }
+    eventually(|| node.snapshot()).await;
+    node.shutdown().await.unwrap();
+    let checkpoint_len = || dir.path().join("kv/checkpoint").metadata().unwrap().len();
+    assert!(checkpoint_len() > 20 << 20);
+
+    let node = start().await;
+    let deleted = node.delete_range(Delete::prefix("key")).await.unwrap().index;
+    until("the log is purged", || node.status().purged >= deleted).await;
+    until("the checkpoint is small", || checkpoint_len() < 2 << 20).await;
+    until("one snapshot remains", || std::fs::read_dir(dir.path().join("snapshots")).unwrap().count() == 1).await;
+    node.shutdown().await.unwrap();
+}
