@@ -7,6 +7,7 @@
 //! the time of leases separately, and what it decides comes back through the log.
 
 mod access;
+mod changed_keys;
 mod evaluate;
 mod fault;
 mod files;

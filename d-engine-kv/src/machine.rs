@@ -218,7 +218,7 @@ impl KvStateMachine {
         self.watches.reset(book.revision);
         live.tables = Tables::load(&Present(&*self.store))?;
         live.tables.access.show(&self.access);
-        self.paging.counts.clear();
+        self.paging.clear();
         live.retention = Retention::new(live.tables.settings.history, book.revision, &self.paging.holds);
         self.show_counts(live);
         live.stale = false;

@@ -1,7 +1,8 @@
 //! Reads and counts a range of keys at a past revision.
 //!
-//! The present keys are merged with the keys that have changed since that revision. If there are few changes, they are taken from
-//! the list of revisions. Otherwise they are found among the versions of the range, which are read only as far as the page reaches.
+//! The present keys are merged with the keys that have changed since that revision. If there are few changes since the
+//! previous page, they are taken from the list of revisions. Otherwise they are found among the versions of the range, which are read
+//! only as far as the page reaches.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -11,8 +12,9 @@ use bytes::Bytes;
 use d_engine_core::sync::lock;
 use d_engine_core::{Direction, KvView, Result, SHORT_VALUE_MAX};
 
+use crate::changed_keys::{ChangedKeys, Waiting};
 use crate::layout::{StoreRange, VersionKey, version_key, version_stem, with_store_key};
-use crate::past::{KeysOf, decode, missing, replaced_after, revision_of};
+use crate::past::{decode, missing, replaced_after};
 use crate::record::Record;
 use crate::scan::Scan;
 
@@ -31,6 +33,7 @@ pub(crate) struct Past<'a> {
     pub(crate) revision: u64,
     /// The revision of the view.
     pub(crate) current: u64,
+    pub(crate) waiting: &'a Waiting,
 }
 
 /// What the history says about a key's first change after the revision.
@@ -53,35 +56,56 @@ impl Past<'_> {
         expected: usize,
         f: &mut dyn FnMut(Bytes, Record) -> bool,
     ) -> Result<()> {
-        let mut present = Scan::new(self.view, range.clone(), direction, usize::MAX).expecting(expected);
         let mut versions = Versions::new(self, StoreRange::versions_of(range), direction, expected);
-        let budget = if versions.scan.fits_one_step()? { 0 } else { (expected / 2).min(LISTED_MAX) };
-        let mut listed = self.changed_keys(range, budget)?.map(Vec::into_iter);
-        let mut next_changed = || match &mut listed {
-            Some(listed) => {
-                let next = if direction == Direction::Forward { listed.next() } else { listed.next_back() };
-                Ok(next.map(|(key, revision)| (key, FirstChange::At(revision))))
-            }
-            None => versions.next(),
+        let present = Scan::new(self.view, range.clone(), direction, usize::MAX).expecting(expected);
+        let listed = if versions.scan.fits_one_step()? {
+            None
+        } else {
+            self.waiting.take(self.revision, range).update(self.view, self.current, (expected / 2).min(LISTED_MAX))?
         };
-        let (mut next, mut changed) = (present.next()?, next_changed()?);
-        loop {
-            let order = match (&next, &changed) {
-                (None, None) => return Ok(()),
-                (None, Some(_)) => Ordering::Greater,
-                (Some(_), None) => Ordering::Less,
-                (Some((present, _)), Some((changed, _))) if direction == Direction::Forward => present.cmp(changed),
-                (Some((present, _)), Some((changed, _))) => changed.cmp(present),
+        let Some(listed) = listed else { return self.merge(present, direction, &mut || versions.next(), f) };
+        {
+            let mut keys = listed.iter(range, self.current);
+            let mut next_changed = || -> Result<Option<(Bytes, FirstChange)>> {
+                let next = if direction == Direction::Forward { keys.next() } else { keys.next_back() };
+                Ok(next.map(|(key, revision)| (key, FirstChange::At(revision))))
             };
-            let mut found = if order.is_le() { std::mem::replace(&mut next, present.next()?) } else { None };
-            if order.is_ge()
-                && let Some((key, change)) = std::mem::replace(&mut changed, next_changed()?)
-            {
-                found = self.undo(&key, change, found)?;
+            self.merge(present, direction, &mut next_changed, f)?;
+        }
+        self.waiting.put(listed);
+        Ok(())
+    }
+
+    fn merge(
+        self,
+        mut present: Scan<'_>,
+        direction: Direction,
+        next_changed: &mut dyn FnMut() -> Result<Option<(Bytes, FirstChange)>>,
+        f: &mut dyn FnMut(Bytes, Record) -> bool,
+    ) -> Result<()> {
+        let mut changed = next_changed()?;
+        loop {
+            let mut found = present.next()?;
+            while let Some((key, _)) = &changed {
+                let order = match &found {
+                    None => Ordering::Less,
+                    Some((present, _)) if direction == Direction::Forward => key.cmp(present),
+                    Some((present, _)) => present.cmp(key),
+                };
+                let Some((key, change)) = changed.take_if(|_| order.is_le()) else { break };
+                let now = found.take_if(|_| order.is_eq());
+                if let Some((key, record)) = self.undo(&key, change, now)?
+                    && !f(key, record)
+                {
+                    return Ok(());
+                }
+                changed = next_changed()?;
+                if order.is_eq() {
+                    found = present.next()?;
+                }
             }
-            if let Some((key, record)) = found
-                && !f(key, record)
-            {
+            let Some((key, record)) = found else { return Ok(()) };
+            if !f(key, record) {
                 return Ok(());
             }
         }
@@ -109,9 +133,10 @@ impl Past<'_> {
     /// The number of keys in the range. The cost follows the changes since the revision or the size of the range, whichever is less.
     fn count(self, range: &StoreRange) -> Result<u64> {
         if let Some(mut count) = self.count_now(range)
-            && let Some(changed) = self.changed_keys(range, usize::try_from(count / 4).unwrap_or(usize::MAX))?
+            && let Some(changed) =
+                ChangedKeys::new(self.revision, range.clone()).update(self.view, self.current, (count / 4) as usize)?
         {
-            for (key, revision) in changed {
+            for (key, revision) in changed.iter(range, self.current) {
                 count += u64::from(!self.replaced_at(&key, revision)?.is_empty());
                 count -= u64::from(with_store_key(&key, |key| self.view.get(key))?.is_some());
             }
@@ -127,30 +152,6 @@ impl Past<'_> {
 
     fn count_now(self, range: &StoreRange) -> Option<u64> {
         self.view.count_keys(range.behind(None, Direction::Forward))
-    }
-
-    /// The keys of the range that have changed since the revision, in ascending order, each with its first change. Returns `None`
-    /// if the whole store has had more than `budget` changes since then.
-    fn changed_keys(self, range: &StoreRange, mut budget: usize) -> Result<Option<Vec<(Bytes, u64)>>> {
-        if self.current - self.revision > budget as u64 {
-            return Ok(None);
-        }
-        let (range, mut changed) = (range.behind(None, Direction::Forward), Vec::new());
-        let revisions = StoreRange::revisions(self.revision + 1, u64::MAX);
-        let mut scan = Scan::new(self.view, revisions, Direction::Forward, usize::MAX);
-        while let Some((stored, keys)) = scan.next_pair()? {
-            let revision = revision_of(&stored)?;
-            for key in KeysOf::new(&keys) {
-                let (key, Some(left)) = (key?, budget.checked_sub(1)) else { return Ok(None) };
-                budget = left;
-                if with_store_key(key, |key| range.contains(key)) {
-                    changed.push((keys.slice_ref(key), revision));
-                }
-            }
-        }
-        changed.sort_unstable();
-        changed.dedup_by(|later, first| later.0 == first.0);
-        Ok(Some(changed))
     }
 }
 

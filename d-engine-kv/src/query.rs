@@ -7,6 +7,7 @@ use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
 use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvReject, KvView, Result};
 use sha2::{Digest, Sha256};
 
+use crate::changed_keys::Waiting;
 use crate::holds::Holds;
 use crate::layout::{ACCESS_KEY, BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, advertised_key, lease_key};
 use crate::leases::Lease;
@@ -25,10 +26,17 @@ const PAGE_BYTES: usize = 1 << 20;
 #[derive(Default)]
 pub(crate) struct Paging {
     pub(crate) holds: Holds,
-    pub(crate) counts: Counts,
+    counts: Counts,
+    waiting: Waiting,
 }
 
 impl Paging {
+    /// Forgets what was derived from a state that has been replaced.
+    pub(crate) fn clear(&self) {
+        self.counts.clear();
+        self.waiting.clear();
+    }
+
     /// Whether `range` may be one of several pages at the same revision.
     pub(crate) fn may_hold(&self, range: &KvRange) -> bool {
         self.holds.are_possible() && !range.whole && !range.count_only && (range.revision != 0 || range.after.is_none())
@@ -98,7 +106,7 @@ fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &P
             Err(KvReject::Compacted { .. }) if range.after.is_some() && paging.holds.is_held(revision) => {}
             Err(reject) => return Ok(KvAnswer::Rejected(reject)),
         }
-        let past = Past { view, revision, current: book.revision };
+        let past = Past { view, revision, current: book.revision, waiting: &paging.waiting };
         if !page.count_only {
             past.each(&keys, direction, page.limit, &mut |key, record| page.take(key, record) && !page.more)?;
         }

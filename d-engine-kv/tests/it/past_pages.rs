@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvDelete, KvRange};
@@ -109,6 +110,47 @@ fn a_past_page_reads_at_most_three_times_as_much_as_a_present_one() {
             assert!(past <= 3 * present, "{past} and {present} pairs: {versions} versions, {changed} changed");
         }
     }
+}
+
+#[test]
+fn a_list_during_writes_does_not_read_earlier_versions() {
+    let pairs = Arc::new(AtomicUsize::new(0));
+    let machine = KvStateMachine::new(Counting(MemKvStore::new(), pairs.clone())).unwrap();
+    let revision = fill(&machine, 2_000, 8, 1);
+    let expected = list(&machine, query(KeySpan::ALL, revision + 1, 100, false), usize::MAX);
+    let present = pairs.swap(0, Ordering::Relaxed);
+    let mut range = query(KeySpan::ALL, revision + 1, 100, false);
+    for (number, page) in expected.iter().enumerate() {
+        let key = |n: usize| format!("k/{:07}", (number * 30 + n) * 37 % 2_100);
+        run(&machine, (0..30).map(|n| if n % 3 == 0 { delete(&key(n)) } else { put(&key(n), "new") }));
+        assert!(list(&machine, range.clone(), 1)[0] == *page, "page {number}");
+        range.after = page.0.last().map(|record| record.key.clone());
+    }
+    let past = pairs.load(Ordering::Relaxed);
+    assert!(past <= 3 * present, "{past} and {present} pairs");
+}
+
+#[test]
+#[ignore = "asserts a speed"]
+fn performance_of_past_pages() {
+    let mut ratio_max = 0.0;
+    for (keys, versions, changed) in
+        [(100_000, 1, 1), (100_000, 1, 10_000), (1_000_000, 1, 1), (1_000_000, 1, 10_000), (100_000, 10, 100)]
+    {
+        let machine = machine();
+        let revision = fill(&machine, keys, versions, changed);
+        for reverse in [false, true] {
+            let time = |revision| {
+                let start = Instant::now();
+                list(&machine, query(KeySpan::ALL, revision, 500, reverse), 4);
+                start.elapsed() / 4
+            };
+            let [present, past] = [0, revision].map(|revision| (0..100).map(|_| time(revision)).min().unwrap());
+            println!("{keys} keys, {versions} versions, {changed} changed, reverse {reverse}: {present:?}, {past:?}");
+            ratio_max = past.div_duration_f64(present).max(ratio_max);
+        }
+    }
+    assert!(ratio_max <= 3.0, "a past page takes up to {ratio_max:.1} times as long");
 }
 
 /// Counts the pairs that are read through its views.
