@@ -9,9 +9,11 @@ use d_engine_core::{
     Entry, EntryKind, Error, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, LogId, Result, WriteBatch,
 };
 
+use crate::change::Change;
+use crate::deferred::{self, Deferred};
 use crate::layout::{Bookkeeping, result_key};
 use crate::outcome_buffer::OutcomeBuffer;
-use crate::overlay::{Change, Overlay};
+use crate::overlay::{Deferral, Overlay};
 use crate::past;
 use crate::run::Run;
 use crate::sessions::Admission;
@@ -28,6 +30,8 @@ pub(crate) struct Evaluated {
     pub(crate) book: Bookkeeping,
     /// Changes for watchers, to be published once the batch is written.
     pub(crate) changes: Vec<Change>,
+    /// Large deletions, which are part of neither the batch nor the changes.
+    pub(crate) deferred: Vec<Deferred>,
 }
 
 /// Evaluates `chunk` on top of the state that `book` and `tables` describe. After an error, and if the batch is not written
@@ -41,8 +45,9 @@ pub(crate) fn evaluate(
     book: Bookkeeping,
     tables: &mut Tables,
     chunk: &[Entry],
+    deferral: Deferral<'_>,
 ) -> Result<Evaluated> {
-    let mut overlay = Overlay::new(store, book, chunk.len());
+    let mut overlay = Overlay::new(store, book, chunk.len(), deferral);
     let steps = decode(chunk, book.last_applied, &mut overlay)?;
     let fresh = steps.iter().any(|step| !matches!(step, Step::Skip));
     overlay.load()?;
@@ -57,13 +62,14 @@ pub(crate) fn evaluate(
             }
         });
     }
-    let (mut batch, changes, mut book) = overlay.finish();
+    let (mut batch, changes, mut deferred, mut book) = overlay.finish();
     let batch = match chunk.last() {
         Some(last) if fresh => {
             book.last_applied = last.id();
             if tables.settings.history.is_some() {
                 past::keep(&changes, &mut batch);
             }
+            deferred::keep(&mut deferred, &changes, tables.settings.history.is_some(), &mut batch);
             tables.write(&mut batch);
             let (key, value) = book.to_pair();
             batch.put(key, value);
@@ -71,7 +77,7 @@ pub(crate) fn evaluate(
         }
         _ => None,
     };
-    Ok(Evaluated { responses, batch, book, changes })
+    Ok(Evaluated { responses, batch, book, changes, deferred })
 }
 
 /// What an entry asks for; or why it is refused, whatever the state.

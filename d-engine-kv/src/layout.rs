@@ -10,6 +10,7 @@
 //! | `0x00 "S"` + session | the session: lowest unanswered number, last entry |
 //! | `0x00 "U"` + name | the user: its rights, and hashes of its secrets |
 //! | `0x00 "access"` | whether access control is on |
+//! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
 //! | `0x00 "settings"` | what commands have set: limit of sessions, next lease |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
 //! | `0x01` + user key | that key's record |
@@ -378,6 +379,11 @@ pub(crate) struct StoreRange {
 }
 
 impl StoreRange {
+    /// The store keys with `start` ≤ key < `end`.
+    pub(crate) const fn new(start: Bytes, end: Bytes) -> Self {
+        Self { start, end }
+    }
+
     /// Every user key.
     pub(crate) fn users() -> Self {
         Self::of_keys(b"", None)

@@ -7,7 +7,9 @@
 //! the time of leases separately, and what it decides comes back through the log.
 
 mod access;
+mod change;
 mod changed_keys;
+mod deferred;
 mod evaluate;
 mod fault;
 mod files;
@@ -26,12 +28,14 @@ mod past_range;
 mod query;
 mod record;
 mod record_buffer;
+mod removal;
 mod retention;
 mod run;
 mod scan;
 mod sessions;
 mod shown_book;
 mod snapshot;
+mod swept;
 mod tables;
 mod watch;
 

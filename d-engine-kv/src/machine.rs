@@ -20,12 +20,14 @@ use crate::evaluate::evaluate;
 use crate::history_clock::{AGES_NODE, HistoryClock};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
 use crate::lease_clock::LeaseClock;
+use crate::overlay::Deferral;
 use crate::query::{Paging, answer};
 use crate::record::Record;
 use crate::retention::Retention;
 use crate::scan::{Present, Scan};
 use crate::shown_book::ShownBook;
 use crate::snapshot;
+use crate::swept::SweptStore;
 use crate::tables::Tables;
 use crate::watch::{Watches, snapshot_history};
 
@@ -33,6 +35,8 @@ use crate::watch::{Watches, snapshot_history};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while much is written, so that a watcher that comes back continues near the end of the history.
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How many steps of large deletions each tick carries out. Writes wait meanwhile, for about a millisecond per step.
+const SWEEPS_PER_TICK: usize = 32;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
@@ -44,7 +48,7 @@ const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Each chunk is written to the store as one batch. Records, leases, sessions, the last applied id, the revision and the key
 /// count therefore become visible together, and become durable together.
 pub struct KvStateMachine {
-    store: Arc<dyn KvStore>,
+    store: Arc<SweptStore>,
     /// Whether several keys can be read at one point in time without holding `applying`.
     has_views: bool,
     /// Held exclusively while a chunk is applied or the state is replaced; shared by readers of stores without views,
@@ -99,6 +103,7 @@ impl KvStateMachine {
     /// # Errors
     /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
+        let store = Arc::new(SweptStore::open(store)?);
         let book = Bookkeeping::open(&Present(&*store))?;
         let tables = Tables::load(&Present(&*store))?;
         let has_views = store.with_view(&mut |_| Ok(()))?;
@@ -114,10 +119,10 @@ impl KvStateMachine {
             applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
-            paging,
             book: ShownBook::new(book),
             clock: Mutex::default(),
-            watches: Watches::new(&store, &book, &saved),
+            watches: Watches::new(Arc::<SweptStore>::downgrade(&store), Arc::clone(&paging.holds), &book, &saved),
+            paging,
             store,
             access,
             compression: SnapshotCompression::None,
@@ -144,6 +149,14 @@ impl KvStateMachine {
         self
     }
 
+    /// Lowers the size from which deletions are swept in the background, so that tests can reach that code with few keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_direct_deletions_max(self, keys: usize) -> Self {
+        self.store.set_direct_keys_max(keys);
+        self
+    }
+
     /// Applies the chunk and returns one encoded outcome per entry, empty for an entry that had been applied before.
     fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<Bytes>> {
         let mut live = write_lock(&self.applying);
@@ -154,26 +167,39 @@ impl KvStateMachine {
         // Until the batch is written, or if anything below fails or panics.
         live.stale = true;
         let before = self.book.now();
-        let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk)?;
+        let room = |has_history| self.watches.room(has_history);
+        let deferral = Deferral { direct_keys_max: self.store.direct_keys_max(), room: &room };
+        let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral)?;
         if let Some(mut batch) = evaluated.batch {
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
             let removal = live.retention.plan_with_chunk(&*self.store, holds, evaluated.changes.len(), &mut batch)?;
-            if kept.is_none() {
+            if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
                 holds.interrupt();
             }
             // Before the changes: no reader or watcher sees one that was made after its right was taken away.
             live.tables.access.show_changes(&self.access);
-            let written = self.book.change(|| self.store.write(batch).map(|()| evaluated.book));
+            let removals = evaluated.deferred.iter().map(|deletion| deletion.removal.clone()).collect();
+            let written = self.book.change(|| self.store.write_removing(batch, removals).map(|()| evaluated.book));
             written.inspect_err(|_| self.show_stored_access())?;
             live.saved_history.clear();
-            live.retention.written(removal, &evaluated.changes, (kept, evaluated.book.revision), holds);
+            let changes = (&evaluated.changes[..], &evaluated.deferred[..]);
+            live.retention.written(removal, changes, (kept, evaluated.book.revision), holds);
             self.restart_leases(&mut live.tables);
-            self.watches.publish(evaluated.changes);
+            self.watches.publish(evaluated.changes, evaluated.deferred);
         }
         self.show_counts(&live);
         live.stale = false;
         Ok(evaluated.responses)
+    }
+
+    /// Carries out a part of the pending large deletions, and returns whether any are left.
+    fn sweep(&self) -> Result<bool> {
+        if !self.store.has_pending() {
+            return Ok(false);
+        }
+        let _only_writer = write_lock(&self.applying);
+        self.store.sweep()
     }
 
     /// Takes back access settings that were shown for a write that failed. If the store cannot be read, the next chunk does.
@@ -420,6 +446,8 @@ impl StateMachine for KvStateMachine {
     }
 
     fn flush(&self) -> Result<(), Error> {
+        // Released versions cannot open a store with pending deletions.
+        while self.sweep()? {}
         self.save_history();
         self.store.flush()
     }
@@ -438,6 +466,8 @@ impl StateMachine for KvStateMachine {
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
+        // After an error, the next tick tries again. If the store has failed, the next chunk reports that.
+        let _ = (0..SWEEPS_PER_TICK).all(|_| matches!(self.sweep(), Ok(true)));
         self.maintain_history();
         let live = read_lock(&self.applying);
         let mut clock = self.clock();

@@ -5,36 +5,36 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;
 
-use bytes::Bytes;
-use d_engine_core::{Direction, Error, KvStore, Result, SHORT_VALUE_MAX, WriteBatch, compact_bytes};
+use bytes::{Buf, Bytes};
+use d_engine_core::{Direction, Error, KvRecord, KvStore, Result, SHORT_VALUE_MAX, WriteBatch, compact_bytes};
 use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
+use crate::change::{Change, Room};
+use crate::deferred::Deferred;
 use crate::layout::{Bookkeeping, Place, StoreKeys, StoreRange, leased_key, user_key};
 use crate::leases::Leases;
 use crate::record::Record;
 use crate::record_buffer::RecordBuffer;
+use crate::removal::{Records, Removal};
 use crate::scan::{Present, Scan};
 
-/// One change of one key, for watchers.
-#[derive(Debug, Clone)]
-pub(crate) struct Change {
-    /// The store's revision with it.
-    pub(crate) revision: u64,
-    /// The key in the store.
-    pub(crate) key: Bytes,
-    /// The stored bytes of the record after it; `None`: the key was removed.
-    pub(crate) record: Option<Bytes>,
-    /// Those of the record before it.
-    pub(crate) prev: Option<Bytes>,
+/// The maximum number of deletions that one chunk defers.
+const DEFERRED_MAX: usize = 128;
+
+/// When a chunk defers a deletion (`swept.rs`). This affects its cost, but never its result.
+#[derive(Clone, Copy)]
+pub(crate) struct Deferral<'a> {
+    /// How many keys the chunk deletes directly; `None` for all.
+    pub(crate) direct_keys_max: Option<usize>,
+    /// Returns the room in the watch buffer, given whether the store keeps history.
+    pub(crate) room: &'a dyn Fn(bool) -> Room,
 }
 
-impl Change {
-    /// About what it takes in memory.
-    pub(crate) fn size(&self) -> usize {
-        let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        size_of::<Self>() + self.key.len() + len(&self.record) + len(&self.prev)
-    }
+/// The keys of a large deletion.
+pub(crate) enum Many {
+    InRange(StoreRange),
+    OfLease(u64),
 }
 
 /// A key's record as the chunk's commands see it.
@@ -66,6 +66,11 @@ pub(crate) struct Overlay<'a> {
     /// Some records come from a scan, and share memory with others that it passed.
     has_scanned: bool,
     changes: Vec<Change>,
+    deferral: Deferral<'a>,
+    /// How many keys were chosen for direct deletion, and how many deletions for deferral.
+    direct_keys: usize,
+    deferrals: usize,
+    deferred: Vec<Deferred>,
 }
 
 /// The slots by the keys of users. It holds neither keys nor hashes, so that a look-up reads one key. Each chunk has another
@@ -105,7 +110,7 @@ impl Places {
 
 impl<'a> Overlay<'a> {
     /// Nothing touched yet, on top of the state that `book` describes.
-    pub(crate) fn new(store: &'a dyn KvStore, book: Bookkeeping, entries: usize) -> Self {
+    pub(crate) fn new(store: &'a dyn KvStore, book: Bookkeeping, entries: usize, deferral: Deferral<'a>) -> Self {
         Self {
             store,
             keys: Vec::with_capacity(entries),
@@ -118,6 +123,10 @@ impl<'a> Overlay<'a> {
             counted: false,
             has_scanned: false,
             changes: Vec::with_capacity(entries),
+            deferral,
+            direct_keys: 0,
+            deferrals: 0,
+            deferred: Vec::new(),
         }
     }
 
@@ -173,7 +182,9 @@ impl<'a> Overlay<'a> {
         }
         let key = self.short_lived.make(user_key);
         let now = self.store.get(&key)?.map(Record::decode).transpose()?;
-        Ok(self.insert(key, now))
+        let place = self.insert(key, now);
+        self.apply_deferred(place, 0);
+        Ok(place)
     }
 
     /// The record there.
@@ -242,6 +253,111 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// How many keys the next deletion may remove directly. Small deletions are never deferred.
+    fn direct_keys_max(&self) -> usize {
+        let limit = self.deferral.direct_keys_max.filter(|_| self.deferrals < DEFERRED_MAX);
+        limit.map_or(usize::MAX, |limit| limit.saturating_sub(self.direct_keys).max(limit / 16))
+    }
+
+    /// Decides whether a deletion of `keys` keys goes through [`delete_many`](Overlay::delete_many).
+    pub(crate) fn defers(&mut self, keys: usize) -> bool {
+        let defers = keys > self.direct_keys_max();
+        if defers {
+            self.deferrals += 1;
+        } else {
+            self.direct_keys += keys;
+        }
+        defers
+    }
+
+    /// Deletes keys without making places for them, and returns their number. Adds their records to `prevs`, if given.
+    pub(crate) fn delete_many(
+        &mut self,
+        keys: Many,
+        leases: &mut Leases,
+        keeps_history: bool,
+        mut prevs: Option<&mut Vec<KvRecord>>,
+    ) -> Result<u64> {
+        let (lease, expected, walk) = match keys {
+            Many::InRange(range) => (0, self.count_stored(&range)?.unwrap_or(0), self.walk(range, Direction::Forward)),
+            Many::OfLease(id) => {
+                let keys = leases.get(id).map_or(0, |lease| lease.keys);
+                (id, keys, self.walk_lease(id, keys)?)
+            }
+        };
+        let revision = self.book.revision + u64::from(!self.counted);
+        let removal = Removal { revision, lease, keeps_history, ..Removal::default() };
+        let room = self.deferred.last().map_or_else(|| (self.deferral.room)(keeps_history), Deferred::room_left);
+        let mut deletion = Deferred::new(removal, self.changes.len(), expected as usize, room);
+        walk.each(&mut |mut key, record| {
+            if lease == 0 || record.lease == lease {
+                key.advance(1);
+                leases.move_key(record.lease, 0);
+                if let Some(prevs) = &mut prevs {
+                    prevs.push(record.clone().with_key(key.clone()));
+                }
+                deletion.add(key, record);
+            }
+            Ok(true)
+        })?;
+        let count = deletion.count;
+        if count > 0 {
+            self.revision();
+            self.book.keys -= count;
+            self.deferred.push(deletion);
+            (0..self.slots.len()).for_each(|place| self.apply_deferred(place, self.deferred.len() - 1));
+        }
+        Ok(count)
+    }
+
+    /// Empties a place if one of the deferred deletions from number `first` on has deleted its record, and has counted it.
+    fn apply_deferred(&mut self, place: usize, first: usize) {
+        let (key, slot) = (&self.keys[place], &mut self.slots[place]);
+        for deletion in &mut self.deferred[first..] {
+            if let Some(record) = slot.now.take_if(|record| deletion.removal.matches(&key[1..], record)) {
+                slot.changed = true;
+                if let Some(places) = self.leased.get_mut(&record.lease) {
+                    places.remove(&place);
+                }
+                deletion.touched.push((user_key(key), record));
+            }
+        }
+    }
+
+    /// The number of keys in a range, if that is known without reading them.
+    pub(crate) fn count(&self, range: &StoreRange) -> Result<Option<u64>> {
+        let stored = if self.deferred.is_empty() { self.count_stored(range)? } else { None };
+        let keys = range.behind(None, Direction::Forward);
+        let slots = self.keys.iter().zip(&self.slots).filter(|(key, slot)| slot.changed && keys.contains(key));
+        let adjust = |count: u64, (_, slot): (_, &Slot)| count + u64::from(slot.now.is_some()) - u64::from(slot.stored);
+        Ok(stored.map(|stored| slots.fold(stored, adjust)))
+    }
+
+    /// The number of keys in a range of the store, if that is known without reading them.
+    fn count_stored(&self, range: &StoreRange) -> Result<Option<u64>> {
+        let mut count = None;
+        self.store.with_view(&mut |view| {
+            count = view.count_keys(range.behind(None, Direction::Forward));
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    /// A forward walk that includes all `keys` keys of a lease, and possibly others.
+    fn walk_lease(&self, lease: u64, keys: u64) -> Result<Walk<'_>> {
+        let (walk, index) = (self.walk(StoreRange::users(), Direction::Forward), StoreRange::leased(lease));
+        let view = Present(self.store);
+        let outermost = |direction| Records::of_index(&view, index.clone(), direction).next();
+        if let (Some((first, _)), Some((last, _))) = (outermost(Direction::Forward)?, outermost(Direction::Backward)?) {
+            // Scanning a record costs about a third of looking it up through the index.
+            let range = StoreRange::new(first, [&last[..], &[0]].concat().into());
+            if self.count_stored(&range)?.is_some_and(|count| count <= 3 * keys) {
+                return Ok(Walk { range, ..walk });
+            }
+        }
+        Ok(Walk { range: index, is_index: true, ..walk })
+    }
+
     /// The places of the keys that belong to a lease, in key order.
     pub(crate) fn leased(&mut self, lease: u64) -> Result<Vec<usize>> {
         let mut places = BTreeMap::new();
@@ -278,26 +394,31 @@ impl<'a> Overlay<'a> {
         if direction == Direction::Backward {
             changed.reverse();
         }
-        Walk { store: self.store, range, direction, changed: changed.into_iter().peekable() }
+        let changed = changed.into_iter().peekable();
+        Walk { store: self.store, range, is_index: false, direction, changed, deferred: &self.deferred }
     }
 
-    /// The places of the existing keys of a range, in key order.
-    pub(crate) fn existing(&mut self, range: StoreRange) -> Result<Vec<usize>> {
-        self.has_scanned = true;
-        let mut found = Vec::new();
+    /// The places of the existing keys of a range, in key order; `None` if the chunk [defers](Overlay::defers) their deletion.
+    pub(crate) fn existing(&mut self, range: StoreRange) -> Result<Option<Vec<usize>>> {
+        let (mut found, limit) = (Vec::new(), self.direct_keys_max());
         self.walk(range, Direction::Forward).each(&mut |key, record| {
             found.push((key, record));
-            Ok(true)
+            Ok(found.len() <= limit)
         })?;
+        if self.defers(found.len()) {
+            return Ok(None);
+        }
+        self.has_scanned = true;
         let place = |(key, record): (Bytes, Record)| match self.places.find(&self.keys, &key[1..]) {
             Some(place) => place,
             None => self.insert(key, Some(record)),
         };
-        Ok(found.into_iter().map(place).collect())
+        Ok(Some(found.into_iter().map(place).collect()))
     }
 
-    /// The batch that makes the changes of the records and of their leases, and the changes for watchers.
-    pub(crate) fn finish(mut self) -> (WriteBatch, Vec<Change>, Bookkeeping) {
+    /// The batch that makes the changes of the records and of their leases, the changes for watchers, and the deletions
+    /// that neither includes.
+    pub(crate) fn finish(mut self) -> (WriteBatch, Vec<Change>, Vec<Deferred>, Bookkeeping) {
         self.maybe_detach_changes();
         let mut batch = WriteBatch { ops: Vec::with_capacity(self.slots.len() + 1) };
         for (key, slot) in self.keys.into_iter().zip(self.slots).filter(|(_, slot)| slot.changed) {
@@ -316,7 +437,7 @@ impl<'a> Overlay<'a> {
                 None => {}
             }
         }
-        (batch, self.changes, self.book)
+        (batch, self.changes, self.deferred, self.book)
     }
 
     /// Gives the changes allocations of their own if they would keep much more memory than the history of watches counts for them.
@@ -342,7 +463,10 @@ impl<'a> Overlay<'a> {
 pub(crate) struct Walk<'a> {
     store: &'a dyn KvStore,
     range: StoreRange,
+    /// Whether `range` is a part of the lease index.
+    is_index: bool,
     direction: Direction,
+    deferred: &'a [Deferred],
     changed: std::iter::Peekable<std::vec::IntoIter<(Bytes, Option<Record>)>>,
 }
 
@@ -350,14 +474,16 @@ impl Walk<'_> {
     /// Calls `f` with each existing key of the store, and its record, until it returns false.
     pub(crate) fn each(mut self, f: &mut dyn FnMut(Bytes, Record) -> Result<bool>) -> Result<()> {
         let view = Present(self.store);
-        let mut scan = Scan::new(&view, self.range.clone(), self.direction, usize::MAX);
-        while let Some((key, value)) = scan.next_pair()? {
+        let open = if self.is_index { Records::of_index } else { Records::of_range };
+        let mut records = open(&view, self.range.clone(), self.direction);
+        while let Some((key, stored)) = records.next()? {
             if !self.changes_before(Some(&key), f)? {
                 return Ok(());
             }
             let record = match self.changed.next_if(|(changed, _)| *changed == key) {
                 Some((_, record)) => record,
-                None => Some(Record::decode(value)?),
+                None if self.deferred.iter().any(|deletion| deletion.removal.matches(&key[1..], &stored)) => None,
+                None => Some(stored),
             };
             if let Some(record) = record
                 && !f(key, record)?
@@ -399,11 +525,12 @@ mod tests {
 
     /// Announces puts of 20 keys and carries out the first `puts`.
     fn changes(store: &MemKvStore, puts: usize) -> Vec<Change> {
-        let mut overlay = Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20);
+        let deferral = Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 } };
+        let mut overlay = Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20, deferral);
         let places: Vec<_> = (0..20).map(|key| overlay.reserve_put(&[key], &[7; 200])).collect();
         overlay.load().unwrap();
         places[..puts].iter().for_each(|place| overlay.put(*place, &[7; 200], 0, &mut Leases::default()));
-        let (batch, changes, _) = overlay.finish();
+        let (batch, changes, ..) = overlay.finish();
         store.write(batch).unwrap();
         changes
     }

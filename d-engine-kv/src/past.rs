@@ -4,18 +4,15 @@
 //! the one before its first change after R; without such a change it is the present one. Reads of the present never look here.
 
 use bytes::Bytes;
-use d_engine_core::command::KeySpan;
-use d_engine_core::{Direction, Error, KvReject, KvStore, KvView, Reader, Result, WriteBatch};
+use d_engine_core::{Direction, Error, KvReject, KvView, Reader, Result, WriteBatch};
 
-use crate::layout::{Bookkeeping, Place, StoreRange, VersionKey, revision_key, store_key, version_key, version_stem};
-use crate::overlay::Change;
+use crate::change::Change;
+use crate::layout::{Bookkeeping, Place, StoreRange, VersionKey, revision_key, version_key, version_stem};
 use crate::record::Record;
-use crate::scan::{Present, Scan};
+use crate::scan::Scan;
 use crate::tables::Settings;
 
 const SUBJECT: &str = "key-value history";
-/// Bytes of records after which a reader of changes has enough.
-const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// Adds the history of a chunk's changes to its batch. That includes changes that the same chunk compacts, because a paginated read
 /// may hold an earlier revision.
@@ -52,52 +49,6 @@ pub(crate) fn replaced_after(view: &dyn KvView, stem: &[u8], revision: u64) -> R
 /// A record that history holds; nothing stands for a key that did not exist.
 pub(crate) fn decode(replaced: Bytes) -> Result<Option<Record>> {
     if replaced.is_empty() { Ok(None) } else { Record::decode(replaced).map(Some) }
-}
-
-/// Some changes of the past.
-pub(crate) struct PastChanges {
-    /// In order.
-    pub(crate) changes: Vec<Change>,
-    /// The last revision that was looked at.
-    pub(crate) until: u64,
-}
-
-/// Reads what has changed in `span` from revision `from` on, up to about `limit` changes of any keys and a few MiB; `None`: the
-/// changes are not kept. The store may be written meanwhile.
-pub(crate) fn changes(store: &dyn KvStore, span: &KeySpan, from: u64, limit: usize) -> Result<Option<PastChanges>> {
-    let view = Present(store);
-    let mut found = PastChanges { changes: Vec::new(), until: from.saturating_sub(1) };
-    let mut scan = Scan::new(&view, StoreRange::revisions(from, u64::MAX), Direction::Forward, usize::MAX);
-    let (mut looked_at, mut bytes) = (0, 0);
-    while looked_at < limit && bytes < BYTES_AT_ONCE {
-        let Some((stored, keys)) = scan.next_pair()? else { break };
-        let revision = revision_of(&stored)?;
-        for key in KeysOf::new(&keys) {
-            let key = key?;
-            looked_at += 1;
-            if span.contains(key) {
-                let change = change(&view, key, revision)?;
-                bytes += [&change.record, &change.prev].into_iter().flatten().map(Bytes::len).sum::<usize>();
-                found.changes.push(change);
-            }
-        }
-        found.until = revision;
-    }
-    // Looked at last: what was removed before, while the above was read, is no change any more.
-    let kept = Settings::load(&view)?.history;
-    Ok(kept.is_some_and(|kept| kept.compacted < from).then_some(found))
-}
-
-fn change(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Change> {
-    let (stored, stem) = (store_key(key), version_stem(key));
-    let prev = view.get(&version_key(stem.clone(), revision))?;
-    // In this order: if the key is changed meanwhile, the second look finds what it was before.
-    let present = view.get(&stored)?;
-    let record = match replaced_after(view, &stem, revision)? {
-        Some(replaced) => Some(replaced).filter(|replaced| !replaced.is_empty()),
-        None => present,
-    };
-    Ok(Change { revision, key: stored, record, prev: prev.filter(|prev| !prev.is_empty()) })
 }
 
 /// Calls `f` with the history that is kept, as it is stored, in the order of the store.

@@ -1,6 +1,7 @@
 //! Answers to queries, from one point in time of the store.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
@@ -25,7 +26,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// What a replica remembers between the pages of a read.
 #[derive(Default)]
 pub(crate) struct Paging {
-    pub(crate) holds: Holds,
+    pub(crate) holds: Arc<Holds>,
     counts: Counts,
     waiting: Waiting,
 }

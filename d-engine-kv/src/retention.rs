@@ -5,10 +5,11 @@
 use bytes::Bytes;
 use d_engine_core::{Direction, KvStore, Result, WriteBatch};
 
+use crate::change::Change;
+use crate::deferred::Deferred;
 use crate::history_size::{self, HistorySize};
 use crate::holds::Holds;
 use crate::layout::{StoreRange, revision_key, version_key, version_stem};
-use crate::overlay::Change;
 use crate::past::{KeysOf, revision_of};
 use crate::scan::{Present, Scan};
 use crate::tables::Kept;
@@ -77,7 +78,7 @@ impl Retention {
     pub(crate) fn written(
         &mut self,
         removal: Option<Removal>,
-        changes: &[Change],
+        (changes, deferred): (&[Change], &[Deferred]),
         (kept, revision): (Option<Kept>, u64),
         holds: &Holds,
     ) {
@@ -88,12 +89,18 @@ impl Retention {
         let Some(kept) = kept else { return };
         holds.resume(kept.compacted);
         self.removal.is_complete = false;
+        let sizes = deferred.iter().filter_map(|deletion| Some((deletion.removal.revision, deletion.history_bytes()?)));
+        let mut sizes = sizes.peekable();
         for group in changes.chunk_by(|left, right| left.revision == right.revision) {
+            while let Some((revision, bytes)) = sizes.next_if(|(revision, _)| *revision <= group[0].revision) {
+                self.size.add(revision, bytes);
+            }
             let key_bytes: usize = group.iter().map(|change| change.key.len() - 1).sum();
             let record_bytes: usize = group.iter().flat_map(|change| &change.prev).map(Bytes::len).sum();
             let bytes = history_size::of_revision(group.len() as u64, key_bytes as u64, record_bytes as u64);
             self.size.add(group[0].revision, bytes);
         }
+        sizes.for_each(|(revision, bytes)| self.size.add(revision, bytes));
     }
 
     /// Whether [`maintain`](Self::maintain) has anything to do.

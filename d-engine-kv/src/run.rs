@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use d_engine_core::command::{
-    KvCompare, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn, LeaseChoice, LeaseMark, MAX_PREV_BYTES,
+    KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn, LeaseChoice, LeaseMark,
+    MAX_PREV_BYTES,
 };
 use d_engine_core::{Direction, Error, KvCommand, KvOutcome, KvRecord, Result};
 
 use crate::fault::Fault;
 use crate::layout::{StoreRange, user_key};
 use crate::leases::Granted;
-use crate::overlay::Overlay;
+use crate::overlay::{Many, Overlay};
 use crate::query::{Page, direction};
 use crate::record::Record;
 use crate::sessions::WINDOW;
@@ -29,6 +30,7 @@ type Outcome<T> = std::result::Result<T, Fault>;
 enum Planned {
     Put { put: KvPut, place: usize },
     Delete { places: Vec<usize>, prev: bool },
+    DeleteMany { range: StoreRange, prev: bool },
     Range(KvRange),
     Txn { succeeded: bool, operations: Vec<Planned> },
 }
@@ -247,13 +249,7 @@ impl Run<'_, '_> {
                 }
                 Planned::Put { put, place }
             }
-            KvOp::Delete(delete) => {
-                let places = self.existing(&delete.span)?;
-                if delete.prev {
-                    places.iter().try_for_each(|place| self.count_prev(*place, prev_bytes))?;
-                }
-                Planned::Delete { places, prev: delete.prev }
-            }
+            KvOp::Delete(delete) => self.plan_delete(&delete, prev_bytes)?,
             KvOp::Range(range) => Planned::Range(range),
             KvOp::Txn(txn) => {
                 let (succeeded, operations) = self.decide(txn)?;
@@ -266,20 +262,38 @@ impl Run<'_, '_> {
         })
     }
 
-    fn existing(&mut self, span: &d_engine_core::command::KeySpan) -> Outcome<Vec<usize>> {
-        if let Some(key) = span.single_key() {
+    fn plan_delete(&mut self, delete: &KvDelete, prev_bytes: &mut usize) -> Outcome<Planned> {
+        let KvDelete { span, prev, .. } = delete;
+        let places = if let Some(key) = span.single_key() {
             let place = self.overlay.place(key)?;
-            return Ok(self.overlay.record(place).map(|_| place).into_iter().collect());
+            self.overlay.record(place).map(|_| place).into_iter().collect()
+        } else {
+            let range = StoreRange::of_keys(&span.start, span.end.as_deref());
+            match self.overlay.existing(range.clone())? {
+                Some(places) => places,
+                None => return self.plan_delete_many(range, *prev, prev_bytes),
+            }
+        };
+        if *prev {
+            places.iter().try_for_each(|place| self.count_prev(*place, prev_bytes))?;
         }
-        Ok(self.overlay.existing(StoreRange::of_keys(&span.start, span.end.as_deref()))?)
+        Ok(Planned::Delete { places, prev: *prev })
+    }
+
+    fn plan_delete_many(&self, range: StoreRange, prev: bool, prev_bytes: &mut usize) -> Outcome<Planned> {
+        if prev {
+            self.overlay.walk(range.clone(), Direction::Forward).each(&mut |key, record| {
+                *prev_bytes += record.bytes().len() + key[1..].len();
+                Ok(*prev_bytes <= MAX_PREV_BYTES)
+            })?;
+            check_prev_bytes(*prev_bytes)?;
+        }
+        Ok(Planned::DeleteMany { range, prev })
     }
 
     fn count_prev(&self, place: usize, bytes: &mut usize) -> Outcome<()> {
         *bytes += self.overlay.record(place).map_or(0, |record| record.bytes().len() + self.overlay.key(place).len());
-        if *bytes > MAX_PREV_BYTES {
-            return Err(KvReject::ResultTooLarge { limit: MAX_PREV_BYTES as u64 }.into());
-        }
-        Ok(())
+        check_prev_bytes(*bytes)
     }
 
     /// `room`: bytes of records that ranges may still return.
@@ -294,18 +308,33 @@ impl Run<'_, '_> {
                 let deleted = places.into_iter().filter(|place| self.overlay.delete(*place, leases)).count() as u64;
                 Ok(KvOpResult::Deleted { deleted, prev: records })
             }
+            Planned::DeleteMany { range, prev } => {
+                let mut records = Vec::new();
+                let deleted = self.delete_many(Many::InRange(range), prev.then_some(&mut records))?;
+                Ok(KvOpResult::Deleted { deleted, prev: records })
+            }
             Planned::Txn { succeeded, operations } => {
                 let results = operations.into_iter().map(|operation| self.operate_planned(operation, room));
                 Ok(KvOpResult::Txn { succeeded, results: results.collect::<Outcome<_>>()? })
             }
-            Planned::Range(range) => {
-                let mut page = Page::within(&range, *room);
-                let walk = self.overlay.walk(StoreRange::of(&range), direction(&range));
-                walk.each(&mut |key, record| Ok(page.take(user_key(&key), record)))?;
-                *room = room.saturating_sub(page.bytes());
-                Ok(page.into_result())
-            }
+            Planned::Range(range) => self.range(range, room),
         }
+    }
+
+    fn range(&self, mut range: KvRange, room: &mut usize) -> Outcome<KvOpResult> {
+        let keys = StoreRange::of(&range);
+        let known = if range.count_only || range.with_count { self.overlay.count(&keys)? } else { None };
+        if let Some(count) = known.filter(|_| range.count_only) {
+            return Ok(KvOpResult::Count { count });
+        }
+        range.with_count &= known.is_none();
+        let mut page = Page::within(&range, *room);
+        self.overlay.walk(keys, direction(&range)).each(&mut |key, record| Ok(page.take(user_key(&key), record)))?;
+        *room = room.saturating_sub(page.bytes());
+        Ok(match (page.into_result(), known) {
+            (KvOpResult::Range { records, more }, Some(count)) => KvOpResult::Counted { records, more, count },
+            (result, _) => result,
+        })
     }
 
     fn put(&mut self, put: KvPut, place: usize) -> Outcome<KvOpResult> {
@@ -347,17 +376,31 @@ impl Run<'_, '_> {
         Ok(KvOutcome::LeasesEnded { revision: self.revision(), leases: ended, keys })
     }
 
-    /// Removes a lease and its keys; how many they were.
+    /// Removes a lease and its keys, and returns the number of keys.
     fn end_lease(&mut self, id: u64) -> Outcome<u64> {
-        let has_keys = self.tables.leases.get(id).is_some_and(|lease| lease.keys > 0);
-        let places = if has_keys { self.overlay.leased(id)? } else { Vec::new() };
-        let keys = places.len() as u64;
-        for place in places {
-            self.overlay.delete(place, &mut self.tables.leases);
-        }
+        let keys = match self.tables.leases.get(id).map_or(0, |lease| lease.keys) {
+            0 => 0,
+            keys if self.overlay.defers(keys as usize) => self.delete_many(Many::OfLease(id), None)?,
+            _ => {
+                let places = self.overlay.leased(id)?;
+                places.into_iter().filter(|place| self.overlay.delete(*place, &mut self.tables.leases)).count() as u64
+            }
+        };
         self.tables.leases.remove(id);
         Ok(keys)
     }
+
+    fn delete_many(&mut self, keys: Many, prevs: Option<&mut Vec<KvRecord>>) -> Result<u64> {
+        let Tables { leases, settings, .. } = &mut *self.tables;
+        self.overlay.delete_many(keys, leases, settings.history.is_some(), prevs)
+    }
+}
+
+fn check_prev_bytes(bytes: usize) -> Outcome<()> {
+    if bytes > MAX_PREV_BYTES {
+        return Err(KvReject::ResultTooLarge { limit: MAX_PREV_BYTES as u64 }.into());
+    }
+    Ok(())
 }
 
 fn kept_outcome(revision: u64, history: Option<Kept>) -> KvOutcome {

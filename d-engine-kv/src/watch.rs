@@ -9,6 +9,7 @@ mod history;
 mod index;
 mod saved;
 pub(crate) mod snapshot_history;
+mod stored;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -22,8 +23,10 @@ use d_engine_core::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, KvStore, LogId, Result, WatchSink};
 
+use crate::change::{Change, Room};
+use crate::deferred::{self, Deferred};
+use crate::holds::Holds;
 use crate::layout::{Bookkeeping, with_store_key};
-use crate::overlay::Change;
 use crate::record::Record;
 use crate::scan::Present;
 use crate::tables::Settings;
@@ -42,6 +45,8 @@ pub(crate) struct Watches {
 struct Shared {
     /// Not held: a watcher's waker outlives the machine, whose store must then be free.
     store: Weak<dyn KvStore>,
+    /// Keeps a large deletion in the store while watchers read it from there, even if it is compacted at once.
+    holds: Arc<Holds>,
     state: Mutex<State>,
     news: Condvar,
     /// How many watchers the thread has.
@@ -76,7 +81,7 @@ struct Arrival {
 
 impl Watches {
     /// The watches of the state that `store` holds, with the history that was saved with it, if there is one.
-    pub(crate) fn new(store: &Arc<dyn KvStore>, book: &Bookkeeping, saved: &[Bytes]) -> Self {
+    pub(crate) fn new(store: Weak<dyn KvStore>, holds: Arc<Holds>, book: &Bookkeeping, saved: &[Bytes]) -> Self {
         // What cannot be read is as if it had not been saved: watchers learn that it is gone.
         let saved = History::decode(saved, book.last_applied, book.revision, HISTORY_BYTES).unwrap_or(None);
         let state = State {
@@ -90,7 +95,7 @@ impl Watches {
             stop: false,
         };
         let (state, news, watchers) = (Mutex::new(state), Condvar::new(), AtomicUsize::new(0));
-        let shared = Shared { store: Arc::downgrade(store), state, news, watchers };
+        let shared = Shared { store, holds, state, news, watchers };
         Self { shared: Arc::new(shared), thread: Mutex::new(None) }
     }
 
@@ -100,10 +105,26 @@ impl Watches {
     }
 
     /// Appends what a chunk has changed. Never waits for a watcher.
-    pub(crate) fn publish(&self, changes: Vec<Change>) {
-        if !changes.is_empty() {
-            self.shared.change(|state| state.history.extend(changes));
+    pub(crate) fn publish(&self, mut changes: Vec<Change>, deferred: Vec<Deferred>) {
+        let omissions = deferred::merge(deferred, &mut changes);
+        if !changes.is_empty() || !omissions.is_empty() {
+            self.shared.change(|state| {
+                if !omissions.is_empty()
+                    && let Some(seen) = state.history.seen_by_all()
+                {
+                    // The first hold has no effect if the history of that revision is already gone.
+                    for revision in [seen, state.history.revision()] {
+                        self.shared.holds.renew(revision, false, false);
+                    }
+                }
+                state.history.extend_omitting(changes, &omissions);
+            });
         }
+    }
+
+    /// See [`History::room`].
+    pub(crate) fn room(&self, is_stored: bool) -> Room {
+        self.shared.lock().history.room(is_stored)
     }
 
     /// The state was replaced by one at `revision`.

@@ -148,6 +148,23 @@ impl Dropped {
         }
     }
 
+    /// Like [`add`](Dropped::add), for changes of any keys from `first` to `last`.
+    pub(crate) fn add_range(&mut self, first: &[u8], last: &[u8], revision: u64) {
+        self.sort_in();
+        self.spare.clear();
+        let mut added = Range { first: beginning(first), last: beginning(last), revision };
+        let mut old = self.ranges.iter().peekable();
+        while let Some(range) = old.next_if(|range| range.last < added.first) {
+            self.spare.push(range);
+        }
+        while let Some(range) = old.next_if(|range| range.first <= added.last) {
+            (added.first, added.last) = (added.first.min(range.first), added.last.max(range.last));
+        }
+        self.spare.push(added);
+        old.for_each(|range| self.spare.push(range));
+        std::mem::swap(&mut self.ranges, &mut self.spare);
+    }
+
     /// Whether certainly none of these keys has a change among those that are gone, from revision `from` on.
     pub(crate) fn spares(&self, span: &KeySpan, from: u64) -> bool {
         // The beginnings of the keys within a span lie between the beginning of its start and its end.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use d_engine_core::command::KeySpan;
 
 use super::dropped::Dropped;
-use crate::overlay::Change;
+use crate::change::{Change, Omission, Room};
 
 /// Changes that live watchers have not seen are kept up to this many times the usual bytes.
 const WANTED_FACTOR: usize = 4;
@@ -216,6 +216,46 @@ impl History {
         }
         self.blocks.push_back(Block { first, changes: Arc::new(changes) });
         self.trim();
+    }
+
+    /// How many changes of a large deletion are worth collecting. `is_stored`: watchers can read them from the store instead.
+    pub(crate) fn room(&self, is_stored: bool) -> Room {
+        // The most that one revision can take up: see `drop_from_first_block`.
+        let factor = WANTED_FACTOR + if self.wanted.changes == u64::MAX { 1 } else { WANTED_FACTOR };
+        let without_prevs = if is_stored { self.bytes_max } else { self.bytes_max.saturating_mul(factor) };
+        Room { with_prevs: if self.wanted.prevs == u64::MAX { self.bytes_max } else { without_prevs }, without_prevs }
+    }
+
+    /// The last revision that all live watchers have received; `None` if there are no watchers.
+    pub(crate) fn seen_by_all(&self) -> Option<u64> {
+        let unseen = self.read(self.wanted.changes.max(self.first)).map(|part| part.changes()[0].revision - 1);
+        (self.wanted != Wanted::NOTHING).then(|| unseen.unwrap_or(self.revision))
+    }
+
+    /// Like [`extend`](History::extend), for changes from which something is missing. `omissions` are in order.
+    pub(crate) fn extend_omitting(&mut self, mut changes: Vec<Change>, omissions: &[Omission]) {
+        for Omission { revision, keys: [first, last], has_changes } in omissions {
+            if *has_changes && self.wanted.prevs == u64::MAX {
+                self.without_prevs.insert(*revision);
+                continue;
+            }
+            // The buffer has no holes, so everything up to this revision is dropped.
+            let later = changes.split_off(changes.partition_point(|change| change.revision <= *revision));
+            self.extend(std::mem::replace(&mut changes, later));
+            for block in std::mem::take(&mut self.blocks) {
+                for change in &block.changes[self.first.saturating_sub(block.first) as usize..] {
+                    self.dropped.add(&change.key[1..], change.revision);
+                }
+            }
+            self.dropped.add_range(first, last, *revision);
+            self.large.clear();
+            self.without_prevs.clear();
+            // One number is skipped, so that readers at the end notice the gap too.
+            self.end += 1;
+            (self.first, self.bytes) = (self.end, 0);
+            (self.revision, self.first_revision) = (*revision, revision + 1);
+        }
+        self.extend(changes);
     }
 
     fn note_large(&mut self, mut first: u64, changes: &[Change]) {

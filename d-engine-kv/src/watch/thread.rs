@@ -13,10 +13,9 @@ use hashbrown::HashMap;
 
 use super::history::Wanted;
 use super::index::Index;
-use super::{Arrival, ProgressRequest, Shared};
+use super::{Arrival, ProgressRequest, Shared, stored};
+use crate::change::Change;
 use crate::layout::user_key;
-use crate::overlay::Change;
-use crate::past;
 use crate::record::Record;
 
 /// A message ends once its changes reach this many bytes.
@@ -33,8 +32,10 @@ struct Watcher {
     sink: Box<dyn WatchSink>,
     /// The first change that it has not seen; counts only while it is behind.
     number: u64,
-    /// It is so far behind that it reads the store: from the revision after `seen` on, of which it has seen `number` changes.
+    /// It is so far behind that it reads the store: from the revision after `seen` on.
     in_store: bool,
+    /// The keys of that revision that it has not seen, if it has begun to read them.
+    rest: Option<Bytes>,
     /// How many changes it reads there at once.
     step: usize,
     /// It has seen every change up to this revision; counts only while it is behind.
@@ -182,6 +183,7 @@ impl Thread<'_> {
             sink,
             number,
             in_store,
+            rest: None,
             step: STORE_STEP_MIN,
             seen: sent,
             sent,
@@ -247,7 +249,7 @@ impl Thread<'_> {
     /// Hands changes of one revision to a watcher; if it is a single one, it may be in `message` already.
     fn hand_to(&mut self, id: u64, changes: &[(u64, &Change)], message: &mut SameMessage) {
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
-        match watcher.tell(changes, message) {
+        match watcher.tell(changes, false, message) {
             (Told::Yes, _) => {}
             (Told::Later, number) => self.fall_behind(id, number, changes[0].1.revision - 1),
             (Told::Never, _) => self.end_slow(id, changes[0].1.revision),
@@ -293,13 +295,13 @@ impl Thread<'_> {
                 WatchEnd::Slow { next_revision: next }
             };
             drop(state);
-            if self.shared.stored_from().is_some_and(|first| first <= next) {
+            if self.shared.stored_from().is_some_and(|first| first <= next || self.shared.holds.is_held(next - 1)) {
                 if watcher.is_within_revision {
                     // The store would repeat the part that was sent. After `Slow` the reader drops it, and begins the revision anew.
                     self.end_slow(id, next);
                     return true;
                 }
-                (watcher.number, watcher.in_store) = (0, true);
+                watcher.in_store = true;
                 return true;
             }
             match self.shared.unchanged_until(&watcher.span, next) {
@@ -322,7 +324,7 @@ impl Thread<'_> {
             let revision = first.revision;
             let len = rest.partition_point(|(_, change)| change.revision == revision);
             let (group, behind) = rest.split_at(len);
-            match watcher.tell(group, &mut SameMessage::default()) {
+            match watcher.tell(group, false, &mut SameMessage::default()) {
                 (Told::Yes, _) => rest = behind,
                 (Told::Later, number) => {
                     let moved = watcher.number != number;
@@ -354,17 +356,23 @@ impl Thread<'_> {
             return false;
         }
         let next = watcher.next_revision();
-        if watcher.number == 0 {
-            let mut state = self.shared.lock();
-            if let Ok(number) = state.history.place(&watcher.span, next, watcher.prev) {
-                state.history.want_also(number, watcher.prev);
+        let published = {
+            let history = &mut self.shared.lock().history;
+            if !watcher.is_within_revision
+                && let Ok(number) = history.place(&watcher.span, next, watcher.prev)
+            {
+                history.want_also(number, watcher.prev);
+                watcher.rest = None;
                 (watcher.number, watcher.seen, watcher.in_store) = (number, next - 1, false);
                 return true;
             }
-        }
+            history.revision()
+        };
         let Some(store) = self.shared.store.upgrade() else { return false };
-        let found = match past::changes(&*store, &watcher.span, next, watcher.step) {
-            Ok(Some(found)) => found,
+        // The store may be ahead of the buffer, which would deliver the later revisions a second time.
+        let (revisions, rest) = (next..=published, watcher.rest.take());
+        let pages = match stored::read(&*store, &self.shared.holds, &watcher.span, revisions, rest, watcher.step) {
+            Ok(Some(pages)) => pages,
             Ok(None) => {
                 let first_revision =
                     self.shared.stored_from().unwrap_or_else(|| self.shared.lock().history.first_revision());
@@ -377,28 +385,24 @@ impl Thread<'_> {
                 return true;
             }
         };
-        let seen = std::mem::take(&mut watcher.number);
-        for group in found.changes.chunk_by(|left, right| left.revision == right.revision) {
-            let revision = group[0].revision;
-            let numbered = (0..).zip(group).skip(if revision == next { seen as usize } else { 0 });
-            let changes: Vec<_> = numbered.collect();
-            match watcher.tell(&changes, &mut SameMessage::default()) {
-                (Told::Yes, _) => {}
-                (Told::Later, number) => {
-                    (watcher.number, watcher.seen) = (number, revision - 1);
-                    watcher.step = (watcher.step / 4).max(STORE_STEP_MIN);
-                    // Its waker says when there is room again.
-                    return false;
-                }
-                (Told::Never, _) => {
-                    self.end_slow(id, revision);
-                    return true;
-                }
+        for page in &pages {
+            let changes: Vec<_> = page.changes.iter().map(|(offset, change)| (*offset, change)).collect();
+            let (told, unsent) = watcher.tell(&changes, page.next.is_some(), &mut SameMessage::default());
+            if told == Told::Never {
+                self.end_slow(id, page.revision);
+                return true;
+            }
+            let offset = if told == Told::Later { Some(unsent) } else { page.next };
+            watcher.rest = offset.map(|offset| page.keys.slice(offset as usize..));
+            watcher.seen = page.revision - u64::from(offset.is_some());
+            if told == Told::Later {
+                watcher.step = (watcher.step / 4).max(STORE_STEP_MIN);
+                // Its waker says when there is room again.
+                return false;
             }
         }
         watcher.step = (watcher.step * 4).min(STORE_STEP_MAX);
-        watcher.seen = found.until.max(watcher.seen);
-        found.until >= next
+        !pages.is_empty()
     }
 
     /// Ends every watcher: the node has stopped serving.
@@ -471,8 +475,8 @@ impl Watcher {
     }
 
     /// Tells changes of one revision, in as many messages as they need; `Later` with the number of the first that could not
-    /// be sent.
-    fn tell(&mut self, changes: &[(u64, &Change)], same: &mut SameMessage) -> (Told, u64) {
+    /// be sent. `continues`: the revision has further changes for this watcher.
+    fn tell(&mut self, changes: &[(u64, &Change)], continues: bool, same: &mut SameMessage) -> (Told, u64) {
         let mut rest = changes;
         while let Some((number, first)) = rest.first() {
             if first.revision < self.from_revision {
@@ -482,14 +486,16 @@ impl Watcher {
                 return (Told::Later, *number);
             }
             let (message, len) = match changes {
-                [_] => (same.0[usize::from(self.prev)].get_or_insert_with(|| self.message(rest).0).clone(), 1),
-                _ => self.message(rest),
+                [_] => {
+                    (same.0[usize::from(self.prev)].get_or_insert_with(|| self.message(rest, continues).0).clone(), 1)
+                }
+                _ => self.message(rest, continues),
             };
             if !self.sink.offer(message) {
                 return (Told::Never, *number);
             }
             rest = &rest[len..];
-            self.is_within_revision = !rest.is_empty();
+            self.is_within_revision = continues || !rest.is_empty();
         }
         if let Some((_, last)) = changes.last() {
             self.sent = last.revision;
@@ -498,7 +504,7 @@ impl Watcher {
     }
 
     /// One message of the first changes, and how many they are.
-    fn message(&self, changes: &[(u64, &Change)]) -> (Bytes, usize) {
+    fn message(&self, changes: &[(u64, &Change)], continues: bool) -> (Bytes, usize) {
         let revision = changes[0].1.revision;
         let (mut sent, mut bytes) = (Vec::new(), 0);
         for (_, change) in changes {
@@ -510,7 +516,7 @@ impl Watcher {
             sent.push(change);
         }
         let len = sent.len();
-        let more = len < changes.len();
+        let more = continues || len < changes.len();
         (WatchMessage::Changes { revision, changes: sent, more }.encode(), len)
     }
 

@@ -1,11 +1,13 @@
 //! Random commands of every kind against a model, in any chunks, on stores with and without views.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use d_engine_core::command::{
     KeySpan, KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTest, KvTxn, LeaseChoice, LeaseMark, LeaseTime,
     Relation, SessionHeader,
 };
-use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvRequest};
+use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvRequest, StateMachine};
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
 use proptest::collection::vec;
@@ -119,10 +121,37 @@ fn command() -> impl Strategy<Value = KvCommand> {
 type Place = Option<(usize, u64, u64)>;
 
 fn requests() -> impl Strategy<Value = Vec<KvRequest>> {
+    requests_of(command())
+}
+
+/// Starts with history and leases, and has more keys and more deletions than [`requests`].
+fn deletions() -> impl Strategy<Value = Vec<KvRequest>> {
+    let grant = |id| KvCommand::LeaseGrant { id, ttl_ms: 5 };
+    let attach = |(key, id): (Bytes, u64)| {
+        let mut put = KvPut::new(key, "x");
+        put.lease = if id == 0 { LeaseChoice::None } else { LeaseChoice::Attach(id) };
+        KvCommand::PutWith(put)
+    };
+    let command = prop_oneof![
+        10 => (key(), 0u64..3).prop_map(attach),
+        2 => (1u64..3).prop_map(grant),
+        1 => (1u64..3).prop_map(|id| KvCommand::LeaseRevoke { id }),
+        1 => span().prop_map(|span| KvCommand::DeleteRange(KvDelete::new(span, false))),
+        8 => command(),
+    ];
+    requests_of(command).prop_map(move |mut requests| {
+        let first = [KvCommand::HistoryLimit { keep_ms: Some(0) }, grant(1), grant(2)];
+        requests.iter_mut().zip(first).for_each(|(request, command)| *request = command.into());
+        requests.iter_mut().for_each(|request| request.session = None);
+        requests
+    })
+}
+
+fn requests_of(command: impl Strategy<Value = KvCommand>) -> impl Strategy<Value = Vec<KvRequest>> {
     let place = option::weighted(0.4, (0usize..4, 1u64..1_030, 1u64..4));
     let few = option::weighted(0.6, (0usize..4, 1u64..6, 1u64..4));
     let place = prop_oneof![1 => place, 9 => few];
-    vec((command(), place), 0..60).prop_map(|steps| {
+    vec((command, place), 0..60).prop_map(|steps| {
         let (mut opened, mut model) = (Vec::new(), Model::default());
         let request = |(index, (mut command, place))| {
             see(&mut command, &model);
@@ -208,6 +237,35 @@ proptest! {
             digests.push(digest(&machine));
         }
         prop_assert_eq!(digests[0], digests[1]);
+    }
+
+    #[test]
+    fn deferred_deletions_cannot_be_told_from_direct_ones(
+        requests in deletions(), steps in vec((1usize..12, 0usize..6), 60), direct_max in 0usize..2, range in range()
+    ) {
+        let (direct, store) = (machine(), MemKvStore::new());
+        let open = || KvStateMachine::new(store.clone()).unwrap().with_direct_deletions_max(direct_max);
+        let (mut deferring, mut left) = (open(), entries(&requests));
+        for (len, pause) in steps {
+            let chunk: Vec<_> = left.drain(..len.min(left.len())).collect();
+            if chunk.is_empty() {
+                break;
+            }
+            prop_assert_eq!(outcomes_of(&deferring, chunk.clone()), outcomes_of(&direct, chunk));
+            match pause {
+                0 => deferring = open(),
+                1 => deferring.leadership(false, Duration::ZERO),
+                _ => {}
+            }
+            prop_assert_eq!(digest(&deferring), digest(&direct));
+            let mut range = range.clone();
+            range.revision = direct.key_value_counts().unwrap().revision.saturating_sub(len as u64 / 2);
+            for query in [KvQuery::Range(range), KvQuery::Lease { id: 1, keys: true }] {
+                prop_assert_eq!(ask(&deferring, &query), ask(&direct, &query));
+            }
+        }
+        deferring.flush().unwrap();
+        prop_assert_eq!(digest(&deferring), digest(&direct));
     }
 }
 

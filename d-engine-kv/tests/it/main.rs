@@ -5,6 +5,7 @@
 mod access;
 mod commands;
 mod history;
+mod large_deletions;
 mod leases;
 mod machine;
 mod past_pages;

@@ -147,12 +147,12 @@ fn a_view_given_up_lets_the_store_go() {
     let store: Arc<dyn KvStore> = Arc::new(MemKvStore::new());
     let machine = KvStateMachine::from_arc(store.clone()).unwrap();
     let view = machine.begin_snapshot().unwrap().unwrap();
-    assert_eq!(Arc::strong_count(&store), 3);
-    drop(view);
-    assert_eq!(Arc::strong_count(&store), 2);
     let failed = machine.begin_snapshot().unwrap().unwrap().write(Path::new("/does/not/exist"));
     assert!(matches!(failed, Err(Error::Io { .. })));
+    drop(machine);
     assert_eq!(Arc::strong_count(&store), 2);
+    drop(view);
+    assert_eq!(Arc::strong_count(&store), 1);
 }
 
 #[test]

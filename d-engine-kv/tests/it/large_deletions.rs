@@ -1,0 +1,176 @@
+//! Large deletions: they take effect at once and write little, and watchers still get every change.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_core::command::{
+    KeySpan, KvChange, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTxn, LeaseChoice, WatchEnd, WatchMessage,
+};
+use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine};
+use d_engine_kv::KvStateMachine;
+
+use crate::support::mailbox::{Mailbox, from, watch, watch_with};
+use crate::support::{TestStore, apply, ask, digest, entries, outcomes, put, value};
+
+const KEYS: usize = 6_000;
+
+fn key(number: usize) -> String {
+    format!("large/{number:05}")
+}
+
+/// Applies `first`, grants lease 1, and attaches the keys to it.
+fn filled(store: &TestStore, first: KvCommand, value: &'static [u8]) -> KvStateMachine {
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let leased = |number| {
+        let mut put = KvPut::new(key(number), value);
+        put.lease = LeaseChoice::Attach(1);
+        KvCommand::PutWith(put)
+    };
+    let commands = [first, KvCommand::LeaseGrant { id: 1, ttl_ms: 1_000 }].into_iter().chain((0..KEYS).map(leased));
+    apply(&machine, entries(1, &commands.collect::<Vec<_>>())).unwrap();
+    machine
+}
+
+fn history() -> KvCommand {
+    KvCommand::HistoryLimit { keep_ms: Some(0) }
+}
+
+fn run(machine: &KvStateMachine, command: KvCommand) -> KvOutcome {
+    outcomes(machine, machine.last_applied().index + 1, &[command]).remove(0)
+}
+
+fn delete_all() -> KvDelete {
+    KvDelete::new(KeySpan::prefix("large/"), false)
+}
+
+fn between_puts() -> KvCommand {
+    let put = |key| KvOp::Put(KvPut::new(key, "v"));
+    KvCommand::Txn(KvTxn::new(Vec::new(), vec![put("z"), KvOp::Delete(delete_all()), put("a")], Vec::new()))
+}
+
+/// The changes of the next revision.
+fn next_revision(mailbox: &Mailbox) -> Vec<KvChange> {
+    let mut all = Vec::new();
+    loop {
+        let WatchMessage::Changes { changes, more, .. } = mailbox.next() else { panic!("the watch has ended") };
+        all.extend(changes);
+        if !more {
+            return all;
+        }
+    }
+}
+
+#[test]
+fn a_large_deletion_writes_small_batches_and_ends_in_the_same_bytes() {
+    for command in [KvCommand::DeleteRange(delete_all()), KvCommand::LeaseRevoke { id: 1 }, between_puts()] {
+        // A store without views deletes directly.
+        let (direct_store, store) = (TestStore::default(), TestStore::with_views());
+        let (direct, machine) = (filled(&direct_store, history(), b"v"), filled(&store, history(), b"v"));
+        store.fail(true);
+        apply(&machine, entries(KEYS as u64 + 3, std::slice::from_ref(&command))).unwrap_err();
+        store.fail(false);
+        assert_eq!(value(&machine, &key(7)).as_deref(), Some("v"));
+        assert_eq!(run(&machine, command.clone()), run(&direct, command));
+        assert!(store.batches()[1].ops.len() < 10);
+        assert_eq!(run(&machine, put(&key(500), "again")), run(&direct, put(&key(500), "again")));
+
+        // As after a crash in the middle of the sweep.
+        let machine = KvStateMachine::new(store.clone()).unwrap();
+        assert_eq!((value(&machine, &key(KEYS - 1)), digest(&machine)), (None, digest(&direct)));
+        machine.leadership(false, Duration::ZERO);
+        assert!(store.batches()[2..].iter().all(|batch| batch.ops.len() <= 3 * 1_024 + 1));
+        let pairs = |store: &TestStore| store.scan(KeyRange::ALL, usize::MAX, Direction::Forward).unwrap();
+        assert!(pairs(&store) == pairs(&direct_store));
+    }
+}
+
+#[test]
+fn the_history_of_a_large_deletion_is_counted_held_and_removed_like_any_other() {
+    let machines = [TestStore::default(), TestStore::with_views()].map(|store| filled(&store, history(), b"v"));
+    let history_bytes = |machine: &KvStateMachine| machine.key_value_counts().unwrap().history_bytes;
+    let [direct, deferred] = machines.each_ref().map(|machine| {
+        let mut page = KvRange::new(KeySpan::ALL);
+        ask(machine, &KvQuery::Range(page.clone()));
+        let commands = [KvCommand::DeleteRange(delete_all()), KvCommand::Compact { revision: KEYS as u64 + 1 }];
+        outcomes(machine, KEYS as u64 + 3, &commands);
+        (page.revision, page.after) = (KEYS as u64, Some(key(KEYS - 11).into()));
+        (ask(machine, &KvQuery::Range(page)).0, history_bytes(machine))
+    });
+    assert!(matches!(&deferred.0, KvAnswer::Range { records, .. } if records.len() == 10));
+    assert_eq!(deferred, direct);
+
+    // The sweep takes tiny steps, so the removal of the history overtakes it.
+    let store = TestStore::with_views();
+    let machine = filled(&store, history(), b"v").with_direct_deletions_max(0);
+    run(&machine, KvCommand::DeleteRange(delete_all()));
+    run(&machine, KvCommand::Compact { revision: KEYS as u64 + 1 });
+    (0..3).for_each(|_| machine.leadership(false, Duration::ZERO));
+    assert_eq!(history_bytes(&machine), 0);
+    assert_eq!(store.scan(KeyRange::from(&[1]), 1, Direction::Forward).unwrap(), []);
+}
+
+#[test]
+fn a_large_deletion_returns_previous_records_up_to_the_limit() {
+    let with_prevs = || KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, true));
+    let machine = filled(&TestStore::with_views(), history(), &[0; 1_000]);
+    assert!(matches!(run(&machine, with_prevs()), KvOutcome::Rejected(KvReject::ResultTooLarge { .. })));
+    assert_eq!(machine.len(), KEYS);
+    let machine = filled(&TestStore::with_views(), history(), b"v");
+    let KvOutcome::Done { result: KvOpResult::Deleted { prev, .. }, .. } = run(&machine, with_prevs()) else {
+        panic!("the deletion has failed")
+    };
+    assert!(prev.into_iter().map(|record| record.key).eq((0..KEYS).map(key)));
+}
+
+#[test]
+fn watchers_get_a_large_deletion_from_memory_or_page_by_page_from_the_store() {
+    for (first, buffer) in [(put("other", ""), 16 << 20), (history(), 16 << 20), (history(), 1_000)] {
+        let machine = filled(&TestStore::with_views(), first, b"v").with_watch_history(buffer);
+        let mut request = from(KeySpan::ALL, 0);
+        request.prev = true;
+        let all = watch_with(&machine, &request, 1, true);
+        let [one, quiet] = [key(77), "quiet".into()].map(|key| watch(&machine, &from(KeySpan::key(key), 0)));
+        [&all, &one, &quiet].iter().for_each(|mailbox| _ = mailbox.created());
+        run(&machine, between_puts());
+        run(&machine, put(&key(77), "again"));
+        run(&machine, put("quiet", ""));
+        // Rejected if history is off.
+        run(&machine, KvCommand::Compact { revision: KEYS as u64 + 3 });
+        machine.leadership(false, Duration::ZERO);
+
+        let changes = next_revision(&all);
+        let shown = changes.into_iter().map(|change| match change {
+            KvChange::Put { record, .. } => (record.key, None),
+            KvChange::Delete { key, prev } => (key, Some(prev.unwrap().value)),
+            other => panic!("{other:?}"),
+        });
+        let deleted = (0..KEYS).map(|number| (Bytes::from(key(number)), Some(Bytes::from("v"))));
+        assert!(shown.eq([("z".into(), None)].into_iter().chain(deleted).chain([("a".into(), None)])));
+        assert_eq!([next_revision(&all).len(), next_revision(&all).len(), next_revision(&quiet).len()], [1; 3]);
+        assert!(matches!(next_revision(&one)[..], [KvChange::Delete { .. }]));
+        assert!(matches!(next_revision(&one)[..], [KvChange::Put { .. }]));
+    }
+}
+
+#[test]
+fn without_history_a_large_deletion_loses_its_previous_records_before_its_changes() {
+    let machine = filled(&TestStore::with_views(), put("other", ""), &[0; 400]).with_watch_history(1 << 20);
+    let live = watch(&machine, &from(KeySpan::ALL, 0));
+    let revision = live.created() + 1;
+    run(&machine, KvCommand::DeleteRange(delete_all()));
+    assert_eq!(next_revision(&live).len(), KEYS);
+    let mut request = from(KeySpan::ALL, revision);
+    request.prev = true;
+    assert_eq!(watch(&machine, &request).end(), WatchEnd::Compacted { first_revision: revision + 1 });
+}
+
+#[test]
+fn without_history_a_deletion_beyond_the_buffer_ends_only_the_watchers_of_its_keys() {
+    let machine = filled(&TestStore::with_views(), put("other", ""), b"v").with_watch_history(10_000);
+    let [hit, quiet] = ["large/001", "quiet"].map(|prefix| watch(&machine, &from(KeySpan::prefix(prefix), 0)));
+    let revision = hit.created().max(quiet.created()) + 1;
+    run(&machine, KvCommand::DeleteRange(delete_all()));
+    run(&machine, put("quiet", ""));
+    assert_eq!(hit.end(), WatchEnd::Slow { next_revision: revision });
+    assert_eq!(quiet.changes(1)[0].0, revision + 1);
+}
