@@ -111,7 +111,7 @@ pub enum Reason {
     /// A transaction has too many comparisons or operations in one list.
     #[error(
         "the transaction has too many comparisons, or too many operations in one branch: found {len}, but the \
-        maximum is {limit}"
+        maximum is {limit}; split the transaction, or raise limits.max_txn_ops"
     )]
     TxnTooLarge {
         /// The number of items in the list.

@@ -302,7 +302,7 @@ impl KeyValue {
     }
 
     pub(super) async fn propose(&self, command: KvCommand) -> Result<(LogId, KvOutcome)> {
-        command.check(usize::MAX)?;
+        command.check_with(usize::MAX, usize::MAX)?;
         let deadline = Instant::now() + self.calls.timeout();
         self.calls.propose(command.into(), deadline).await
     }

@@ -175,6 +175,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// Bytes of one value, at most.
     fn max_value_len(&self) -> usize;
 
+    /// Returns the maximum number of comparisons in a transaction, and of operations in each of its branches.
+    fn max_txn_ops(&self) -> usize {
+        d_engine_core::command::MAX_TXN_OPS
+    }
+
     /// What clients may take of the server. It asks once, when it begins.
     fn limits(&self) -> ServerLimits {
         ServerLimits::default()

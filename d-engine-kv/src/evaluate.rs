@@ -129,8 +129,8 @@ fn decode_command<'a>(entry: &'a Entry, overlay: &mut Overlay<'_>) -> Result<Ste
     }
     match KvRequest::decode_bytes(entry.data.clone()) {
         Ok(KvRequest { session, command, .. }) => {
-            // Only the limits of every replica: that of values is a server's configuration, on which no result may depend.
-            let work = command.check(usize::MAX).map(|()| {
+            // Only the fixed limits: no result may depend on a server's configuration.
+            let work = command.check_with(usize::MAX, usize::MAX).map(|()| {
                 let place = reserve(&command, overlay);
                 Task::Other(command, place)
             });

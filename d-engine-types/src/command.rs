@@ -39,7 +39,8 @@ pub use watch::{KvChange, KvWatch, WatchEnd, WatchMessage};
 
 /// The maximum key length, in bytes. All replicas must enforce the same limit, so it is not configurable.
 pub const MAX_KEY_LEN: usize = 64 * 1024;
-/// The maximum number of comparisons in a transaction, and of operations in each of its branches.
+/// The default limit on the comparisons in a transaction, and on the operations in each of its branches. A larger transaction
+/// requires [feature level](KvCommand::feature_level) 3.
 pub const MAX_TXN_OPS: usize = 128;
 /// The maximum nesting depth of transactions, counting the outermost one.
 pub const MAX_TXN_DEPTH: usize = 16;
@@ -217,12 +218,20 @@ impl KvCommand {
     /// Checks that the command may be proposed. It must respect the limits that every replica enforces, and no value may exceed
     /// `max_value_len` bytes. This includes values in comparisons, which take the same space in the log.
     ///
-    /// Servers call this before proposing. The state machine repeats the check with `usize::MAX`, because its behaviour must not
-    /// depend on a server's configuration.
-    ///
     /// # Errors
     /// Returns the first limit that the command violates.
     pub fn check(&self, max_value_len: usize) -> Result<(), KvReject> {
+        self.check_with(max_value_len, MAX_TXN_OPS)
+    }
+
+    /// Like [`check`](KvCommand::check), with `max_txn_ops` instead of [`MAX_TXN_OPS`].
+    ///
+    /// Servers call this before proposing. The state machine repeats the check with `usize::MAX` for both limits, because its
+    /// behaviour must not depend on a server's configuration.
+    ///
+    /// # Errors
+    /// Returns the first limit that the command violates.
+    pub fn check_with(&self, max_value_len: usize, max_txn_ops: usize) -> Result<(), KvReject> {
         match self {
             Self::Put { key, value } => {
                 check_key(key)?;
@@ -235,7 +244,7 @@ impl KvCommand {
             }
             Self::PutWith(put) => put.check(max_value_len),
             Self::DeleteRange(delete) => delete.span.check(),
-            Self::Txn(txn) => txn.check(max_value_len),
+            Self::Txn(txn) => txn.check(max_value_len, max_txn_ops),
             Self::LeaseKeepAlive { ids } => check_leases(ids.len()),
             Self::LeaseExpire { leases } => check_leases(leases.len()),
             Self::LeaseCheckpoint { leases } => check_leases(leases.len()),
@@ -256,6 +265,7 @@ impl KvCommand {
             Self::Access(change) => change.feature_level(),
             Self::SessionOpenAs { .. } | Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Advertise { .. } => 2,
             Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
+            Self::Txn(txn) if txn.is_of_level_3() => 3,
             Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }
             | Self::Delete { .. }

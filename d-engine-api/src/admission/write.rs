@@ -192,8 +192,8 @@ pub fn check_write(node: &(impl WriteRules + ?Sized), command: &KvCommand) -> Re
     if let KvCommand::Access(_) = command {
         check_has_users(command, node.has_users())?;
     }
-    node.check_feature_level(command)?;
-    Ok(command.check(node.value_len_max())?)
+    command.check_with(node.value_len_max(), node.txn_ops_max())?;
+    node.check_feature_level(command)
 }
 
 /// What [`check_write`] needs to know about a node. A node implements it directly, so that in-process writes avoid dynamic dispatch.
@@ -206,6 +206,8 @@ pub trait WriteRules {
     fn has_users(&self) -> bool;
     /// See [`NodeService::max_value_len`].
     fn value_len_max(&self) -> usize;
+    /// See [`NodeService::max_txn_ops`].
+    fn txn_ops_max(&self) -> usize;
 }
 
 impl WriteRules for dyn NodeService {
@@ -223,5 +225,9 @@ impl WriteRules for dyn NodeService {
 
     fn value_len_max(&self) -> usize {
         self.max_value_len()
+    }
+
+    fn txn_ops_max(&self) -> usize {
+        self.max_txn_ops()
     }
 }

@@ -96,7 +96,7 @@ impl Freshness {
 fn read_key(spelling: Spelling, argument: OsString) -> Result<Bytes, Failure> {
     let key = spelling.bytes(argument)?;
     let command = KvCommand::Delete { key: key.clone() };
-    command.check(usize::MAX).map_err(ClientError::from).or_check("")?;
+    command.check_with(usize::MAX, usize::MAX).map_err(ClientError::from).or_check("")?;
     Ok(key)
 }
 

@@ -203,6 +203,10 @@ impl Backend {
         REQUEST_BYTES.max(self.node.config().limits.max_value_bytes)
     }
 
+    pub(crate) fn txn_ops_max(&self) -> usize {
+        self.node.config().limits.max_txn_ops
+    }
+
     pub(crate) fn is_access_on(&self) -> bool {
         self.control.as_ref().is_some_and(|control| control.version() != 0)
     }

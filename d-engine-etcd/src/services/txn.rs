@@ -1,6 +1,6 @@
 //! KV.Txn: one command of the machine. Ranges at an earlier revision, and those too large for its outcome, are read from history.
 
-use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn, MAX_TXN_OPS};
+use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn};
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
@@ -18,7 +18,7 @@ use crate::proto::etcdserverpb::{
 
 pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse> {
     let mut past = Vec::new();
-    let command = KvCommand::Txn(transaction(&request, MAX_TXN_OPS, &mut past)?);
+    let command = KvCommand::Txn(transaction(&request, call.backend.txn_ops_max(), &mut past)?);
     // A revision that cannot be read must refuse the transaction before it has written.
     for read in past {
         range::range(call, RangeRequest { count_only: true, serializable: false, ..read.clone() }).await?;

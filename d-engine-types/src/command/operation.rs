@@ -232,7 +232,7 @@ pub enum KvOp {
 }
 
 impl KvOp {
-    pub(super) fn check(&self, max_value_len: usize) -> Result<(), KvReject> {
+    pub(super) fn check(&self, max_value_len: usize, max_ops: usize) -> Result<(), KvReject> {
         match self {
             Self::Put(put) => put.check(max_value_len),
             Self::Delete(delete) => delete.span.check(),
@@ -240,7 +240,7 @@ impl KvOp {
                 Err(KvReject::Malformed { why: "a transaction reads the present, not an earlier revision".to_owned() })
             }
             Self::Range(range) => range.check(),
-            Self::Txn(txn) => txn.check(max_value_len),
+            Self::Txn(txn) => txn.check(max_value_len, max_ops),
         }
     }
 }

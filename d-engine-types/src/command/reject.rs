@@ -34,8 +34,8 @@ pub enum KvReject {
         /// The maximum length allowed.
         limit: u64,
     },
-    /// A transaction has more than [`MAX_TXN_OPS`](super::MAX_TXN_OPS) comparisons, or more than that many operations in one
-    /// branch.
+    /// A transaction has too many comparisons, or too many operations in one branch. The default limit is
+    /// [`MAX_TXN_OPS`](super::MAX_TXN_OPS).
     #[error(
         "the transaction has too many comparisons or too many operations in one branch (found {len}, maximum {limit})"
     )]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::codec::{Field, Item, Source, Tagged as _, codec};
 use super::{KeySpan, KvOp, KvReject, MAX_TXN_DEPTH, MAX_TXN_OPS, check_key, check_value};
-use crate::Result;
+use crate::{Error, Result};
 
 /// A transaction: a list of comparisons that selects one of two branches. The branch is executed atomically, at a single
 /// revision.
@@ -17,6 +17,9 @@ pub struct KvTxn {
     pub then: Vec<KvOp>,
     /// The operations to execute otherwise.
     pub otherwise: Vec<KvOp>,
+    /// It is [large](KvTxn::is_large), but was decoded without the mark. Versions below feature level 3 reject such a
+    /// transaction, so every replica must.
+    lacks_mark: bool,
 }
 
 /// A comparison of a key's record, or of every record in a range, with a constant.
@@ -160,7 +163,22 @@ codec! { enum KvTest "comparison of a transaction of kind" {
 impl KvTxn {
     /// Creates a transaction.
     pub fn new(compares: Vec<KvCompare>, then: Vec<KvOp>, otherwise: Vec<KvOp>) -> Self {
-        Self { compares, then, otherwise }
+        Self { compares, then, otherwise, lacks_mark: false }
+    }
+
+    /// Whether one of its own lists has more than [`MAX_TXN_OPS`] items.
+    fn is_large(&self) -> bool {
+        self.compares.len().max(self.then.len()).max(self.otherwise.len()) > MAX_TXN_OPS
+    }
+
+    fn mark(&self) -> &'static [u8] {
+        if self.is_large() && !self.lacks_mark { LARGE } else { &[] }
+    }
+
+    /// Whether a part of it is unknown at feature level 2.
+    pub(super) fn is_of_level_3(&self) -> bool {
+        let is_new = |operation: &KvOp| matches!(operation, KvOp::Txn(txn) if txn.is_of_level_3());
+        self.is_large() || self.then.iter().chain(&self.otherwise).any(is_new)
     }
 
     /// Whether a part of it is unknown at feature level 1.
@@ -176,14 +194,15 @@ impl KvTxn {
     }
 
     /// The limits of all parts, and that no key is written twice by one of the lists.
-    pub(super) fn check(&self, max_value_len: usize) -> Result<(), KvReject> {
-        self.check_parts(max_value_len, MAX_TXN_DEPTH, None)
+    pub(super) fn check(&self, max_value_len: usize, max_ops: usize) -> Result<(), KvReject> {
+        self.check_parts(max_value_len, max_ops, MAX_TXN_DEPTH, None)
     }
 
     /// Adds what one of the lists may write to `written`, for the transaction around this one.
     fn check_parts(
         &self,
         max_value_len: usize,
+        max_ops: usize,
         levels: usize,
         mut written: Option<&mut Vec<Written>>,
     ) -> Result<(), KvReject> {
@@ -191,9 +210,10 @@ impl KvTxn {
             let why = format!("more than {MAX_TXN_DEPTH} transactions in each other");
             return Err(KvReject::Malformed { why });
         };
+        let limit = if self.lacks_mark { MAX_TXN_OPS } else { max_ops };
         for len in [self.compares.len(), self.then.len(), self.otherwise.len()] {
-            if len > MAX_TXN_OPS {
-                return Err(KvReject::TxnTooLarge { len: len as u64, limit: MAX_TXN_OPS as u64 });
+            if len > limit {
+                return Err(KvReject::TxnTooLarge { len: len as u64, limit: limit as u64 });
             }
         }
         self.compares.iter().try_for_each(|compare| compare.check(max_value_len))?;
@@ -203,11 +223,11 @@ impl KvTxn {
                 match operation {
                     KvOp::Txn(txn) => {
                         let first = of_list.len();
-                        txn.check_parts(max_value_len, levels, Some(&mut of_list))?;
+                        txn.check_parts(max_value_len, max_ops, levels, Some(&mut of_list))?;
                         of_list[first..].iter_mut().for_each(|written| written.operation = number);
                     }
                     other => {
-                        other.check(max_value_len)?;
+                        other.check(max_value_len, max_ops)?;
                         of_list.extend(Written::by(other, number));
                     }
                 }
@@ -222,12 +242,17 @@ impl KvTxn {
     }
 }
 
+/// Precedes a transaction with more than [`MAX_TXN_OPS`] items in a list. Versions below feature level 3 read it as one comparison
+/// of an unknown kind, and stop. Without it they would reject the transaction while other replicas apply it.
+const LARGE: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0, EACH + 1];
+
 impl Field for KvTxn {
     fn encoded_len(&self) -> usize {
-        self.compares.encoded_len() + self.then.encoded_len() + self.otherwise.encoded_len()
+        self.mark().len() + self.compares.encoded_len() + self.then.encoded_len() + self.otherwise.encoded_len()
     }
 
     fn encode_into(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.mark());
         self.compares.encode_into(out);
         self.then.encode_into(out);
         self.otherwise.encode_into(out);
@@ -235,8 +260,15 @@ impl Field for KvTxn {
 
     fn decode_from(source: &mut Source<'_>) -> Result<Self> {
         source.nested(MAX_TXN_DEPTH, |source| {
-            let (compares, then) = (Field::decode_from(source)?, Field::decode_from(source)?);
-            Ok(Self { compares, then, otherwise: Field::decode_from(source)? })
+            let has_mark = source.reader.rest().starts_with(LARGE);
+            if has_mark {
+                source.reader.take(LARGE.len())?;
+            }
+            let txn = Self::new(Field::decode_from(source)?, Field::decode_from(source)?, Field::decode_from(source)?);
+            if has_mark && !txn.is_large() {
+                return Err(Error::corrupt("a small transaction is marked as large"));
+            }
+            Ok(Self { lacks_mark: txn.is_large() && !has_mark, ..txn })
         })
     }
 }
@@ -310,7 +342,7 @@ fn is_before(left: &Option<Bytes>, right: &Option<Bytes>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{KeySpan, KvDelete, KvPut, KvRange};
+    use crate::command::{KeySpan, KvCommand, KvDelete, KvPut, KvRange};
 
     #[test]
     fn a_key_is_written_once() {
@@ -318,7 +350,7 @@ mod tests {
         let delete = |start: &'static str, end: &'static str| {
             KvOp::Delete(KvDelete::new(KeySpan::new(start, Some(end.into())), false))
         };
-        let check = |then: Vec<KvOp>| KvTxn::new(Vec::new(), then, Vec::new()).check(10);
+        let check = |then: Vec<KvOp>| KvTxn::new(Vec::new(), then, Vec::new()).check(10, MAX_TXN_OPS);
         let twice = |key: &'static str| Err(KvReject::DuplicateKey { key: key.into() });
         assert_eq!(check(vec![put("a"), put("b"), delete("c", "d")]), Ok(()));
         assert_eq!(check(vec![put("a"), put("b"), put("a")]), twice("a"));
@@ -327,7 +359,7 @@ mod tests {
         assert_eq!(check(vec![put("d"), delete("a", "d")]), Ok(()));
         assert_eq!(check(vec![put("a"), KvOp::Range(KvRange::new(KeySpan::ALL)), delete("b", "a")]), Ok(()));
         let both = KvTxn::new(Vec::new(), vec![put("a")], vec![put("a")]);
-        assert_eq!(both.check(10), Ok(()), "only one of the lists is carried out");
+        assert_eq!(both.check(10, MAX_TXN_OPS), Ok(()), "only one of the lists is carried out");
         let loose = |start: &'static str, end: &'static str| {
             KvOp::Delete(KvDelete::new(KeySpan::new(start, Some(end.into())), false).may_overlap())
         };
@@ -375,17 +407,31 @@ mod tests {
     fn transactions_in_each_other_have_a_depth() {
         let nested =
             |levels| (1..levels).fold(KvTxn::default(), |txn, _| KvTxn::new(vec![], vec![KvOp::Txn(txn)], vec![]));
-        assert_eq!(nested(MAX_TXN_DEPTH).check(0), Ok(()));
-        assert!(matches!(nested(MAX_TXN_DEPTH + 1).check(0), Err(KvReject::Malformed { .. })));
-        let decode = |levels| crate::KvCommand::decode(&crate::KvCommand::Txn(nested(levels)).encode());
+        assert_eq!(nested(MAX_TXN_DEPTH).check(0, MAX_TXN_OPS), Ok(()));
+        assert!(matches!(nested(MAX_TXN_DEPTH + 1).check(0, MAX_TXN_OPS), Err(KvReject::Malformed { .. })));
+        let decode = |levels| KvCommand::decode(&KvCommand::Txn(nested(levels)).encode());
         assert!(decode(MAX_TXN_DEPTH).is_ok() && decode(MAX_TXN_DEPTH + 1).is_err());
     }
 
     #[test]
-    fn a_transaction_has_at_most_128_operations() {
+    fn a_transaction_above_128_operations_needs_a_higher_limit_and_a_mark() {
         let operations = |count: u32| (0..count).map(|n| KvOp::Put(KvPut::new(n.to_be_bytes().to_vec(), ""))).collect();
-        assert_eq!(KvTxn::new(Vec::new(), operations(128), operations(128)).check(0), Ok(()));
-        let refused = KvTxn::new(Vec::new(), Vec::new(), operations(129)).check(0);
+        assert_eq!(KvTxn::new(Vec::new(), operations(128), operations(128)).check(0, MAX_TXN_OPS), Ok(()));
+        let refused = KvTxn::new(Vec::new(), Vec::new(), operations(129)).check(0, MAX_TXN_OPS);
         assert_eq!(refused, Err(KvReject::TxnTooLarge { len: 129, limit: 128 }));
+
+        let large = KvTxn::new(Vec::new(), operations(129), Vec::new());
+        let nested = KvTxn::new(Vec::new(), Vec::new(), vec![KvOp::Txn(large.clone())]);
+        for command in [large, nested].map(KvCommand::Txn) {
+            assert_eq!((command.check(0), command.check_with(0, 129)), (refused.clone(), Ok(())));
+            assert_eq!(command.feature_level(), 3);
+            let marked = command.encode();
+            assert_eq!(KvCommand::decode(&marked).unwrap(), command);
+            // As a released version encodes it.
+            let at = marked.windows(9).position(|bytes| bytes == b"\x01\0\0\0\0\0\0\0\x08").unwrap();
+            let unmarked = [&marked[..at], &marked[at + 9..]].concat();
+            let decoded = KvCommand::decode(&unmarked).unwrap();
+            assert_eq!((decoded.check_with(0, usize::MAX), decoded.encode()), (refused.clone(), unmarked.into()));
+        }
     }
 }

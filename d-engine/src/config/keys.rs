@@ -104,6 +104,10 @@ sections! {
     limits: LimitsSection {
         /// Maximum size of a value.
         max_value_bytes: usize = 1 << 20, BYTES.from(1);
+        /// Maximum number of comparisons in a transaction, and of operations in each of its branches.
+        ///
+        /// Use the same value on all members. A transaction with more than 128 requires feature level 3 on every member.
+        max_txn_ops: usize = 128, PLAIN.from(128).to(16_384);
         /// Maximum number of reads and writes in flight; further requests are rejected as busy.
         ///
         /// A request is in flight from its arrival until its response is sent, including any time spent waiting for a leader.

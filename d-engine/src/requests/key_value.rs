@@ -85,6 +85,10 @@ impl WriteRules for NodeCore {
     fn value_len_max(&self) -> usize {
         self.config.limits.max_value_bytes
     }
+
+    fn txn_ops_max(&self) -> usize {
+        self.config.limits.max_txn_ops
+    }
 }
 
 impl NodeCore {

@@ -157,6 +157,10 @@ impl NodeService for Service {
         self.node().map(|node| node.config.limits.max_value_bytes).unwrap_or_default()
     }
 
+    fn max_txn_ops(&self) -> usize {
+        self.node().map_or(usize::MAX, |node| node.config.limits.max_txn_ops)
+    }
+
     fn limits(&self) -> ServerLimits {
         self.node().map(|node| node.config.server_limits()).unwrap_or_default()
     }

@@ -26,6 +26,25 @@ fn ranges(done: TxnResponse) -> Vec<RangeResponse> {
 }
 
 #[tokio::test]
+async fn both_apis_follow_the_configured_limit_on_operations() {
+    let raised = |mut config: d_engine::NodeConfig| {
+        config.limits.max_txn_ops = 200;
+        config
+    };
+    let etcd = Etcd::of(Cluster::builder(1).configure(raised).start().await.unwrap()).await;
+    let puts = |count| txn((0..count).map(|number| RequestPut(put(&format!("{number}"), ""))).collect());
+    assert_eq!(etcd.kv().txn(puts(200)).await.unwrap().into_inner().responses.len(), 200);
+    let refused = etcd.kv().txn(puts(201)).await;
+    assert_eq!(refusal(refused), "InvalidArgument etcdserver: too many operations in txn request");
+
+    let deletes = |count| (0..count).fold(d_engine::Txn::new(), |txn, number| txn.then_delete(format!("{number}")));
+    let refused = etcd.node.txn(deletes(201)).await.unwrap_err().to_string();
+    assert!(refused.contains("found 201, but the maximum is 200"), "{refused}");
+    etcd.node.txn(deletes(200)).await.unwrap();
+    assert_eq!(etcd.range(all()).await.count, 0);
+}
+
+#[tokio::test]
 async fn ranges_are_filtered_then_sorted_then_cut_at_any_revision() {
     let etcd = Etcd::start(1).await;
     assert_eq!(etcd.range(all()).await.header.unwrap().revision, 1);

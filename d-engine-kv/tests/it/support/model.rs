@@ -88,7 +88,7 @@ impl Model {
     }
 
     pub(crate) fn run(&mut self, index: u64, command: &KvCommand) -> KvOutcome {
-        if let Err(reject) = command.check(usize::MAX) {
+        if let Err(reject) = command.check_with(usize::MAX, usize::MAX) {
             return KvOutcome::Rejected(reject);
         }
         self.attachable = self.leases.keys().copied().collect();
