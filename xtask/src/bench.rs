@@ -27,6 +27,8 @@ pub(crate) enum Benchmark {
     Living(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
+    /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
+    Growth(Options),
     /// Three nodes compared with etcd
     Peers(Options),
     /// Consensus compared with openraft
@@ -64,6 +66,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Scale(options) => measure(&[Program::Cluster("scale")], options),
         Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
+        Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
         Benchmark::Peers(options) => measure(&[Program::Peers("cluster")], options),
         Benchmark::Consensus(options) => measure(&[Program::Peers("consensus")], options),
         Benchmark::Log(options) => measure(&[Program::Peers("log")], options),

@@ -1,7 +1,7 @@
 //! Benchmarks of a cluster: its rates and latencies under load, the way of a single call, how cost grows, and recovery.
 //!
 //! `embedded`, `grpc` and `budget` run three nodes and the load in this process; they share its processors and its disk.
-//! `scale`, `living` and `etcd` run nodes as processes where the cost of a node must not include the load. `cargo xtask bench` builds
+//! `scale`, `living`, `etcd` and `growth` run nodes as processes where the cost of a node must not include the load. `cargo xtask bench` builds
 //! this program, checks that the machine is idle, and runs it.
 #![allow(clippy::print_stdout, reason = "the figures")]
 #![allow(clippy::print_stderr, reason = "what is being measured")]
@@ -9,6 +9,7 @@
 
 mod budget;
 mod etcd;
+mod growth;
 mod living;
 mod processes;
 mod report;
@@ -49,6 +50,8 @@ enum Benchmark {
     Living(living::Living),
     /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
     Etcd(etcd::Etcd),
+    /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
+    Growth(growth::Growth),
 }
 
 /// Three nodes in this process.
@@ -121,6 +124,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Scale(scale) => scale.measure().await?,
         Benchmark::Living(living) => living.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,
+        Benchmark::Growth(growth) => growth.measure().await?,
     }
     Ok(())
 }
