@@ -36,7 +36,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while much is written, so that a watcher that comes back continues near the end of the history.
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How many steps of large deletions each tick carries out. Writes wait meanwhile, for about a millisecond per step.
-const SWEEPS_PER_TICK: usize = 32;
+const SWEEPS_PER_TICK: usize = 16;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
