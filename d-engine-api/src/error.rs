@@ -52,6 +52,8 @@ fn rejected(why: &Reason) -> String {
     match why {
         // It ends with a command, and helps once that was run.
         Reason::Access(why) => why.to_string(),
+        // A retry succeeds once there is room.
+        Reason::QuotaExceeded { why } => why.clone(),
         why => format!("{why}; retrying the same request will not help"),
     }
 }
@@ -219,6 +221,12 @@ pub enum Reason {
     /// Access control denied the request, or rejected a change to its settings.
     #[error(transparent)]
     Access(#[from] AccessError),
+    /// The write would add data, and the [quota](crate::Quota) is exceeded. Writes resume automatically once there is room.
+    #[error("{why}")]
+    QuotaExceeded {
+        /// Which node's quota is exceeded, and what to do about it.
+        why: String,
+    },
 }
 
 impl ClientError {

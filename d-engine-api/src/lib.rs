@@ -19,6 +19,7 @@ mod limits;
 mod listeners;
 #[doc(hidden)]
 pub mod metrics;
+mod quota;
 mod readiness;
 mod renamed;
 mod report;
@@ -47,6 +48,7 @@ pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
 pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
+pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;
 pub use report::{NodeEvent, NodeReport};

@@ -1,6 +1,6 @@
 //! A node's status, extended with counters and recent events.
 
-use super::{ListenerStatus, NodeStatus};
+use super::{ListenerStatus, NodeStatus, Quota};
 
 /// A node's status, extended with counters and recent events.
 ///
@@ -24,6 +24,10 @@ pub struct NodeReport {
     pub events: Vec<NodeEvent>,
     /// The ports on which the node accepts connections. Empty for releases that do not report them.
     pub listeners: Vec<ListenerStatus>,
+    /// The node's own quota. `None` if it has none, for example because its data is on disk.
+    pub quota: Option<Quota>,
+    /// The quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
+    pub cluster_quota: Option<Quota>,
 }
 
 impl NodeReport {

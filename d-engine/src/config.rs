@@ -12,6 +12,7 @@ mod keys;
 #[cfg(feature = "server")]
 mod listeners;
 mod load;
+mod memory;
 mod nearest;
 mod problem;
 mod sections;

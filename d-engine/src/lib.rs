@@ -150,7 +150,6 @@ mod consensus;
 mod disk;
 mod error;
 mod event_loop;
-#[cfg(feature = "server")]
 mod host;
 mod lifecycle;
 pub mod metrics;
@@ -214,7 +213,7 @@ pub mod cluster {
     pub use crate::host::inspect_host;
     pub use d_engine_api::{
         ClusterView, Directory, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError,
-        NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Reach, TransferProgress,
+        NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Quota, Reach, TransferProgress,
     };
     pub use d_engine_core::Membership;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{
-    ClientError, ClusterView, KeyValue, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
+    ClientError, ClusterView, KeyValue, NodeService, NodeStatus, Operated, Operation, Quota, ReadMode, Reply, Result,
     SnapshotSource,
 };
 use d_engine_core::{KvAnswer, KvQuery, LogId};
@@ -170,6 +170,13 @@ impl Node {
     /// Returns this node's current view of itself and its cluster, without contacting other nodes.
     pub fn status(&self) -> NodeStatus {
         self.core.status()
+    }
+
+    /// Returns the size of the data and the quota that limits the cluster, without contacting other nodes.
+    ///
+    /// Returns `None` if no quota applies, for example because the data is on disk or the state machine is a custom one.
+    pub fn quota(&self) -> Option<Quota> {
+        self.core.quota()
     }
 
     /// Checks whether the node is ready to serve requests, without contacting other nodes.

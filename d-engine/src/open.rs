@@ -50,17 +50,19 @@ pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
 /// # Errors
 /// Fails if the configuration is invalid, if the directory is in use, is corrupt or was created with a different engine, or if the engine
 /// was not compiled in.
-pub async fn open(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<NodeBuilder, StartupError> {
+pub async fn open(mut config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<NodeBuilder, StartupError> {
     config.check()?;
     // Before anything in the directory is opened, which changes it: it stays with its engine.
     check::voter(&config)?;
     crate::lifecycle::marker::check(&config.node.data_dir)?;
+    let memory = crate::host::memory::limit();
+    config.fit_to_memory(memory);
     let (dir, storage) = (config.node.data_dir.clone(), config.storage.clone());
     let compression = config.snapshot.compression;
     let stores = tokio::task::spawn_blocking(move || Stores::open(&dir, &storage))
         .await
         .map_err(|error| StartupError::system("opening the data directory")(std::io::Error::other(error)))??;
-    Ok(stores.compressed(compression.into()).build(config, shutdown))
+    Ok(stores.compressed(compression.into()).fitted(memory).build(config, shutdown))
 }
 
 /// Opens the stores in a data directory the way [`open`] does, for use with [`restore`](crate::restore()) and

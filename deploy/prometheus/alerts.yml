@@ -91,6 +91,27 @@ groups:
           summary: "node {{ $labels.node }} cannot write because it is out of disk space, file descriptors or memory"
           description: "Writes resume automatically once the resource is available. `d-engine status` shows which one is exhausted."
 
+      - alert: DEngineQuotaExceeded
+        expr: d_engine_kv_quota_exceeded == 1 and d_engine_raft_is_leader == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "the quota is exceeded, so the cluster rejects writes that add data"
+          description: "Delete keys, compact the history or add memory; writes then resume automatically. `d-engine doctor` names the node. See docs/limits.md."
+
+      - alert: DEngineQuotaFullSoon
+        expr: |
+          (d_engine_kv_data_bytes / d_engine_kv_quota_bytes > 0.8
+           or (d_engine_kv_data_bytes / d_engine_kv_quota_bytes > 0.6
+               and predict_linear(d_engine_kv_data_bytes[6h], 24 * 3600) > d_engine_kv_quota_bytes))
+          and d_engine_raft_is_leader == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the data uses {{ $value | humanizePercentage }} of the quota"
+          description: "At 100 %, writes that add data are rejected. Delete keys or add memory. See docs/limits.md."
+
       - alert: DEngineDiskFullSoon
         expr: |
           d_engine_storage_free_bytes / d_engine_storage_capacity_bytes < 0.1

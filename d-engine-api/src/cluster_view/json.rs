@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ClusterView, NodeView};
-use crate::{CertificateStatus, ListenerStatus, NodeReport};
+use crate::{CertificateStatus, ListenerStatus, NodeReport, Quota};
 
 impl ClusterView {
     /// Returns the JSON that `d-engine status -o json` prints and `/cluster.json` serves.
@@ -24,6 +24,7 @@ impl ClusterView {
             "voters_needed": self.quorum(),
             "quorum": self.quorum(),
             "may_fail": self.may_fail(),
+            "quota": self.quota().map(quota),
             "writes_per_s": self.load.writes_per_s,
             "reads_per_s": self.load.reads_per_s,
             "commit_micros_p50": self.load.commit_micros_p50,
@@ -44,9 +45,20 @@ impl NodeReport {
         fields["reads_total"] = self.reads_total.into();
         fields["commit_micros_p50"] = self.commit_micros_p50.into();
         fields["commit_micros_p99"] = self.commit_micros_p99.into();
+        fields["quota"] = self.quota.map(quota).into();
         fields["listeners"] = self.listeners.iter().map(listener).collect();
         fields
     }
+}
+
+fn quota(quota: Quota) -> Value {
+    json!({
+        "node": quota.node,
+        "data_bytes": quota.data_bytes,
+        "max_bytes": quota.max_bytes,
+        "exceeded": quota.is_exceeded(),
+        "warning": quota.needs_attention().then(|| quota.to_string()),
+    })
 }
 
 fn listener(listener: &ListenerStatus) -> Value {

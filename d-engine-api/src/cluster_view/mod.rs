@@ -11,7 +11,7 @@ mod observer;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{MemberStatus, NodeEvent, NodeReport, NodeStatus};
+use super::{MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota};
 pub use load::ClusterLoad;
 pub use observer::ClusterObserver;
 
@@ -147,6 +147,12 @@ impl ClusterView {
         leader(&self.nodes)
     }
 
+    /// Returns the quota that the leader enforces, or `None` if there is no leader or no quota.
+    pub fn quota(&self) -> Option<Quota> {
+        let leader = self.leader()?;
+        self.nodes.iter().find(|node| node.status() == Some(leader))?.report.as_ref().ok()?.cluster_quota
+    }
+
     /// Returns the voters that respond with an empty data directory, if the remaining voters cannot form a quorum.
     ///
     /// Such a cluster can neither elect a leader nor replace a member. It must be rebuilt from a surviving node or a backup.
@@ -174,6 +180,7 @@ impl ClusterView {
             _ if self.is_silent() => "no node is reachable".to_owned(),
             _ if self.cluster == 0 => "no cluster yet".to_owned(),
             None => "writes are unavailable".to_owned(),
+            Some(_) if self.quota().is_some_and(|quota| quota.is_exceeded()) => "the quota is exceeded".to_owned(),
             Some(0) if self.voters_taking_part == self.voters => "cannot tolerate any node failure".to_owned(),
             Some(0) => "cannot tolerate another failure".to_owned(),
             Some(1) => "can tolerate 1 node failure".to_owned(),
@@ -262,6 +269,9 @@ impl NodeView {
                 None => format!("{certificate} has expired"),
             });
         }
+        // The leader also enforces the quota of a voter that is down.
+        let quota = if status.role == "leader" { report.cluster_quota } else { report.quota };
+        notes.extend(quota.filter(Quota::needs_attention).map(|quota| quota.to_string()));
         self.note = notes.join("; ");
     }
 }

@@ -99,6 +99,7 @@ impl Failure {
             }
             ClientError::Rejected { why: Reason::Access(why) } => Self { next: why.remedy(), ..Self::new(why.cause()) },
             ClientError::Rejected { why: Reason::Unsupported { .. } } => failure.next("d-engine status"),
+            ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => failure.next("d-engine doctor"),
             ClientError::Rejected { .. } => Self { exit: Exit::Usage, ..failure.next("d-engine help") },
             _ => failure.next(after_refused_connection(error).unwrap_or("d-engine status")),
         }

@@ -8,6 +8,7 @@ mod evidence;
 mod finding;
 mod here;
 mod host;
+mod quota;
 mod security;
 mod snapshots;
 mod text;
@@ -123,6 +124,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     }
     findings.extend(disk::judge_space(&subjects));
     findings.extend(host::judge(&subjects));
+    findings.extend(quota::judge(evidence));
     findings.extend(snapshots::judge(evidence));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));

@@ -74,6 +74,20 @@ fn only(evidence: &Evidence, verdict: Verdict, check: &str, found: &str) {
 }
 
 #[test]
+fn a_quota_is_a_warning_before_it_is_a_problem() {
+    let with_data = |mebibytes: u64| {
+        let (mut nodes, mut quota) = (healthy(), d_engine_net::Quota::default());
+        (quota.node, quota.data_bytes, quota.max_bytes) = (3, mebibytes << 20, 100 << 20);
+        nodes[0].0.cluster_quota = Some(quota);
+        evidence(nodes, &[])
+    };
+    assert_eq!(wrong(&with_data(79)), []);
+    only(&with_data(80), Verdict::Warning, "quota", "80% of the quota of node 3 (80.0 of 100.0 MiB)");
+    only(&with_data(100), Verdict::Problem, "quota", "writes that add data are rejected");
+    assert_eq!(with_data(100).view.to_json()["quota"]["exceeded"], true);
+}
+
+#[test]
 fn a_healthy_cluster_has_good_findings_only() {
     let evidence = evidence(healthy(), &[]);
     assert_eq!(wrong(&evidence), []);

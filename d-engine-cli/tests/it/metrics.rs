@@ -13,10 +13,11 @@ const DASHBOARD: &str = include_str!("../../../deploy/grafana/d-engine.json");
 /// Labels that every metric of a node has, that buckets have, and that Prometheus adds.
 const IMPLIED: [&str; 4] = ["node", "le", "job", "instance"];
 
-/// Whether this platform exports a metric. Three metrics are read from `/proc`.
+/// Whether this platform exports a metric. Some metrics depend on `/proc`.
 fn is_available(name: &str) -> bool {
     let from_proc = ["_process_start_time_seconds", "_process_resident_memory_bytes", "_process_open_fds"];
-    cfg!(target_os = "linux") || !from_proc.iter().any(|suffix| name.ends_with(suffix))
+    let of_quota = ["_kv_data_bytes", "_kv_quota_bytes", "_kv_quota_exceeded"];
+    cfg!(target_os = "linux") || !from_proc.iter().chain(&of_quota).any(|suffix| name.ends_with(suffix))
 }
 
 /// Type, meaning and labels of a metric.

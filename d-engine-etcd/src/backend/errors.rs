@@ -133,6 +133,7 @@ fn rejection(why: &Reason) -> Status {
         Reason::LeaseNotFound { .. } => LEASE_NOT_FOUND,
         Reason::LeaseExists { .. } => LEASE_EXISTS,
         Reason::Compacted { .. } | Reason::NoHistory => COMPACTED,
+        Reason::QuotaExceeded { .. } => NO_SPACE,
         Reason::FutureRevision { .. } => FUTURE_REVISION,
         Reason::Access(AccessError::NoToken) => EMPTY_USER,
         Reason::Access(AccessError::WrongToken { .. }) => INVALID_TOKEN,

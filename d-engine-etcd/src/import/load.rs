@@ -111,7 +111,7 @@ impl Import {
         for mvccpb::KeyValue { key, value, .. } in self.read(self.plan.extremes.clone()).await? {
             let probe = Txn::new().otherwise(Put::new(key.clone(), value));
             self.target.txn(probe).await.map_err(|error| match error {
-                ClientError::Rejected { why } if !matches!(why, Reason::Access(_)) => {
+                ClientError::Rejected { why } if !matches!(why, Reason::Access(_) | Reason::QuotaExceeded { .. }) => {
                     ImportError::Limit { key, why: why.into() }
                 }
                 error => error.into(),

@@ -26,6 +26,7 @@ pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::Stat
     call.check_locally(&[]).await?;
     let (db_size, header, status) = (size(call).await?, call.local_header().await?, call.node.status());
     let no_leader = status.leader.is_none().then(|| Status::from(errors::NO_LEADER).message().to_owned());
+    let alarm = member_without_space(call).map(|member| format!("memberID:{member} alarm:NOSPACE"));
     Ok(pb::StatusResponse {
         header,
         version: VERSION.to_owned(),
@@ -36,7 +37,7 @@ pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::Stat
         raft_term: status.term,
         raft_applied_index: status.applied,
         is_learner: cluster::find(&status.members, status.node).is_ok_and(cluster::is_learner),
-        errors: no_leader.into_iter().chain(status.failure).collect(),
+        errors: no_leader.into_iter().chain(alarm).chain(status.failure).collect(),
     })
 }
 
@@ -46,24 +47,31 @@ pub(crate) async fn size(call: &Call) -> Result<i64> {
     blocking(&call.sizes, move || node.size_on_disk().cast_signed()).await
 }
 
-/// The only alarm is a full disk of this node, and it ends with its cause.
+/// The only alarm is `NOSPACE`, which ends with its cause.
 pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     call.check_locally(if request.action() == AlarmAction::Get { &[] } else { &[AccessNeed::Admin] }).await?;
-    let is_full = call.node.status().failure.is_some_and(|why| errors::is_about_space(&why));
-    let alarms = match (request.action(), is_full) {
-        (AlarmAction::Get, true) => {
-            vec![pb::AlarmMember { member_id: call.node.id(), alarm: pb::AlarmType::Nospace.into() }]
+    let alarms = match (request.action(), member_without_space(call)) {
+        (AlarmAction::Get, Some(member_id)) => {
+            vec![pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() }]
         }
-        (AlarmAction::Get | AlarmAction::Deactivate, false) => Vec::new(),
+        (AlarmAction::Get | AlarmAction::Deactivate, None) => Vec::new(),
         _ => {
             return Err(errors::own(
                 Code::Unimplemented,
-                "alarms cannot be raised or cleared manually; NOSPACE is cleared automatically when disk space \
-                 becomes available",
+                "alarms cannot be raised or cleared manually; NOSPACE is cleared automatically when there is room \
+                 on the disk and in the quota",
             ));
         }
     };
     Ok(pb::AlarmResponse { header: call.local_header().await?, alarms })
+}
+
+/// Returns this node if its disk is full, or else the member whose quota is exceeded.
+fn member_without_space(call: &Call) -> Option<u64> {
+    if call.node.status().failure.is_some_and(|why| errors::is_about_space(&why)) {
+        return Some(call.node.id());
+    }
+    call.node.quota().filter(|quota| quota.is_exceeded()).map(|quota| quota.node)
 }
 
 /// Every store gives space back by itself, so nothing is left to do.

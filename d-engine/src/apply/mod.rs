@@ -249,6 +249,9 @@ impl Applier {
         if self.failed.is_some() || self.unfinished.is_some() || !self.may_apply_elsewhere {
             return false;
         }
+        if self.snapshots.is_short_of_memory() {
+            return false;
+        }
         let mut jobs = std::mem::take(&mut self.jobs);
         let leads = self.clock.leads();
         let are_taken = queue.take_if(&mut jobs, |jobs| are_few(jobs, leads, &self.pace));
@@ -421,6 +424,7 @@ impl Applier {
 
     /// Applies `entries`, which are those of `first..=last`.
     fn apply(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
+        self.snapshots.wait_for_memory();
         let (chunk, commands) = self.begin(first, last, entries)?;
         let applied = match self.attempt(commands) {
             Ok(Attempt::Done(results)) => Ok(results),

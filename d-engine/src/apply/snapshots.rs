@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use crate::SnapshotSection;
 use crate::apply::{ApplyJob, ApplyQueue};
 use crate::event_loop::{EventLoop, Refusal, ReplySender};
+use crate::host::memory;
 use crate::metrics::Work;
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::util::clock::milliseconds;
@@ -22,6 +23,9 @@ use crate::util::threads::spawn;
 
 /// After a build that failed, the policy begins none for this time.
 const RETRY: Duration = Duration::from_secs(10);
+
+/// The share of the memory limit, in per cent, above which no entries are applied during a build.
+const PAUSE_PERCENT: u64 = 85;
 
 /// What became of a build.
 pub(crate) struct Built {
@@ -178,6 +182,25 @@ impl Snapshots {
 
     pub(crate) fn is_building(&self) -> bool {
         self.progress.building.is_some()
+    }
+
+    /// Whether applying must wait for the build. Its view retains all data that is overwritten meanwhile, up to a second copy.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        let data_bytes = || self.machine.key_value_counts()?.memory_bytes;
+        self.progress.building.as_ref().is_some_and(|thread| !thread.is_finished())
+            && data_bytes().is_some_and(|bytes| memory::is_above(PAUSE_PERCENT, bytes))
+    }
+
+    /// Blocks while [`is_short_of_memory`](Snapshots::is_short_of_memory).
+    pub(crate) fn wait_for_memory(&self) {
+        if !self.is_short_of_memory() {
+            return;
+        }
+        // Free memory that the allocator retains would look used.
+        d_engine_core::release_free_memory();
+        while self.is_short_of_memory() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// A caller wants a snapshot now.

@@ -100,7 +100,9 @@ sections! {
         max_unapplied_bytes: usize = 64 << 20, BYTES.with(&["limits.max_value_bytes"]);
     }
 
-    /// Limits on requests and connections.
+    /// Limits on data, requests and connections.
+    ///
+    /// With less than 8 GiB of memory, the node lowers the limits on buffers and connections that are left at their defaults.
     limits: LimitsSection {
         /// Maximum size of a value.
         max_value_bytes: usize = 1 << 20, BYTES.from(1);
@@ -108,6 +110,16 @@ sections! {
         ///
         /// Use the same value on all members. A transaction with more than 128 requires feature level 3 on every member.
         max_txn_ops: usize = 128, PLAIN.from(128).to(16_384);
+        /// Quota on the memory that the data occupies; above it, writes that add data are rejected.
+        ///
+        /// Defaults to 70% of the memory available to the process, after subtracting 32 MiB. The smallest quota of any voter applies to
+        /// the cluster. 0 disables this node's quota. The rocksdb and sled engines have no quota.
+        max_data_bytes: Option<u64> = None, BYTES.like("2GiB");
+        /// Maximum size of the history; above it, the oldest revisions are compacted regardless of their age.
+        ///
+        /// With a quota, history is also limited to the room that the current keys leave, and to half of the quota. Without a quota, the
+        /// default is 8 GiB. No limit applies to history that has no retention period.
+        max_history_bytes: Option<u64> = None, BYTES.like("256MiB");
         /// Maximum number of reads and writes in flight; further requests are rejected as busy.
         ///
         /// A request is in flight from its arrival until its response is sent, including any time spent waiting for a leader.

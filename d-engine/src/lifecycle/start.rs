@@ -70,6 +70,7 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 async fn run(setup: Setup) -> Started {
     let Setup { mut config, shutdown, storage, machine, router, clock, disk_delay } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
+    config.fit_to_memory(crate::host::memory::limit());
     if !is_volatile {
         super::marker::check(&config.node.data_dir)?;
     }

@@ -92,6 +92,14 @@ impl Stores {
         Self { machine: self.machine.with_snapshot_compression(compression), ..self }
     }
 
+    /// Lowers the watch buffer from its default of 16 MiB to its share of `memory`.
+    pub(super) fn fitted(self, memory: Option<u64>) -> Self {
+        match memory.map(|memory| memory / 128).filter(|bytes| *bytes < 16 << 20) {
+            Some(bytes) => Self { machine: self.machine.with_watch_history(bytes as usize), ..self },
+            None => self,
+        }
+    }
+
     pub(super) fn build(self, config: NodeConfig, shutdown: watch::Receiver<()>) -> NodeBuilder {
         let builder = NodeBuilder::new(config, shutdown).state_machine(Arc::new(self.machine));
         with_engine!(self.log, engine => builder.storage_engine(Arc::new(engine)))

@@ -61,6 +61,8 @@ impl NodeCore {
         let every = Duration::from_millis(self.config.raft.election_timeout_max_ms);
         self.spawn(watch_membership(Arc::downgrade(self), every));
         self.spawn(super::availability::monitor(Arc::downgrade(self)));
+        self.spawn(super::quota::watch_own(Arc::downgrade(self)));
+        self.spawn(super::quota::watch_peers(Arc::downgrade(self)));
         #[cfg(not(feature = "server"))]
         let _ = asks_to_join;
         #[cfg(feature = "server")]

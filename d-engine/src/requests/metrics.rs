@@ -57,6 +57,15 @@ static REVISION: Metric = Metric::count("d_engine_kv_revision", "current revisio
 static LEASES: Metric = Metric::count("d_engine_kv_leases", "active leases");
 static SESSIONS: Metric = Metric::count("d_engine_kv_sessions", "open client sessions");
 static WATCHERS: Metric = Metric::count("d_engine_kv_watchers", "active watches on this node");
+static DATA: Metric = Metric::bytes(
+    "d_engine_kv_data_bytes",
+    "memory that the data occupies, including history; reported only if there is a quota",
+);
+static QUOTA: Metric = Metric::bytes("d_engine_kv_quota_bytes", "smallest quota of this node and the voters");
+static QUOTA_EXCEEDED: Metric = Metric::count(
+    "d_engine_kv_quota_exceeded",
+    "1 if writes that add data are rejected because of the quota, otherwise 0",
+);
 static WRITES_WAIT: Metric = Metric::count(
     "d_engine_storage_writes_wait",
     "1 if writes are blocked because the node is out of disk space, file descriptors or memory, otherwise 0",
@@ -154,6 +163,11 @@ impl NodeCore {
     }
 
     fn report_machine(&self, reporter: &mut Reporter) {
+        if let Some(quota) = self.quota() {
+            reporter.gauge(&DATA, &[], quota.data_bytes as f64);
+            reporter.gauge(&QUOTA, &[], quota.max_bytes as f64);
+            reporter.gauge(&QUOTA_EXCEEDED, &[], f64::from(u8::from(quota.is_exceeded())));
+        }
         let Some(counts) = self.machine.ask(|machine| machine.key_value_counts()).flatten() else { return };
         for (metric, value) in [
             (&KEYS, counts.keys),

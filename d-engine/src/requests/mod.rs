@@ -14,6 +14,7 @@ mod listeners;
 mod metrics;
 mod observing;
 mod promotion;
+mod quota;
 mod relay;
 mod service;
 mod snapshots;
@@ -76,6 +77,7 @@ pub(crate) struct NodeCore {
     listeners: listeners::Listeners,
     is_removed: AtomicBool,
     availability: Availability,
+    quotas: quota::Quotas,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
     /// As they were a few seconds ago; `None`: the node has no directory.
@@ -113,6 +115,7 @@ impl NodeCore {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire)),
+            quotas: quota::Quotas::new(&config),
             config,
             events,
             view,
@@ -180,6 +183,9 @@ impl NodeCore {
                     None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
+                        if let Err(error) = self.check_quota(&command) {
+                            break error;
+                        }
                         let reply =
                             match self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?)) {
                                 Ok(proposed) => proposed.reply(),
@@ -316,6 +322,7 @@ impl NodeCore {
             ClientError::NotLeader { leader: Some(_) } => return,
             ClientError::Busy => Failure::Busy,
             ClientError::Unknown => Failure::Unknown,
+            ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => Failure::NoSpace,
             ClientError::Rejected { .. } => Failure::Rejected,
             ClientError::NotLeader { .. } => Failure::NotLeader,
             ClientError::ShuttingDown => Failure::Stopping,

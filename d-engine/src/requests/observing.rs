@@ -37,6 +37,7 @@ impl NodeCore {
         report.reads_total = Some(self.machine.reads().iter().sum());
         report.commit_micros_p50 = commits.map(|(p50, _)| micros(p50));
         report.commit_micros_p99 = commits.map(|(_, p99)| micros(p99));
+        (report.quota, report.cluster_quota) = (self.own_quota(), self.quota());
         report.events = self.view.events.list();
         report
     }

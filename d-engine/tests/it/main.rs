@@ -18,6 +18,7 @@ mod leases_and_watches;
 mod membership;
 mod membership_grpc;
 mod overload;
+mod quota;
 mod rebuild;
 mod released_data;
 mod single_node_file;

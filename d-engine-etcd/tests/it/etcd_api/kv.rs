@@ -143,3 +143,29 @@ async fn large_responses_take_turns_and_a_boundless_one_is_refused() {
     let multiplied = txn(vec![RequestTxn(txn(vec![RequestRange(all()); 16])); 16]);
     assert!(refusal(etcd.kv().txn(multiplied).await).starts_with("ResourceExhausted d-engine: the response exceeds"));
 }
+
+#[tokio::test]
+async fn above_the_quota_puts_fail_with_nospace_until_keys_are_deleted() {
+    let small = |mut config: d_engine::NodeConfig| {
+        config.limits.max_data_bytes = Some(1 << 20);
+        config.request_timeout_ms(30_000)
+    };
+    let etcd = Etcd::of(Cluster::builder(1).configure(small).start().await.unwrap()).await;
+    let alarms = async || {
+        let mut client = maintenance_client::MaintenanceClient::new(etcd.channel.clone());
+        let alarms = client.alarm(AlarmRequest::default()).await.unwrap().into_inner().alarms;
+        alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect::<Vec<_>>()
+    };
+    etcd.put("large", &"v".repeat(1 << 20)).await;
+    let refused = refusal(etcd.kv().put(put("k", &"v".repeat(32 << 10))).await);
+    assert_eq!(refused, "ResourceExhausted etcdserver: mvcc: database space exceeded");
+    assert_eq!(alarms().await, [(1, AlarmType::Nospace)]);
+    etcd.kv().delete_range(DeleteRangeRequest { key: bytes("large"), ..Default::default() }).await.unwrap();
+    let cleared = async {
+        while !alarms().await.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, cleared).await.unwrap();
+    etcd.put("k", "v").await;
+}

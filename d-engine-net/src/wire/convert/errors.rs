@@ -70,7 +70,7 @@ pub(crate) fn detail_to_error(detail: v1::ErrorDetail) -> ClientError {
 pub(crate) fn code_of(error: &ClientError) -> Code {
     match error {
         ClientError::NotLeader { .. } => Code::FailedPrecondition,
-        ClientError::Busy => Code::ResourceExhausted,
+        ClientError::Busy | ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => Code::ResourceExhausted,
         ClientError::Rejected { why: Reason::Access(why) } if why.is_about_token() => Code::Unauthenticated,
         ClientError::Rejected { why: Reason::Access(why) } if why.is_about_rights() => Code::PermissionDenied,
         ClientError::Rejected { .. } => Code::InvalidArgument,

@@ -32,6 +32,7 @@ pub(super) fn reason_to_wire(why: Reason) -> wire::Rejected {
         Reason::Compacted { first_revision } => wire::Rejected { first_revision, ..of(wire::Reason::Compacted) },
         Reason::FutureRevision { revision, current } => about(wire::Reason::FutureRevision, revision, current),
         Reason::NoHistory => of(wire::Reason::NoHistory),
+        Reason::QuotaExceeded { why } => because(wire::Reason::QuotaExceeded, why),
         Reason::Malformed { why } => because(wire::Reason::Malformed, why),
         Reason::Unsupported { why } => because(wire::Reason::Unsupported, why),
         Reason::Membership(error) => {
@@ -78,6 +79,7 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
         Ok(wire::Reason::Compacted) => Reason::Compacted { first_revision },
         Ok(wire::Reason::FutureRevision) => Reason::FutureRevision { revision: len, current: limit },
         Ok(wire::Reason::NoHistory) => Reason::NoHistory,
+        Ok(wire::Reason::QuotaExceeded) => Reason::QuotaExceeded { why },
         Ok(wire::Reason::Malformed) => Reason::Malformed { why },
         Ok(wire::Reason::Unsupported) => Reason::Unsupported { why },
         Ok(wire::Reason::Membership) => membership_from_wire(membership.unwrap_or_default()),
@@ -111,6 +113,7 @@ pub(super) fn examples() -> Vec<Reason> {
         Reason::OutOfWindow { sequence: 1, lowest: 2, highest: 3 },
         Reason::ResultTooLarge { limit },
         Reason::Compacted { first_revision: 4 },
+        Reason::QuotaExceeded { why: "full".to_owned() },
         Reason::Malformed { why: "bad".to_owned() },
         Reason::Unsupported { why: "new".to_owned() },
         Reason::Access(d_engine_core::command::AccessError::NoToken),

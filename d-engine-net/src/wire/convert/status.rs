@@ -2,7 +2,7 @@
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire};
 use crate::api::{
-    CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, TransferProgress,
+    CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota, TransferProgress,
 };
 use crate::wire::{filled, v1};
 
@@ -36,6 +36,8 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         commit_micros_p99: report.commit_micros_p99,
         events: report.events.into_iter().map(event_to_wire).collect(),
         listeners: report.listeners.into_iter().map(listener_to_wire).collect(),
+        quota: report.quota.map(quota_to_wire),
+        cluster_quota: report.cluster_quota.map(quota_to_wire),
     }
 }
 
@@ -49,6 +51,8 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         commit_micros_p99: report.commit_micros_p99,
         events: events.into_iter().map(event_from_wire).collect(),
         listeners: listeners.into_iter().map(listener_from_wire).collect(),
+        quota: report.quota.map(quota_from_wire),
+        cluster_quota: report.cluster_quota.map(quota_from_wire),
         status: status_from_wire(report)?,
     }))
 }
@@ -106,6 +110,16 @@ fn listener_from_wire(listener: v1::ListenerStatus) -> ListenerStatus {
         |v1::CertificateStatus { role, subject, expires_at }| filled!(CertificateStatus { role, subject, expires_at });
     let certificates = certificates.into_iter().map(certificate).collect();
     filled!(ListenerStatus { name, address, tls_required, client_certificates, connections, certificates })
+}
+
+fn quota_to_wire(quota: Quota) -> v1::Quota {
+    let Quota { node, data_bytes, max_bytes, is_memory_short, .. } = quota;
+    v1::Quota { node, data_bytes, max_bytes, is_memory_short }
+}
+
+fn quota_from_wire(quota: v1::Quota) -> Quota {
+    let v1::Quota { node, data_bytes, max_bytes, is_memory_short } = quota;
+    filled!(Quota { node, data_bytes, max_bytes, is_memory_short })
 }
 
 fn event_to_wire(event: NodeEvent) -> v1::NodeEvent {

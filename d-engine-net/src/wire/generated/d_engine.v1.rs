@@ -2869,6 +2869,26 @@ pub struct NodeStatus {
     /// The ports on which the node accepts connections; empty for releases that do not report them.
     #[prost(message, repeated, tag = "27")]
     pub listeners: ::prost::alloc::vec::Vec<ListenerStatus>,
+    /// The node's own quota; absent if it has none, for example because its data is on disk.
+    #[prost(message, optional, tag = "28")]
+    pub quota: ::core::option::Option<Quota>,
+    /// The quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
+    #[prost(message, optional, tag = "29")]
+    pub cluster_quota: ::core::option::Option<Quota>,
+}
+/// The size of the data, compared with the quota of one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Quota {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The memory that the data occupies, including history.
+    #[prost(uint64, tag = "2")]
+    pub data_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub max_bytes: u64,
+    /// Whether the node's process has almost reached its memory limit, which also counts as exceeding the quota.
+    #[prost(bool, tag = "4")]
+    pub is_memory_short: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListenerStatus {
@@ -3637,6 +3657,9 @@ pub mod error_detail {
         FutureRevision = 18,
         /// No history is kept, so only the present can be read.
         NoHistory = 19,
+        /// RESOURCE_EXHAUSTED. The write would add data, and the quota is exceeded; `why` has the details. A retry succeeds once
+        /// there is room.
+        QuotaExceeded = 20,
         /// The membership cannot be changed like this.
         Membership = 32,
         /// Access control refuses the request, or a change of its settings.
@@ -3669,6 +3692,7 @@ pub mod error_detail {
                 Self::Compacted => "REASON_COMPACTED",
                 Self::FutureRevision => "REASON_FUTURE_REVISION",
                 Self::NoHistory => "REASON_NO_HISTORY",
+                Self::QuotaExceeded => "REASON_QUOTA_EXCEEDED",
                 Self::Membership => "REASON_MEMBERSHIP",
                 Self::Access => "REASON_ACCESS",
             }
@@ -3696,6 +3720,7 @@ pub mod error_detail {
                 "REASON_COMPACTED" => Some(Self::Compacted),
                 "REASON_FUTURE_REVISION" => Some(Self::FutureRevision),
                 "REASON_NO_HISTORY" => Some(Self::NoHistory),
+                "REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
                 "REASON_MEMBERSHIP" => Some(Self::Membership),
                 "REASON_ACCESS" => Some(Self::Access),
                 _ => None,

@@ -9,6 +9,7 @@
  *   voters: number, voters_taking_part: number, quorum: number, may_fail: number | null,
  *   writes_per_s: number | null, reads_per_s: number | null,
  *   commit_micros_p50: number | null, commit_micros_p99: number | null,
+ *   quota?: { exceeded: boolean, warning: string | null } | null,
  *   nodes: ClusterNode[], events: { at_ms: number, text: string }[],
  * }} Cluster
  */
@@ -41,6 +42,9 @@ function verdict(cluster) {
   if (!isFormed(cluster)) return ["warn", headline, sentence(cluster.summary)];
   if (spare === null) return ["bad", headline, sentence(cluster.summary)];
   const leads = `Node ${cluster.leader} is the leader in term ${cluster.term}.`;
+  const quota = sentence(cluster.quota?.warning ?? "");
+  if (cluster.quota?.exceeded) return ["bad", headline, `${quota} Writes that add data are rejected until there is room.`];
+  if (quota) return ["warn", headline, `${leads} ${quota}`];
   if (healthy < voters) return ["warn", headline, leads];
   return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs at least 3 voters to tolerate one failure.`];
 }

@@ -1,0 +1,90 @@
+//! Diagnostics about the host and this process. Values that the operating system does not provide are left out.
+
+use std::path::Path;
+
+use d_engine_api::{Host, InspectedSettings};
+
+use super::memory;
+use super::space::{self, SpaceTrend};
+use crate::NodeConfig;
+use crate::config::TlsMode;
+
+/// Collects information about this host and about the data directory `data_dir`, which does not have to exist yet.
+///
+/// This blocks while it reads the size of every file in the directory. Do not call it per request or directly from an async task.
+pub fn inspect_host(data_dir: &Path) -> Host {
+    look(data_dir, &SpaceTrend::default())
+}
+
+pub(crate) fn look(data_dir: &Path, trend: &SpaceTrend) -> Host {
+    let mut host = Host::default();
+    #[cfg(target_os = "linux")]
+    linux::describe(&mut host);
+    host.files_max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    host.memory_max = memory::limit();
+    host.directories = space::directories(data_dir, trend);
+    host
+}
+
+impl NodeConfig {
+    /// Returns the settings that diagnostics compare with the measured host and network.
+    pub fn inspected_settings(&self) -> InspectedSettings {
+        let mut settings = InspectedSettings::default();
+        settings.listen = self.node.listen.clone().unwrap_or_default();
+        settings.tls_required = self.tls.effective_mode() == TlsMode::Required;
+        settings.client_certificates = self.tls.client_ca.is_some();
+        settings.election_timeout_min_ms = self.raft.election_timeout_min_ms;
+        settings.heartbeat_interval_ms = self.raft.heartbeat_interval_ms;
+        settings.clock_drift_ppm = self.raft.clock_drift_ppm;
+        settings.lease_reads = self.raft.lease_reads;
+        settings.max_connections = self.limits.max_connections as u64;
+        settings.snapshot_entries = self.snapshot.entries;
+        settings.snapshot_bytes = self.snapshot.bytes;
+        settings
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::fs;
+    use std::path::Path;
+
+    use d_engine_api::Host;
+    use procfs::process::Process;
+
+    const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
+
+    pub(super) fn describe(host: &mut Host) {
+        host.boot = read("/proc/sys/kernel/random/boot_id");
+        host.clock_source = read(format!("{CLOCK_SOURCES}/current_clocksource"));
+        let sources = read(format!("{CLOCK_SOURCES}/available_clocksource")).unwrap_or_default();
+        let others = sources.split_whitespace().filter(|source| host.clock_source.as_deref() != Some(source));
+        host.other_clock_sources = others.map(str::to_owned).collect();
+        let Ok(process) = Process::myself() else { return };
+        // The directory that is read to count them takes one itself.
+        host.files_open = process.fd_count().ok().map(|count| count.saturating_sub(1) as u64);
+        if let Ok(status) = process.status() {
+            let bytes = |kibibytes: Option<u64>| kibibytes.map(|kibibytes| kibibytes << 10);
+            (host.memory_used, host.memory_swapped) = (bytes(status.vmrss), bytes(status.vmswap));
+        }
+    }
+
+    fn read(path: impl AsRef<Path>) -> Option<String> {
+        fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_machine_tells_its_memory_and_its_descriptors() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = inspect_host(&dir.path().join("not/there/yet"));
+        assert!(host.boot.is_some() && host.memory_used < host.memory_max, "{host:?}");
+        assert!(host.files_open.is_some_and(|open| open > 2) && host.files_open < host.files_max, "{host:?}");
+        assert!(matches!(&host.directories[..], [one] if one.used == 0 && one.free > 0 && one.free <= one.total));
+    }
+}

@@ -1,0 +1,135 @@
+//! How much memory this process may use, and how close it is to that limit. The limit is known only on Linux.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, getrlimit};
+
+use crate::util::sync::lock;
+
+/// How long the limits are cached. An operator can change them while the process runs.
+const CACHED_FOR: Duration = Duration::from_secs(1);
+/// The default stack size of a thread, all of which counts against a resource limit.
+const STACK_BYTES: u64 = 2 << 20;
+
+/// Returns the memory available to this process: the lowest of the RAM, the cgroup limits and the resource limits.
+pub(crate) fn limit() -> Option<u64> {
+    let Limits { resident, mapped } = Limits::cached();
+    resident.into_iter().chain(mapped).min()
+}
+
+/// Returns whether the process uses more than `percent` of its limit, and `data_bytes` of stored data contribute to that.
+///
+/// While the data is small, the memory belongs to the application, and holding back writes would not help. Nothing is measured then.
+pub(crate) fn is_above(percent: u64, data_bytes: u64) -> bool {
+    limit().is_some_and(|limit| data_bytes >= limit / 8)
+        && Limits::cached().are_above(percent, &read("/proc/self/status"))
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Limits {
+    /// The limit on pages in use: the RAM or a cgroup limit.
+    resident: Option<u64>,
+    /// The limit on writable mappings, used or not: `ulimit -d` or `ulimit -v`.
+    mapped: Option<u64>,
+}
+
+impl Limits {
+    fn cached() -> Self {
+        static CACHE: Mutex<Option<(Instant, Limits)>> = Mutex::new(None);
+        let mut cache = lock(&CACHE);
+        cache.take_if(|(at, _)| at.elapsed() >= CACHED_FOR);
+        cache.get_or_insert_with(|| (Instant::now(), Self::measure())).1
+    }
+
+    fn measure() -> Self {
+        if !cfg!(target_os = "linux") {
+            return Self::default();
+        }
+        let ram = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
+        let groups = limit_of_groups(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+        // Code and reserved address ranges count against this limit too.
+        let addresses = getrlimit(Resource::As).current.map(|limit| {
+            let status = read("/proc/self/status");
+            limit.saturating_sub(bytes(&status, "VmSize:").saturating_sub(bytes(&status, "VmData:")))
+        });
+        let data = getrlimit(Resource::Data).current;
+        Self { resident: ram.into_iter().chain(groups).min(), mapped: data.into_iter().chain(addresses).min() }
+    }
+
+    /// `status` is the text of `/proc/self/status`. The kernel can reclaim pages that are backed by files, so they do not count.
+    fn are_above(self, percent: u64, status: &str) -> bool {
+        let resident = bytes(status, "RssAnon:");
+        // `VmData` would include heap memory that is free for reuse.
+        let mapped = resident + bytes(status, "VmSwap:") + field(status, "Threads:").unwrap_or(0) * STACK_BYTES;
+        let is_above = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used > limit / 100 * percent);
+        is_above(resident, self.resident) || is_above(mapped, self.mapped)
+    }
+}
+
+/// Returns the lowest limit of the cgroups (v1 or v2) in `groups`, the text of `/proc/self/cgroup`, and of their ancestors.
+fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
+    let limit = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (root, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            _ if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // In a container, the group's path may not exist, and the root is the container's own group.
+        let path = root.join(group.trim_start_matches('/'));
+        let levels = path.ancestors().take_while(|level| level.starts_with(&root));
+        levels.filter_map(|level| read(level.join(file)).trim().parse::<u64>().ok()).min()
+    };
+    groups.lines().filter_map(limit).min()
+}
+
+fn bytes(status: &str, name: &str) -> u64 {
+    field(status, name).unwrap_or(0) << 10
+}
+
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+/// Returns an empty string if the file cannot be read.
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_any_group_above_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let set = |file: &str, limit: &str| {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, limit).unwrap();
+        };
+        let limit = |groups| limit_of_groups(root.path(), groups);
+        set("system.slice/d-engine.service/memory.max", "max\n");
+        assert_eq!(limit("0::/system.slice/d-engine.service\n"), None);
+        set("system.slice/memory.max", "1048576\n");
+        assert_eq!(limit("0::/system.slice/d-engine.service\n"), Some(1 << 20));
+        assert_eq!(limit("0::/not/seen/in/this/container\n"), None);
+        set("memory.max", "4096\n");
+        assert_eq!(limit("0::/not/seen/in/this/container\n"), Some(4096));
+        set("memory/pod/memory.limit_in_bytes", "8192\n");
+        assert_eq!(limit("5:cpu,cpuacct:/\n4:memory:/pod\n"), Some(8192));
+    }
+
+    #[test]
+    fn stacks_count_against_a_resource_limit_and_files_against_no_limit() {
+        let status = "VmRSS:\t  102400 kB\nRssAnon:\t   71680 kB\nVmSwap:\t       0 kB\nThreads:\t10\n";
+        let (resident, mapped) = (Some(100 << 20), Some(100 << 20));
+        assert!(Limits { resident, mapped: None }.are_above(69, status));
+        assert!(!Limits { resident, mapped: None }.are_above(71, status));
+        assert!(Limits { resident: None, mapped }.are_above(89, status));
+        assert!(!Limits::default().are_above(0, status));
+    }
+}

@@ -1,0 +1,160 @@
+//! Above the quota, writes that add data are rejected on every path, and everything else continues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine::command::{KvCommand, KvOp};
+use d_engine::key_value::{Delete, Put, Txn};
+use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, LocalRouter, Node, NodeConfig, Reason};
+use futures_util::future::join_all;
+
+use crate::support::{
+    WITHIN, builder, eventually, founder_in_process, in_memory, in_process, ready, shut_down, stable_leader, until,
+};
+
+const QUOTA: u64 = 2 << 20;
+const VALUE_LEN: usize = 32 << 10;
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn with_quota(mut config: NodeConfig) -> NodeConfig {
+    config.limits.max_data_bytes = Some(QUOTA);
+    config.request_timeout_ms(30_000)
+}
+
+fn is_over_quota<T>(result: &Result<T, ClientError>) -> bool {
+    matches!(result, Err(ClientError::Rejected { why: Reason::QuotaExceeded { .. } }))
+}
+
+/// Adds about half of the quota.
+async fn fill_half(store: &KeyValue) {
+    for number in 0..32 {
+        eventually(|| store.put(format!("data/half/{number}"), vec![0; VALUE_LEN])).await;
+    }
+}
+
+/// Adds keys until a put is rejected, and returns the message.
+async fn fill(store: &KeyValue) -> String {
+    for number in 0..2 * QUOTA as usize / VALUE_LEN {
+        if let Err(error @ ClientError::Rejected { .. }) = store.put(format!("data/{number}"), vec![0; VALUE_LEN]).await
+        {
+            return error.to_string();
+        }
+    }
+    panic!("twice the quota was accepted");
+}
+
+#[tokio::test]
+async fn writes_that_add_data_are_rejected_until_a_delete_makes_room() {
+    let node = ready(in_memory(builder(with_quota(NodeConfig::for_dir("unused").listen("127.0.0.1:0"))))).await;
+    let options = ClientOptions::default().timeout(WITHIN);
+    let connect = |options| Client::with_options([node.listen_address().unwrap()], options).unwrap();
+    let lease = node.lease_grant(HOUR).await.unwrap().id;
+    let message = fill(&node).await;
+    assert!(message.contains("of the quota of node 1") && message.contains("limits.max_data_bytes"), "{message}");
+    let quota = node.quota().unwrap();
+    assert!((QUOTA..QUOTA + QUOTA / 8).contains(&quota.data_bytes), "{quota}");
+    assert_eq!(node.cluster_view().await.headline(), "the quota is exceeded");
+
+    let (batching, with_session) = (connect(options.clone().without_session()), connect(options));
+    let last = node.status().last;
+    let stores: [&KeyValue; 2] = [&node, &batching];
+    for store in stores {
+        assert!(join_all((0..20).map(|_| store.put("k", "v"))).await.iter().all(is_over_quota));
+        assert!(is_over_quota(&store.put_with(Put::new("k", "v").ttl(HOUR)).await));
+        assert!(is_over_quota(&store.txn(Txn::new().otherwise(KvOp::Txn(Txn::new().then_put("k", "v").into()))).await));
+        assert!(is_over_quota(&store.lease_grant(HOUR).await));
+    }
+    let swap = |value| KvCommand::Cas { key: "k".into(), expected: None, value }.encode();
+    assert!(is_over_quota(&node.propose(swap(Some("v".into()))).await));
+    // The leader may record the lease's remaining time meanwhile.
+    assert!(node.status().last < last + 10, "rejected writes do not reach the log");
+
+    assert!(with_session.get("data/0").await.unwrap().value.is_some());
+    with_session.lease_keep_alive(lease).await.unwrap();
+    with_session.lease_revoke(lease).await.unwrap();
+    with_session.txn(Txn::new().then_delete("k")).await.unwrap();
+    node.propose(swap(None)).await.unwrap();
+    node.snapshot().await.unwrap();
+    with_session.delete_range(Delete::prefix("data/")).await.unwrap();
+    until("the data shrinks", || !node.quota().unwrap().needs_attention()).await;
+    batching.put("k", "v").await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_smallest_voter_sets_the_quota_even_while_it_is_down_and_until_it_is_removed() {
+    let (router, mut nodes) = (LocalRouter::new(), Vec::new());
+    for id in 1..=3 {
+        let config = stable_leader(founder_in_process(id, "unused")).request_timeout_ms(30_000);
+        let config = if id == 3 { with_quota(config) } else { config };
+        nodes.push(in_memory(builder(config)).in_process(&router).start().await.unwrap());
+    }
+    fill_half(&nodes[0]).await;
+    let knows = |node: &Node| node.quota().is_some_and(|quota| (quota.node, quota.max_bytes) == (3, QUOTA));
+    until("all nodes know the quota", || nodes.iter().all(knows)).await;
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    eventually(|| nodes[0].put("k", "v")).await;
+    assert!(fill(&nodes[0]).await.contains("of the quota of node 3"));
+    for node in &nodes {
+        assert!(is_over_quota(&node.put("k", "v").await), "one of them forwards the write");
+    }
+    nodes[0].remove(3).await.unwrap();
+    until("the quota is forgotten", || !nodes.iter().any(knows)).await;
+    eventually(|| nodes[0].put("k", "v")).await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn history_is_compacted_to_make_room() {
+    let node = ready(in_memory(builder(with_quota(NodeConfig::for_dir("unused"))))).await;
+    node.keep_history(Some(HOUR)).await.unwrap();
+    fill(&node).await;
+    node.delete_range(Delete::prefix("data/")).await.unwrap();
+    until("the data shrinks", || !node.quota().unwrap().needs_attention()).await;
+    node.put("k", "v").await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[cfg(feature = "sled")]
+#[tokio::test]
+async fn data_on_disk_has_no_quota() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = in_memory(builder(with_quota(NodeConfig::for_dir("unused"))));
+    let node = ready(node.state_machine(on_disk(directory.path()))).await;
+    for number in 0..6 {
+        node.put(format!("{number}"), vec![0; QUOTA as usize / 4]).await.unwrap();
+    }
+    assert_eq!(node.quota(), None);
+    node.shutdown().await.unwrap();
+}
+
+#[cfg(feature = "sled")]
+#[tokio::test]
+async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_memory() {
+    let (router, directory) = (LocalRouter::new(), tempfile::tempdir().unwrap());
+    let founder = |id| {
+        let config = with_quota(stable_leader(founder_in_process(id, "unused")));
+        in_memory(builder(config.peers([1, 2].map(|id| (id, in_process(id)))))).in_process(&router)
+    };
+    let leader = founder(1).state_machine(on_disk(directory.path())).start().await.unwrap();
+    let follower = ready(founder(2)).await;
+    leader.wait_ready(WITHIN).await.unwrap();
+    if !leader.is_leader() {
+        follower.transfer_leadership(1).await.unwrap();
+    }
+    // The leader has no quota of its own, and asks for the other one only after the first large write.
+    assert_eq!(leader.quota(), None);
+    let value = vec![0; QUOTA as usize / 2];
+    leader.txn(Txn::new().then_put("a", value.clone()).then_put("b", value)).await.unwrap();
+    until("the quota is exceeded", || leader.quota().is_some_and(|quota| quota.node == 2 && quota.is_exceeded())).await;
+    assert!(is_over_quota(&leader.put("k", "v").await));
+    leader.delete("a").await.unwrap();
+    until("there is room", || leader.quota().is_some_and(|quota| !quota.is_exceeded())).await;
+    leader.put("k", "v").await.unwrap();
+    shut_down([leader, follower]).await;
+}
+
+#[cfg(feature = "sled")]
+fn on_disk(directory: &std::path::Path) -> Arc<KvStateMachine> {
+    Arc::new(KvStateMachine::new(d_engine::sled::SledKvStore::open(directory).unwrap()).unwrap())
+}
