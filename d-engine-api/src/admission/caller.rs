@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use d_engine_core::command::{AccessControl, AccessError, AccessNeed, Permissions};
 use d_engine_core::sync::lock;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::audit::{Action, Refusals};
@@ -30,6 +30,8 @@ struct Shared {
     /// Caches a positive result of [`NodeService::has_caught_up`].
     has_caught_up: AtomicBool,
     refusals: Refusals,
+    /// Limits the threads that run long reads.
+    long_reads: Arc<Semaphore>,
 }
 
 impl Gate {
@@ -46,6 +48,7 @@ impl Gate {
             changed,
             has_caught_up: AtomicBool::new(false),
             refusals: Refusals::default(),
+            long_reads: Arc::new(Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))),
         }))
     }
 
@@ -56,7 +59,12 @@ impl Gate {
 
     /// Returns the caller that presents `proof` from `address`. The proof is verified when the caller makes a request.
     pub fn caller(&self, proof: Proof, address: Option<SocketAddr>) -> Caller {
-        Caller { gate: self.clone(), proof, address, method: "request", known: Mutex::default() }
+        let (known, long_read) = (Mutex::default(), Semaphore::new(1));
+        Caller { gate: self.clone(), proof, address, method: "request", known, long_read }
+    }
+
+    pub(super) fn long_reads(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.0.long_reads)
     }
 
     fn has_caught_up(&self) -> bool {
@@ -80,12 +88,14 @@ pub enum Proof {
 
 /// The sender of a call or stream. Its methods are the only way from a protocol to the node.
 pub struct Caller {
-    gate: Gate,
+    pub(super) gate: Gate,
     proof: Proof,
     address: Option<SocketAddr>,
     method: &'static str,
     /// The caller's permissions, and the version of the settings that they come from.
     known: Mutex<Option<(u64, Arc<Permissions>)>>,
+    /// Held while one of its long reads is in flight.
+    pub(super) long_read: Semaphore,
 }
 
 impl Caller {

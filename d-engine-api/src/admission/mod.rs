@@ -19,6 +19,7 @@ mod admin;
 mod audit;
 mod caller;
 mod leases;
+mod long_reads;
 mod read;
 mod response_size;
 mod write;

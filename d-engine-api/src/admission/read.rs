@@ -12,43 +12,48 @@ use futures_util::future::BoxFuture;
 
 use super::Caller;
 use super::leases::is_about_lease;
-use crate::{ClientError, ReadMode, Reply, Result, revision_query};
+use super::long_reads::is_long;
+use crate::{ClientError, FRAME_LEN_MAX, ReadMode, Reply, Result, revision_query};
 
 impl Caller {
-    /// Runs a key-value query.
+    /// Runs a key-value query. One that may visit many keys runs on a blocking thread.
     ///
     /// # Errors
     /// `Rejected` if the caller lacks a permission. Otherwise, see [`NodeService::read`](crate::NodeService::read).
     pub async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
         self.node().check_key_value()?;
-        if !self.is_checked() {
+        if !self.is_checked() && !is_long(&query) {
             let answer = self.node().ask(query.clone(), mode).await;
             if !self.is_checked() {
                 return answer;
             }
         }
         // Boxed to keep the future small while access control is off.
-        Box::pin(self.ask_checked(query, mode)).await.inspect_err(self.refusal_of("read"))
+        Box::pin(self.ask_checked(query, mode, usize::MAX)).await.inspect_err(self.refusal_of("read"))
     }
 
-    /// Like [`ask`](Caller::ask), for an encoded query to any state machine.
+    /// Like [`ask`](Caller::ask), for an encoded query to any state machine. Rejects a range that cannot fit in a frame.
     pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
-        if !self.is_checked() {
+        if !self.is_checked() && !self.is_long_encoded(&query) {
             let reply = self.node().read(query.clone(), mode).await;
             if !self.is_checked() {
                 return reply;
             }
         }
         let query = KvQuery::decode_bytes(query).map_err(|error| ClientError::malformed(error.to_string()))?;
-        let (at, answer) = Box::pin(self.ask_checked(query, mode)).await.inspect_err(self.refusal_of("read"))?;
+        let (at, answer) =
+            Box::pin(self.ask_checked(query, mode, FRAME_LEN_MAX)).await.inspect_err(self.refusal_of("read"))?;
         Ok(Reply { at, response: answer.encode() })
     }
 
-    async fn ask_checked(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+    async fn ask_checked(&self, query: KvQuery, mode: ReadMode, len_max: usize) -> Result<(LogId, KvAnswer)> {
         // Watches start with this query. Any user may learn the revision, but not the record.
         let mut needs = if query == revision_query() { Vec::new() } else { query.needs() };
         self.authorize(&needs, mode).await?;
-        let (at, mut answer) = self.node().ask(query, mode).await?;
+        let (at, mut answer) = match is_long(&query) {
+            true => Box::pin(self.ask_long(query, mode, len_max)).await?,
+            false => self.node().ask(query, mode).await?,
+        };
         needs.retain(|need| !is_about_lease(need));
         self.check_now(&needs)?;
         let permissions = self.permissions()?;
@@ -63,14 +68,12 @@ impl Caller {
 
     /// Runs linearizable reads that share one read index, until the responses reach `bytes_max` bytes.
     ///
-    /// Returns the results of the first queries, in order. The remaining ones, starting at the first that needs the full checks, must
-    /// go through [`read`](Caller::read).
+    /// Returns the results of the first queries, in order. The remaining ones, starting at the first that is long or needs the full
+    /// checks, must go through [`read`](Caller::read).
     pub async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
         let Ok(before) = self.permissions() else { return Vec::new() };
-        let count = match &before {
-            Some(permissions) => queries.iter().take_while(|query| is_permitted_read(permissions, query)).count(),
-            None => queries.len(),
-        };
+        let is_permitted = |query| before.as_ref().is_none_or(|permissions| is_permitted_read(permissions, query));
+        let count = queries.iter().take_while(|query| !self.is_long_encoded(query) && is_permitted(query)).count();
         if count == 0 {
             return Vec::new();
         }

@@ -1,4 +1,4 @@
-//! Refuses a write whose response would be longer than the client accepts, before it is applied.
+//! Rejects a request whose response would be longer than the client accepts, before the response is built or the write is applied.
 //!
 //! A gRPC library drops a response of more than 4 MiB, unless configured otherwise, and reports RESOURCE_EXHAUSTED: for
 //! a write that was applied, and is applied again at every retry. So the length of the response is estimated from this
@@ -15,6 +15,8 @@ use crate::{NodeService, ReadMode, Reason, Result};
 const PAGE_LEN: usize = 1 << 20;
 /// Bytes of a record in a response without its key and value, at most.
 const RECORD_LEN: usize = 72;
+/// The same in the response to an encoded query.
+const RECORD_LEN_MIN: usize = 40;
 
 /// Rejects a write whose response would exceed `limit` bytes. The estimate reads only what the caller has permission to read.
 pub(super) async fn check_response_len(service: &dyn NodeService, command: &KvCommand, limit: usize) -> Result<()> {
@@ -32,6 +34,31 @@ pub(super) async fn check_response_len(service: &dyn NodeService, command: &KvCo
     // If this node cannot read its copy, the leader may still apply the write.
     let is_longer = len.await.is_ok_and(|len| len > limit);
     if is_longer { Err(Reason::ResultTooLarge { limit: limit as u64 }.into()) } else { Ok(()) }
+}
+
+/// Rejects a range without a page limit if its records exceed `limit` bytes. Holds only one page in memory at a time.
+pub(super) async fn check_range_len(service: &dyn NodeService, range: &KvRange, limit: usize) -> Result<()> {
+    if !range.whole || range.count_only || limit == usize::MAX {
+        return Ok(());
+    }
+    let (mut page, mut len) = (range.clone(), 0);
+    let mut left = if range.limit == 0 { usize::MAX } else { range.limit as usize };
+    (page.whole, page.with_count, page.limit) = (false, false, 0);
+    loop {
+        let (records, more) = Estimate::new(service).page(&page).await?;
+        len += records
+            .iter()
+            .take(left)
+            .map(|record| record.key.len() + record.value.len() + RECORD_LEN_MIN)
+            .sum::<usize>();
+        left = left.saturating_sub(records.len());
+        page.after = records.last().map(|record| record.key.clone());
+        if len > limit {
+            return Err(Reason::ResultTooLarge { limit: limit as u64 }.into());
+        } else if !more || left == 0 {
+            return Ok(());
+        }
+    }
 }
 
 /// Whether the response may be too long, without reading a key.
@@ -162,6 +189,8 @@ impl<'a> Estimate<'a> {
     }
 
     async fn page(&self, range: &KvRange) -> Result<(Vec<KvRecord>, bool)> {
+        // Local reads never yield, and an estimate may read many pages.
+        tokio::task::yield_now().await;
         match self.service.ask(KvQuery::Range(range.clone()), ReadMode::Local).await? {
             (_, KvAnswer::Range { records, more, .. } | KvAnswer::Counted { records, more, .. }) => Ok((records, more)),
             _ => Ok((Vec::new(), false)),
