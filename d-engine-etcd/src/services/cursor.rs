@@ -121,7 +121,14 @@ impl Cursor {
                 self.partial.extend(changes.into_iter().filter_map(|change| event(change, revision)));
                 if !more {
                     self.bytes += self.partial.iter().map(Event::encoded_len).sum::<usize>();
-                    self.events.extend(std::mem::take(&mut self.partial));
+                    // A revision can have a million events, so the earlier ones are moved in front of it instead of copying it.
+                    let mut events = std::mem::take(&mut self.partial);
+                    if events.len() > self.events.len() {
+                        events.splice(..0, self.events.drain(..));
+                        self.events = events;
+                    } else {
+                        self.events.append(&mut events);
+                    }
                     (self.through, self.has_reopened) = (revision, false);
                 }
             }

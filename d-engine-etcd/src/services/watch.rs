@@ -175,8 +175,16 @@ impl Watches {
         // As in etcd, the past comes in batches and each later revision alone: some clients read only the first event of a response.
         let created_at = watch.created_at;
         let batch_of = |event: &Event| revision_of(event).max(created_at).min(through);
-        for batch in events.chunk_by(|left, right| batch_of(left) == batch_of(right)) {
-            self.send(id, batch_of(&batch[0]), batch, may_split);
+        let mut events = events.into_iter();
+        while let Some(revision) = events.as_slice().first().map(batch_of) {
+            let len = events.as_slice().partition_point(|event| batch_of(event) == revision);
+            // Collecting the whole iterator reuses its buffer.
+            let batch = if len == events.len() {
+                std::mem::take(&mut events).collect()
+            } else {
+                events.by_ref().take(len).collect()
+            };
+            self.send(id, revision, batch, may_split);
         }
         if notifies {
             self.outbox.push_back(self.response(id, through));
@@ -187,18 +195,21 @@ impl Watches {
         end.map_or(Ok(()), |end| self.end(id, end, through))
     }
 
-    fn send(&mut self, id: i64, revision: u64, events: &[Event], may_split: bool) {
+    fn send(&mut self, id: i64, revision: u64, events: Vec<Event>, may_split: bool) {
         let mut response = self.response(id, revision);
+        if !may_split {
+            return self.outbox.push_back(WatchResponse { events, ..response });
+        }
         let mut bytes = 0;
         for event in events {
-            let len = if may_split { event.encoded_len() } else { 0 };
+            let len = event.encoded_len();
             if bytes > 0 && bytes + len > self.call.request_bytes() {
                 let full = std::mem::replace(&mut response, self.response(id, revision));
                 self.outbox.push_back(WatchResponse { fragment: true, ..full });
                 bytes = 0;
             }
             bytes += len;
-            response.events.push(event.clone());
+            response.events.push(event);
         }
         self.outbox.push_back(response);
     }
