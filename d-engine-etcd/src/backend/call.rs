@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use d_engine::command::{AccessNeed, KvRange};
+use d_engine::command::{AccessNeed, KeySpan, KvRange};
 use d_engine::{ClientError, KvAnswer, KvCommand, KvOutcome, KvQuery, ReadMode};
 use d_engine_net::admission::{Caller, Forward, Write};
 use d_engine_net::outcome_of;
 use d_engine_net::port::PortClient;
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::{Backend, Result, blocking};
+use super::{Backend, Result, Revisions};
 use crate::proto::etcdserverpb::ResponseHeader;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -68,17 +67,23 @@ impl Call {
         self.accepted(self.caller.ask(query, mode).await)
     }
 
-    /// Reads a range of any size.
+    /// Reads a page of a range.
     pub(crate) async fn scan(&self, range: KvRange, mode: ReadMode) -> Result<KvAnswer> {
-        if range.span.is_empty() || range.span.single_key().is_some() {
-            return self.ask(KvQuery::Range(range), mode).await;
-        }
-        // Both may wait for the network, which must not hold a thread.
-        self.check_locally(&[AccessNeed::Read(range.span.clone())]).await?;
-        self.revisions(mode).await?;
-        let caller = Arc::clone(&self.caller);
-        let read = move || Handle::current().block_on(caller.ask(KvQuery::Range(range), ReadMode::Local));
-        self.accepted(blocking(&self.scans, read).await?)
+        self.prepare_scan(&range.span, mode).await?;
+        self.page(range).await
+    }
+
+    /// Checks the permission to read `span`, and waits until this node's copy is as fresh as `mode` requires.
+    pub(crate) async fn prepare_scan(&self, span: &KeySpan, mode: ReadMode) -> Result<Revisions> {
+        self.check_locally(&[AccessNeed::Read(span.clone())]).await?;
+        self.revisions(mode).await
+    }
+
+    /// Reads a page from this node's copy, however stale it is.
+    pub(crate) async fn page(&self, range: KvRange) -> Result<KvAnswer> {
+        // Local reads never yield, and a call may read many pages.
+        tokio::task::yield_now().await;
+        self.accepted(self.caller.ask(KvQuery::Range(range), ReadMode::Local).await)
     }
 
     fn accepted<T>(&self, found: Result<(T, KvAnswer), ClientError>) -> Result<KvAnswer> {

@@ -97,9 +97,14 @@ pub(crate) fn own(code: Code, why: impl std::fmt::Display) -> Status {
 pub(crate) fn response_too_large() -> Status {
     own(
         Code::ResourceExhausted,
-        "the response exceeds limits.max_unread_bytes; set a limit and paginate the range \
-        request",
+        "the response exceeds gRPC's limit of 2 GiB; paginate the range request, or use RangeStream",
     )
+}
+
+/// The error for a write that was applied but whose response cannot be read. Any other one would claim that nothing was written.
+pub(crate) fn after_write(cause: Status) -> Status {
+    tracing::warn!(cause = cause.message(), "a write was applied, but the records for its response cannot be read");
+    TIMED_OUT.into()
 }
 
 pub(crate) fn unexpected() -> Status {

@@ -38,8 +38,8 @@ const HISTORY: Duration = Duration::from_secs(600);
 const PREPARE_AGAIN: Duration = Duration::from_millis(200);
 /// Writes that wait while leadership is handed over, at most; further ones are refused.
 const RETRIES_MAX: usize = 1_024;
-/// Large responses that wait for their turn, at most; further reads are refused.
-const LARGE_RESPONSES_MAX: usize = 256;
+/// Divides memory among the sorts of large ranges. A sort with fewer permits makes more passes over its range.
+pub(crate) const SORT_PERMITS: usize = 16;
 
 /// What all calls share.
 pub(crate) struct Backend {
@@ -49,7 +49,7 @@ pub(crate) struct Backend {
     /// `None` if the state machine has no users.
     pub(crate) control: Option<Arc<AccessControl>>,
     pub(crate) keep_alives: KeepAlives,
-    /// Limits the threads that scan ranges and write snapshots.
+    /// Limits the threads that sort records and write snapshots.
     pub(crate) scans: Arc<Semaphore>,
     /// One thread hashes passwords, so that a flood of logins leaves the other cores alone.
     pub(crate) hashes: Arc<Semaphore>,
@@ -57,7 +57,7 @@ pub(crate) struct Backend {
     pub(crate) logins: Arc<Mutex<HashMap<[u8; 32], String>>>,
     /// One thread adds up the sizes of files, for which no token is needed.
     pub(crate) sizes: Arc<Semaphore>,
-    pub(crate) large_responses: Semaphore,
+    pub(crate) sorts: Arc<Semaphore>,
     pub(crate) stopping: watch::Sender<bool>,
     /// `Ok` once history is on; until then, why it is not.
     prepared: watch::Sender<Result<()>>,
@@ -81,7 +81,7 @@ impl Backend {
             hashes: Arc::new(Semaphore::new(1)),
             logins: Arc::default(),
             sizes: Arc::new(Semaphore::new(1)),
-            large_responses: Semaphore::new(LARGE_RESPONSES_MAX),
+            sorts: Arc::new(Semaphore::new(SORT_PERMITS)),
             stopping: watch::Sender::new(false),
             prepared: watch::Sender::new(Err(errors::NO_LEADER.into())),
             retries: Semaphore::new(RETRIES_MAX),
@@ -159,7 +159,9 @@ impl Backend {
             found = self.own.ask(KvQuery::History, ReadMode::Local).await;
         }
         match found.map_err(|error| self.status_of(error))? {
-            (_, KvAnswer::History { compacted, revision, .. }) => Ok(Revisions { first: compacted, current: revision }),
+            (_, KvAnswer::History { keep_ms, compacted, revision, .. }) => {
+                Ok(Revisions { first: compacted, current: revision, has_history: keep_ms.is_some() })
+            }
             _ => Err(errors::unexpected()),
         }
     }
@@ -230,6 +232,7 @@ pub(crate) struct Revisions {
     /// The first one that can be read; 0: nothing is compacted.
     pub(crate) first: u64,
     pub(crate) current: u64,
+    pub(crate) has_history: bool,
 }
 
 /// Runs long work off the threads that carry heartbeats. The permit is held until the work ends, also if the call is cancelled.
@@ -238,6 +241,9 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     let permit = Arc::clone(limit).acquire_owned().await;
-    let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
-    done.map(|(result, _)| result).map_err(|_| errors::STOPPED.into())
+    let done = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    done.await.map_err(|_| errors::STOPPED.into())
 }

@@ -1,9 +1,10 @@
 //! The JSON gateway: `POST /v3/…` with messages in protobuf's JSON form; a stream has one on each line.
 
+use std::collections::VecDeque;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use prost::Message as _;
@@ -16,6 +17,7 @@ use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
 use super::grpc::OVERHEAD_BYTES;
+use super::large::{self, Encode, Part, Piece, Reply};
 use super::methods::{Handler, METHODS, Method, streaming, unary};
 use super::metrics::Counted;
 use crate::backend::{Call, Result, errors};
@@ -50,10 +52,16 @@ pub(super) async fn answer(method: &Method, call: Call, body: Body, counted: Cou
     let mut requests = from_json(&descriptor.input(), &body)?.into_iter();
     let output = descriptor.output();
     match method.handler {
-        Handler::Unary(handler) => {
-            let answer = unary(handler, call, requests.next().unwrap_or_default(), counted).await?;
-            Ok(whole(StatusCode::OK, JSON, to_json(&output, answer)?))
-        }
+        Handler::Unary(handler) => match unary(handler, call, requests.next().unwrap_or_default(), counted).await? {
+            Reply::Small(message) => Ok(whole(StatusCode::OK, JSON, to_json(&output, message)?)),
+            Reply::Large(parts, reserved) => {
+                let mut pieces = VecDeque::new();
+                add_object(&output, parts, &mut pieces)?;
+                // An error aborts the response, which leaves the JSON incomplete.
+                let frames = large::frames(pieces, reserved).map_ok(Frame::data);
+                Ok(response(StatusCode::OK, JSON, Body::new(StreamBody::new(frames))))
+            }
+        },
         Handler::Streaming(handler) => {
             let place = call.client.count_watch().map_err(|why| errors::own(Code::ResourceExhausted, why))?;
             let mut answers = streaming(handler, call, stream::iter(requests.map(Ok)).boxed(), counted);
@@ -92,6 +100,63 @@ fn to_json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
         (serde_json::Serializer::new(Vec::new()), SerializeOptions::new().use_proto_field_name(true));
     message.serialize_with_options(&mut json, &options).map_err(|error| errors::own(Code::Internal, error))?;
     Ok(json.into_inner())
+}
+
+/// Adds the JSON of a large message to `pieces`. Empty lists are omitted, as in [`to_json`].
+fn add_object(kind: &MessageDescriptor, parts: Vec<Part>, pieces: &mut VecDeque<Piece>) -> Result<()> {
+    let text = |text: &'static str| Piece::Bytes(text.into());
+    let mut comma = commas();
+    pieces.push_back(text("{"));
+    for part in parts {
+        let (Part::Records(number, _) | Part::Messages(number, _)) = part else {
+            if let Part::Fields(fields) = part
+                && !fields.is_empty()
+            {
+                let object = Bytes::from(to_json(kind, fields)?);
+                pieces.extend([text(comma()), Piece::Bytes(object.slice(1..object.len() - 1))]);
+            }
+            continue;
+        };
+        let field = kind.get_field(number).ok_or_else(errors::unexpected)?;
+        let element = field.kind().as_message().cloned().ok_or_else(errors::unexpected)?;
+        let (open, close) = if field.is_list() { ("[", "]") } else { ("", "") };
+        let mut name = || Piece::Bytes(format!("{}\"{}\":{open}", comma(), field.name()).into());
+        match part {
+            Part::Records(_, list) if list.len > 0 => {
+                pieces.extend([name(), Piece::Records(list.records, records_to_json(element))]);
+            }
+            Part::Messages(_, messages) if !messages.is_empty() => {
+                pieces.push_back(name());
+                let mut comma = commas();
+                for message in messages {
+                    pieces.push_back(text(comma()));
+                    add_object(&element, message, pieces)?;
+                }
+            }
+            _ => continue,
+        }
+        pieces.push_back(text(close));
+    }
+    pieces.push_back(text("}"));
+    Ok(())
+}
+
+fn records_to_json(kind: MessageDescriptor) -> Encode {
+    let mut comma = commas();
+    Box::new(move |records| {
+        let mut json = Vec::new();
+        for record in records {
+            json.extend_from_slice(comma().as_bytes());
+            json.append(&mut to_json(&kind, record.encode_to_vec().into())?);
+        }
+        Ok([json.into(), Bytes::new()])
+    })
+}
+
+/// Returns the separator to write before each element of a list.
+fn commas() -> impl FnMut() -> &'static str {
+    let mut next = "";
+    move || std::mem::replace(&mut next, ",")
 }
 
 fn line(answer: Result<Vec<u8>>) -> Bytes {

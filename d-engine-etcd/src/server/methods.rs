@@ -8,7 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::large;
+use super::large::Reply;
 use super::metrics::Counted;
 use crate::backend::{Backend, Call, Messages, Result, errors};
 use crate::services::{auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
@@ -28,17 +28,24 @@ pub(super) enum Handler {
     Streaming(StreamingHandler),
 }
 
-type UnaryHandler = fn(&Call, Bytes) -> BoxFuture<'_, Result<Bytes>>;
+type UnaryHandler = fn(&Call, Bytes) -> BoxFuture<'_, Result<Reply>>;
 type StreamingHandler = fn(Call, Messages<Bytes>) -> Messages<Bytes>;
 
 macro_rules! methods {
     (Unary $name:literal $function:path) => {
-        |call, request| Box::pin(async move {
-            large::encode(call, $function(call, decode(request)?).await?, $name == "Range").await
-        })
+        Handler::Unary(|call, request| Box::pin(async move {
+            Ok(Reply::encoded(call, encode($function(call, decode(request)?).await?)))
+        }))
+    };
+    (Listing $name:literal $function:path) => {
+        Handler::Unary(|call, request| Box::pin(async move {
+            Reply::streamed(call, $function(call, decode(request)?).await?, $name == "Range")
+        }))
     };
     (Streaming $name:literal $function:path) => {
-        |call, requests| $function(call, requests.map(|request| decode(request?)).boxed()).map_ok(encode).boxed()
+        Handler::Streaming(|call, requests| {
+            $function(call, requests.map(|request| decode(request?)).boxed()).map_ok(encode).boxed()
+        })
     };
     ($($service:literal { $($name:literal, $path:literal => $kind:ident($function:path),)+ })+) => {
         &[$($(Method {
@@ -46,7 +53,7 @@ macro_rules! methods {
             name: $name,
             grpc_path: concat!("/", $service, "/", $name),
             gateway_path: $path,
-            handler: Handler::$kind(methods!($kind $name $function)),
+            handler: methods!($kind $name $function),
         },)+)+]
     };
 }
@@ -54,11 +61,12 @@ macro_rules! methods {
 /// Searched from the top, so the frequent ones come first.
 pub(super) static METHODS: &[Method] = methods! {
     "etcdserverpb.KV" {
-        "Range", "kv/range" => Unary(range::range),
+        "Range", "kv/range" => Listing(range::unary),
         "Put", "kv/put" => Unary(kv::put),
-        "DeleteRange", "kv/deleterange" => Unary(kv::delete_range),
-        "Txn", "kv/txn" => Unary(txn::txn),
+        "DeleteRange", "kv/deleterange" => Listing(kv::delete_range),
+        "Txn", "kv/txn" => Listing(txn::txn),
         "Compact", "kv/compaction" => Unary(kv::compact),
+        "RangeStream", "kv/rangestream" => Streaming(range::stream),
     }
     "etcdserverpb.Watch" {
         "Watch", "watch" => Streaming(watch::watch),
@@ -118,7 +126,7 @@ pub(super) static METHODS: &[Method] = methods! {
     }
 };
 
-pub(super) async fn unary(handler: UnaryHandler, call: Call, request: Bytes, mut counted: Counted) -> Result<Bytes> {
+pub(super) async fn unary(handler: UnaryHandler, call: Call, request: Bytes, mut counted: Counted) -> Result<Reply> {
     let response = if call.needs_leader && !call.has_leader() {
         Err(errors::NO_LEADER.into())
     } else if request.len() > call.request_bytes() {

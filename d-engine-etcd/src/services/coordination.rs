@@ -28,7 +28,10 @@ pub(crate) async fn lock(call: &Call, request: LockRequest) -> Result<LockRespon
 
 pub(crate) async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse> {
     Ok(UnlockResponse {
-        header: kv::delete_range(call, DeleteRangeRequest { key: request.key, ..Default::default() }).await?.header,
+        header: kv::delete_range(call, DeleteRangeRequest { key: request.key, ..Default::default() })
+            .await?
+            .message
+            .header,
     })
 }
 
@@ -65,7 +68,7 @@ async fn while_leader(
         ..Default::default()
     };
     let success = vec![RequestOp { request: Some(operation(key, lease)) }];
-    txn::txn(call, TxnRequest { compare: vec![created], success, failure: Vec::new() }).await
+    Ok(txn::txn(call, TxnRequest { compare: vec![created], success, failure: Vec::new() }).await?.message)
 }
 
 pub(crate) async fn leader(call: &Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse> {

@@ -3,11 +3,12 @@
 use d_engine::command::{KvDelete, KvPut, LeaseChoice};
 use d_engine::{KvCommand, KvOpResult, KvOutcome, KvRecord, ReadMode};
 
-use crate::backend::convert::{key_value, machine_revision, span};
+use super::{Streamed, range};
+use crate::backend::convert::{etcd_revision, key_value, machine_revision, span};
 use crate::backend::{Call, Result, errors};
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    ResponseHeader,
+    RangeRequest, ResponseHeader,
 };
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse> {
@@ -42,13 +43,25 @@ pub(super) fn put_operation(request: &PutRequest) -> Result<KvPut> {
     Ok(put)
 }
 
-pub(crate) async fn delete_range(call: &Call, request: DeleteRangeRequest) -> Result<DeleteRangeResponse> {
-    match call.propose(KvCommand::DeleteRange(delete_operation(&request)?)).await? {
-        KvOutcome::Done { revision, result: KvOpResult::Deleted { deleted, prev } } => {
-            Ok(delete_response(call.header(revision), deleted, prev))
-        }
-        _ => Err(errors::unexpected()),
+/// Many previous records would not fit in the result of the command, so they are read from history.
+pub(crate) async fn delete_range(call: &Call, request: DeleteRangeRequest) -> Result<Streamed<DeleteRangeResponse>> {
+    let (mut delete, mut keys_left) = (delete_operation(&request)?, u32::MAX);
+    let uses_history =
+        delete.prev && Box::pin(range::is_too_large_for_write(call, delete.span.clone(), &mut keys_left)).await?;
+    delete.prev &= !uses_history;
+    let KvOutcome::Done { revision, result: KvOpResult::Deleted { deleted, prev } } =
+        call.propose(KvCommand::DeleteRange(delete)).await?
+    else {
+        return Err(errors::unexpected());
+    };
+    let response = delete_response(call.header(revision), deleted, prev);
+    if !uses_history || deleted == 0 {
+        return Ok(Streamed::new(response, None));
     }
+    let DeleteRangeRequest { key, range_end, .. } = request;
+    let before = RangeRequest { key, range_end, revision: etcd_revision(revision) - 1, ..RangeRequest::default() };
+    let (_, records) = Box::pin(range::read_after_write(call, before, 0, true)).await?;
+    Ok(Streamed::new(response, records))
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Result<KvDelete> {

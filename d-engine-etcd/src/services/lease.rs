@@ -9,7 +9,7 @@ use d_engine::command::{AccessNeed, KeySpan, MAX_TTL_MS};
 use d_engine::{KvAnswer, KvCommand, KvLease, KvOutcome, KvQuery, ReadMode};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::range::range;
+use super::{Records, range};
 use crate::backend::convert::{ZERO, etcd_revision};
 use crate::backend::{Call, Messages, Result, errors};
 use crate::proto::etcdserverpb as pb;
@@ -94,7 +94,7 @@ pub(crate) async fn time_to_live(
     let needs: Vec<_> = keys.iter().map(|key| AccessNeed::Read(KeySpan::key(key.clone()))).collect();
     call.check(&needs).await?;
     if request.keys && (keys.len() as u64) < key_count {
-        keys = all_keys(call, request.id, revision).await?;
+        keys = all_keys(call, request.id, key_count, revision).await?;
     }
     // Rounded down, as by etcd, and some time has passed even if the leader's clock has not ticked.
     Ok(pb::LeaseTimeToLiveResponse {
@@ -106,7 +106,7 @@ pub(crate) async fn time_to_live(
 }
 
 /// For a lease with more keys than the machine lists.
-async fn all_keys(call: &Call, lease: i64, revision: u64) -> Result<Vec<Bytes>> {
+async fn all_keys(call: &Call, lease: i64, count: u64, revision: u64) -> Result<Vec<Bytes>> {
     let all = pb::RangeRequest {
         key: ZERO,
         range_end: ZERO,
@@ -114,7 +114,12 @@ async fn all_keys(call: &Call, lease: i64, revision: u64) -> Result<Vec<Bytes>> 
         revision: etcd_revision(revision),
         ..Default::default()
     };
-    Ok(range(call, all).await?.kvs.into_iter().filter(|kv| kv.lease == lease).map(|kv| kv.key).collect())
+    let (first, selection) = range::open(call, all).await?;
+    let (mut records, mut keys) = (Records::new(first.kvs, selection), Vec::new());
+    while !records.is_finished() && (keys.len() as u64) < count {
+        keys.extend(records.next(usize::MAX).await?.into_iter().filter(|kv| kv.lease == lease).map(|kv| kv.key));
+    }
+    Ok(keys)
 }
 
 pub(crate) async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {

@@ -1,4 +1,4 @@
-//! KV.Txn: one command of the machine. Ranges at an earlier revision, and those too large for its outcome, are read from history.
+//! KV.Txn: one command of the machine. Large ranges, and ranges at an earlier revision, are read from history.
 
 use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn};
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
@@ -6,7 +6,9 @@ use futures_util::future::BoxFuture;
 use prost::Message as _;
 use tonic::Code;
 
-use super::{kv, range};
+use super::order::query;
+use super::selection::KEPT_BYTES;
+use super::{Measured, RESPONSE_BYTES_MAX, Streamed, kv, range};
 use crate::backend::convert::{ZERO, etcd_revision, key_value, span};
 use crate::backend::{Call, Result, errors};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,20 +18,79 @@ use crate::proto::etcdserverpb::{
     Compare, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse> {
+/// The total number of keys that a transaction's ranges visit in the state machine, where they delay all writes.
+const APPLIED_KEYS_MAX: u32 = 10_000;
+/// As the revision of a range: it is read from history, at the revision that it would have seen in the transaction.
+const DEFERRED: i64 = i64::MIN;
+
+pub(crate) async fn txn(call: &Call, mut request: TxnRequest) -> Result<Streamed<TxnResponse>> {
+    let operations_max = call.backend.txn_ops_max();
+    if has_spans(&request) {
+        // An invalid transaction is rejected before anything is read.
+        transaction(&request, operations_max, &mut Vec::new())?;
+        Box::pin(defer_large_ranges(call, &mut request)).await?;
+    }
     let mut past = Vec::new();
-    let command = KvCommand::Txn(transaction(&request, call.backend.txn_ops_max(), &mut past)?);
+    let command = KvCommand::Txn(transaction(&request, operations_max, &mut past)?);
     // A revision that cannot be read must refuse the transaction before it has written.
     for read in past {
-        range::range(call, RangeRequest { count_only: true, serializable: false, ..read.clone() }).await?;
+        let first_key = RangeRequest { limit: 1, keys_only: true, ..RangeRequest::default() };
+        let RangeRequest { key, range_end, revision, .. } = read.clone();
+        range::range(call, RangeRequest { key, range_end, revision, ..first_key }).await?;
     }
     let KvOutcome::Txn { revision, succeeded, results } = call.propose(command).await? else {
         return Err(errors::unexpected());
     };
     let mut responder =
-        Responder { call, revision, writes: writes(&results), written: 0, room: call.client.response_bytes_max() };
+        Responder { call, revision, writes: writes(&results), written: 0, ranges: 0, len: 0, lists: Vec::new() };
     let responses = responder.responses(request, succeeded, results).await?;
-    Ok(TxnResponse { header: call.header(revision), succeeded, responses })
+    Ok(Streamed {
+        message: TxnResponse { header: call.header(revision), succeeded, responses },
+        lists: responder.lists,
+    })
+}
+
+/// Whether any operation reads more than a single key.
+fn has_spans(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
+        Some(Request::RequestRange(read)) => !read.range_end.is_empty(),
+        Some(Request::RequestTxn(inner)) => has_spans(inner),
+        _ => false,
+    })
+}
+
+/// Marks large ranges as [`DEFERRED`]. A range between two writes is not, because no revision has the state that it sees.
+async fn defer_large_ranges(call: &Call, request: &mut TxnRequest) -> Result<()> {
+    for branch in [&mut request.success, &mut request.failure] {
+        let (mut operations, mut keys_left) = (Vec::new(), APPLIED_KEYS_MAX);
+        flatten(branch, &mut operations);
+        let is_write = |operation: &&mut Request| !matches!(operation, Request::RequestRange(_));
+        let between_writes =
+            operations.iter().position(is_write).unwrap_or(0)..operations.iter().rposition(is_write).unwrap_or(0);
+        for (position, operation) in operations.into_iter().enumerate() {
+            if let Request::RequestRange(read) = operation
+                && read.revision <= 0
+            {
+                let is_deferred = !between_writes.contains(&position)
+                    && range::is_too_large_for_write(call, span(&read.key, &read.range_end), &mut keys_left).await?;
+                read.revision = if is_deferred { DEFERRED } else { 0 };
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lists the operations in order, including those in both branches of nested transactions.
+fn flatten<'a>(operations: &'a mut [RequestOp], found: &mut Vec<&'a mut Request>) {
+    for operation in operations.iter_mut().filter_map(|operation| operation.request.as_mut()) {
+        match operation {
+            Request::RequestTxn(inner) => {
+                flatten(&mut inner.success, found);
+                flatten(&mut inner.failure, found);
+            }
+            other => found.push(other),
+        }
+    }
 }
 
 /// Adds the ranges that name a revision to `past`. An inner transaction has the `room` for operations that the outer ones leave.
@@ -46,12 +107,13 @@ fn operation<'a>(operation: &'a RequestOp, room: usize, past: &mut Vec<&'a Range
         Request::RequestPut(put) => KvOp::Put(kv::put_operation(put)?),
         Request::RequestDeleteRange(delete) => KvOp::Delete(kv::delete_operation(delete)?.may_overlap()),
         Request::RequestTxn(inner) => KvOp::Txn(transaction(inner, room, past)?),
-        Request::RequestRange(read) if read.revision > 0 => {
-            past.push(read);
-            // Reads nothing, and keeps the place among the results.
-            KvOp::Range(KvRange::new(KeySpan::new(ZERO, Some(ZERO))))
+        Request::RequestRange(read) => {
+            range::check(read)?;
+            past.extend((read.revision > 0).then_some(read));
+            let is_from_history = read.revision > 0 || read.revision == DEFERRED && !read.range_end.is_empty();
+            // An empty range reads nothing, and keeps the position among the results.
+            KvOp::Range(if is_from_history { KvRange::new(KeySpan::new(ZERO, Some(ZERO))) } else { query(read) })
         }
-        Request::RequestRange(read) => range::check(read).map(|()| KvOp::Range(range::query(read)))?,
     })
 }
 
@@ -128,8 +190,10 @@ struct Responder<'a> {
     /// Operations that have changed something: in all, and so far.
     writes: usize,
     written: usize,
-    /// Bytes that ranges from history may still have.
-    room: usize,
+    /// The number of ranges so far, the encoded length of those from history, and the ones that are read while they are sent.
+    ranges: usize,
+    len: usize,
+    lists: Vec<(usize, Measured)>,
 }
 
 impl Responder<'_> {
@@ -171,12 +235,12 @@ impl Responder<'_> {
     }
 
     async fn range(&mut self, request: RangeRequest, result: KvOpResult) -> Result<RangeResponse> {
+        let position = self.ranges;
+        self.ranges += 1;
         let revision = match result {
             _ if request.revision > 0 => request.revision,
             KvOpResult::Count { count } => return Ok(range::response(&request, Vec::new(), count)),
-            KvOpResult::Counted { records, more, count }
-                if !more || !records.is_empty() && records.len() == range::query(&request).limit as usize =>
-            {
+            KvOpResult::Counted { records, more, count } if range::is_complete(&request, &records, more) => {
                 return Ok(range::response(&request, records, count));
             }
             _ if self.written == 0 || self.written == self.writes => self.present(),
@@ -186,13 +250,16 @@ impl Responder<'_> {
                 return Err(errors::own(Code::Internal, why));
             }
         };
-        let read = range::range(self.call, RangeRequest { revision, serializable: false, ..request }).await;
-        let read = read.and_then(|read| {
-            self.room = self.room.checked_sub(read.encoded_len()).ok_or_else(errors::response_too_large)?;
-            Ok(read)
-        });
-        // Every other error would tell the client that nothing was written.
-        read.map_err(|status| if self.writes > 0 { errors::TIMED_OUT.into() } else { status })
+        let (kept_max, has_written) = (KEPT_BYTES.saturating_sub(self.len), self.writes > 0);
+        let read = range::read_after_write(self.call, RangeRequest { revision, ..request }, kept_max, has_written);
+        let (response, list) = Box::pin(read).await?;
+        self.len += response.encoded_len() + list.as_ref().map_or(0, |list| list.len);
+        self.lists.extend(list.map(|list| (position, list)));
+        if self.len > RESPONSE_BYTES_MAX {
+            let status = errors::response_too_large();
+            return Err(if has_written { errors::after_write(status) } else { status });
+        }
+        Ok(response)
     }
 
     /// The revision that the present operation sees.

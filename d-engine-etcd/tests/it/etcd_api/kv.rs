@@ -9,14 +9,14 @@ fn shown(found: &RangeResponse) -> String {
     format!("{pairs}of {}{}", found.count, if found.more { ", more" } else { "" })
 }
 
-fn txn(operations: Vec<request_op::Request>) -> TxnRequest {
+pub(super) fn txn(operations: Vec<request_op::Request>) -> TxnRequest {
     TxnRequest {
         success: operations.into_iter().map(|op| RequestOp { request: Some(op) }).collect(),
         ..Default::default()
     }
 }
 
-fn ranges(done: TxnResponse) -> Vec<RangeResponse> {
+pub(super) fn ranges(done: TxnResponse) -> Vec<RangeResponse> {
     let found = done.responses.into_iter().flat_map(|op| match op.response.unwrap() {
         response_op::Response::ResponseRange(found) => vec![found],
         response_op::Response::ResponseTxn(inner) => ranges(inner),
@@ -131,17 +131,6 @@ async fn refusals_have_etcds_codes_and_texts_and_change_nothing() {
         assert_eq!(refusal(refused), format!("{code} etcdserver: {text}"));
     }
     assert_eq!(etcd.range(all()).await.header.unwrap().revision, revision);
-}
-
-#[tokio::test]
-async fn large_responses_take_turns_and_a_boundless_one_is_refused() {
-    let etcd = Etcd::start(1).await;
-    for key in 0..30 {
-        etcd.put(&key.to_string(), &"x".repeat(1 << 20)).await;
-    }
-    stream::iter(0..8).for_each_concurrent(8, async |_| assert_eq!(etcd.range(all()).await.kvs.len(), 30)).await;
-    let multiplied = txn(vec![RequestTxn(txn(vec![RequestRange(all()); 16])); 16]);
-    assert!(refusal(etcd.kv().txn(multiplied).await).starts_with("ResourceExhausted d-engine: the response exceeds"));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ mod auth;
 mod cut_off;
 mod http;
 mod kv;
+mod large;
 mod lease_permissions;
 mod leases;
 mod watches;

@@ -96,11 +96,6 @@ impl Readers {
         reader
     }
 
-    /// Bytes that all clients have left unread.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
     /// Closes the slow connection with most unread answers; if `all` bytes are far too many, one that is not slow as well.
     fn close_one(&self, all: usize, now: Instant) {
         let is_urgent = all > 2 * self.bytes_max;
@@ -150,6 +145,17 @@ impl Reader {
     pub(crate) fn check(&self, context: &Context<'_>) -> io::Result<()> {
         self.connection.register(context.waker());
         if self.is_closed() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+
+    /// Whether the connection may begin another large response. A connection with a backlog is refused at the limit, and the others
+    /// only shortly before connections are closed, so that one client cannot exclude the rest.
+    pub(crate) fn has_room(&self) -> bool {
+        let (all, limit) = (self.readers.bytes.load(Ordering::Relaxed), self.readers.bytes_max);
+        if all <= limit {
+            return true;
+        }
+        self.readers.close_one(all, Instant::now());
+        all <= limit / 4 * 7 && lock(&self.unread).as_ref().is_some_and(|answers| answers.unread <= limit / 16)
     }
 
     /// Counts these bytes of an answer until the socket has taken them, and `more` that are kept with them.
@@ -247,6 +253,15 @@ mod tests {
         assert_eq!(readers.bytes.load(Ordering::Relaxed), 0);
         drop((one, two));
         assert!(lock(&readers.connected).is_empty());
+    }
+
+    #[test]
+    fn a_backlog_excludes_its_own_connection_before_the_others() {
+        let (_readers, [one, two]) = two(1 << 20);
+        let _held = answer(&one, 1 << 20);
+        assert!(one.has_room());
+        let _more = answer(&one, 1 << 19);
+        assert!(!one.has_room() && two.has_room());
     }
 
     #[test]

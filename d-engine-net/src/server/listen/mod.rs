@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::grpc::health::{Health, health};
@@ -94,8 +94,6 @@ struct Shared {
     connections: Arc<Quota<IpAddr>>,
     nodes: NodeAddresses,
     limit_warnings: OnceAMinute,
-    /// Held while a large response is encoded.
-    large_response: Semaphore,
 }
 
 impl Server {
@@ -110,7 +108,6 @@ impl Server {
             connections: Quota::new(allowed.connections, allowed.connections_per_address),
             nodes: NodeAddresses::default(),
             limit_warnings: OnceAMinute::default(),
-            large_response: Semaphore::new(1),
             gate,
             allowed,
             limits,

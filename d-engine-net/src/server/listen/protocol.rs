@@ -6,14 +6,12 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Map, OptionFuture};
 use hyper::{Request, Response, StatusCode};
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::Service;
 
@@ -28,9 +26,8 @@ use crate::tls::NodeTls;
 pub use crate::tls::{read_certificates, read_identity, read_key, read_server_verifier};
 pub use crate::traffic::CODES;
 
-/// How often, and how long, a large response looks for room.
-const ROOM_INTERVAL: Duration = Duration::from_millis(2);
-const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a response that is encoded as it is sent counts towards `limits.max_unread_bytes`, in addition to its buffered frames.
+const RESERVED_BYTES: usize = 256 << 10;
 
 /// Serves `protocol` until `shutdown` completes; requests in flight then have half a second. Dropping the future stops everything.
 // Boxed so that the server is compiled in this crate, and not again in the caller's.
@@ -101,24 +98,14 @@ impl PortClient {
         Ok(Box::new(self.shared.limits.enter(self.address())?))
     }
 
-    /// Bytes of one response, at most: at twice `limits.max_unread_bytes` connections are closed.
-    pub fn response_bytes_max(&self) -> usize {
-        self.shared.allowed.unread_bytes / 4 * 7
+    /// Accounts for a response that is encoded as it is sent, until the result is dropped.
+    pub fn reserve_response(&self) -> Reserved {
+        Reserved { _counted: self.info.reader.count(Bytes::new(), RESERVED_BYTES) }
     }
 
-    /// Waits until clients have read enough for a large response to fit the limit of unread answers; else fast readers would have
-    /// their connections closed. Then makes the response, which counts as unread from there on.
-    pub async fn large_response(&self, bytes: usize, encode: impl FnOnce() -> Vec<u8>) -> Bytes {
-        let limit = self.shared.allowed.unread_bytes;
-        let _turn = self.shared.large_response.acquire().await;
-        let room = async {
-            while self.shared.limits.readers.bytes() > limit.saturating_sub(bytes).max(limit / 8) {
-                sleep(ROOM_INTERVAL).await;
-            }
-        };
-        // An error: a client does not read. Exceeding the limit closes its connection.
-        let _ = timeout(ROOM_TIMEOUT, room).await;
-        self.info.reader.count(encode().into(), 0)
+    /// Like [`reserve_response`](Self::reserve_response), but returns `None` if too many responses are unread already.
+    pub fn try_reserve_response(&self) -> Option<Reserved> {
+        self.info.reader.has_room().then(|| self.reserve_response())
     }
 
     /// Bytes that the port has received from all clients, and sent to them.
@@ -151,6 +138,11 @@ impl PortClient {
         };
         Ok(response.map(|body| Outgoing::unframed(body, Arc::clone(&self.info.reader))))
     }
+}
+
+/// A response's share of `limits.max_unread_bytes`.
+pub struct Reserved {
+    _counted: Bytes,
 }
 
 /// The protocol's gRPC methods, as a service that the limits can wrap.
