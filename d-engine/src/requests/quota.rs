@@ -1,7 +1,8 @@
 //! Keeps the data within the memory of the smallest voter.
 //!
 //! The leader rejects a write before it enters the log, so replicas need not agree on the quota, and members of any version can follow.
-//! Writes that are already in flight can exceed the quota by up to `raft.max_unapplied_bytes`.
+//! Writes that are already in flight can exceed the quota. `raft.max_unapplied_bytes` bounds their encoded size, but not the values that
+//! they copy into the history.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_api::{NodeReport, Quota, Reason, Result};
-use d_engine_core::command::{KvOp, KvTxn};
+use d_engine_core::command::{KvOp, KvPut, KvTxn};
 use d_engine_core::{KvCommand, KvRequest, MemberKind};
 use d_engine_raft::NodeId;
 use futures_util::future::join_all;
@@ -31,12 +32,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const SMALL_BYTES: u64 = 512 << 10;
 /// The share of the process's memory limit, in per cent, above which it has no room regardless of the quota.
 const SHORT_PERCENT: u64 = 92;
-/// An upper estimate of the memory that a command adds, as a multiple of its encoded size.
+/// A generous estimate of the memory that a command adds, as a multiple of its encoded size.
 const GROWTH_FACTOR: u64 = 64;
 /// The limit on history if there is neither a quota nor `limits.max_history_bytes`.
 const HISTORY_BYTES_DEFAULT: u64 = 8 << 30;
 /// An estimate of the memory that a lease needs outside the store: its table entry, and its timers on the leader.
 const LEASE_BYTES: u64 = 320;
+/// How long the data size and memory shortage of a silent voter remain valid. A node that is short of memory may respond late.
+const REPORT_VALID_FOR: Duration = Duration::from_secs(10);
 const UNLIMITED: u64 = u64::MAX;
 
 /// What a node knows about the quotas of its cluster.
@@ -48,7 +51,7 @@ pub(super) struct Quotas {
     own_max: AtomicU64,
     is_memory_short: AtomicBool,
     /// The last report of each other voter. It stays while the voter is down, because the data must fit when it returns.
-    peers: Mutex<BTreeMap<NodeId, Quota>>,
+    peers: Mutex<BTreeMap<NodeId, (Quota, Instant)>>,
 }
 
 impl Quotas {
@@ -69,8 +72,12 @@ impl NodeCore {
     pub(super) fn check_quota(&self, command: &Bytes) -> Result<()> {
         // A follower redirects the caller instead: it may not have applied the delete that made room.
         let exceeded = self.exceeded_quota(command.len()).filter(|_| self.view.leader() == Some(self.id()));
-        let adds_data = || KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request.command));
-        exceeded.filter(|_| adds_data()).map_or(Ok(()), |quota| Err(Reason::from(quota).into()))
+        let Some(quota) = exceeded else { return Ok(()) };
+        let is_rejected = |request| adds_data(&request) || quota.is_memory_short && stores_records(&request);
+        match KvRequest::decode_bytes(command.clone()).is_ok_and(is_rejected) {
+            true => Err(Reason::from(quota).into()),
+            false => Ok(()),
+        }
     }
 
     /// Counts commands of `len` bytes in total, and returns the quota if it is exceeded.
@@ -98,7 +105,7 @@ impl NodeCore {
     pub(crate) fn quota(&self) -> Option<Quota> {
         let (own, data) = (self.own_quota(), self.data_bytes());
         let peers = lock(&self.quotas.peers);
-        let peers = peers.values().copied().map(|mut peer| {
+        let peers = peers.values().copied().map(|(mut peer, _)| {
             // Every replica holds the same data, and the local figure is the more recent one.
             peer.data_bytes = data.unwrap_or(peer.data_bytes);
             peer
@@ -167,10 +174,14 @@ impl NodeCore {
             let report = self.poll(node).await.filter(|report| report.status.node == node);
             let mut peers = lock(&self.quotas.peers);
             match report.map(|report| report.quota) {
-                Some(Some(quota)) => drop(peers.insert(node, quota)),
+                Some(Some(quota)) => drop(peers.insert(node, (quota, Instant::now()))),
                 Some(None) => drop(peers.remove(&node)),
                 // Only the size of its quota remains true while it is down.
-                None => drop(peers.entry(node).and_modify(|last| (last.data_bytes, last.is_memory_short) = (0, false))),
+                None => {
+                    if let Some((last, _)) = peers.get_mut(&node).filter(|(_, at)| at.elapsed() >= REPORT_VALID_FOR) {
+                        (last.data_bytes, last.is_memory_short) = (0, false);
+                    }
+                }
             }
             drop(peers);
             self.schedule_check(0);
@@ -237,18 +248,28 @@ pub(super) async fn watch_peers(node: Weak<NodeCore>) {
 }
 
 /// Whether a command can add data without a bound. Sessions, users and roles are limited in number, and deleting keys may require them.
-fn adds_data(command: &KvCommand) -> bool {
-    match command {
+fn adds_data(request: &KvRequest) -> bool {
+    // Kubernetes compacts the history only after it has stored the revision under this key.
+    let is_compaction =
+        |put: &KvPut| put.key == "compact_rev_key" && put.value.as_ref().is_some_and(|value| value.len() <= 20);
+    match &request.command {
         KvCommand::Put { .. } | KvCommand::PutWith(_) | KvCommand::LeaseGrant { .. } => true,
         KvCommand::Cas { value, .. } => value.is_some(),
-        KvCommand::Txn(txn) => has_put(txn),
+        KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Put(put) if !is_compaction(put))),
         _ => false,
     }
 }
 
-fn has_put(txn: &KvTxn) -> bool {
+/// Whether a request reads a range of keys in a session, which stores the result for retries.
+fn stores_records(request: &KvRequest) -> bool {
+    let reads_many =
+        |op: &KvOp| matches!(op, KvOp::Range(range) if !range.count_only && range.span.single_key().is_none());
+    request.session.is_some() && matches!(&request.command, KvCommand::Txn(txn) if has_op(txn, &reads_many))
+}
+
+fn has_op(txn: &KvTxn, is_wanted: &dyn Fn(&KvOp) -> bool) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        KvOp::Txn(txn) => has_put(txn),
-        op => matches!(op, KvOp::Put(_)),
+        KvOp::Txn(txn) => has_op(txn, is_wanted),
+        op => is_wanted(op),
     })
 }

@@ -73,6 +73,7 @@ async fn writes_that_add_data_are_rejected_until_a_delete_makes_room() {
     with_session.lease_keep_alive(lease).await.unwrap();
     with_session.lease_revoke(lease).await.unwrap();
     with_session.txn(Txn::new().then_delete("k")).await.unwrap();
+    batching.txn(Txn::new().then_put("compact_rev_key", "64")).await.unwrap();
     node.propose(swap(None)).await.unwrap();
     node.snapshot().await.unwrap();
     with_session.delete_range(Delete::prefix("data/")).await.unwrap();
