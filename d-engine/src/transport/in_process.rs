@@ -120,6 +120,14 @@ impl LocalRouter {
         node.events.upgrade().filter(|events| events.takes_calls()).map(|_| Arc::clone(&node.service))
     }
 
+    /// Reports to `to` that part of a message from `from` has arrived.
+    #[cfg(feature = "testing")]
+    pub(crate) fn report_receiving(&self, from: NodeId, to: NodeId) {
+        if let Some(receiver) = self.connected(from, to) {
+            receiver.report(Input::Receiving { from });
+        }
+    }
+
     /// Hands messages over now.
     pub(crate) fn deliver(&self, from: NodeId, to: NodeId, messages: Vec<Message>) {
         // A node that takes no calls any more still hands leadership over: its event loop says when it has ended.

@@ -186,7 +186,7 @@ async fn an_erased_node_refuses_every_request_while_the_others_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_behind_narrow_links_delays_no_write_and_catches_up_once_they_are_healed() {
+async fn a_follower_behind_narrow_links_keeps_its_leader_and_delays_no_write() {
     let cluster = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
     let far = cluster.wait_for_leader().await.unwrap().id() % 3 + 1;
     // Enough for heartbeats, but the value takes several minutes.
@@ -194,7 +194,10 @@ async fn a_follower_behind_narrow_links_delays_no_write_and_catches_up_once_they
     let leader = cluster.wait_for_leader().await.unwrap();
     let first = eventually(|| leader.put("large", vec![0; 1 << 20])).await.index;
     put(&cluster, "small").await;
-    assert!(cluster.node(far).unwrap().status().last < first);
+    // Heartbeats wait behind the value for longer than the election timeout.
+    tokio::time::sleep(Duration::from_millis(2_600)).await;
+    let status = cluster.node(far).unwrap().status();
+    assert!(status.last < first && status.leader == Some(leader.id()), "{status:?}");
     cluster.heal();
     assert_eq!(cluster.digests_agree().await.unwrap().keys, 2);
 }
