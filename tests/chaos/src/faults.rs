@@ -20,6 +20,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_LOOKUP: Duration = Duration::from_millis(1500);
 /// The minimum duration of a fault during which availability is checked: several election timeouts.
 const HOLD_MIN: Duration = Duration::from_secs(3);
+/// An estimate of how many large entries can still reach a paused node.
+const BUFFERED_ENTRIES_MAX: u64 = 500;
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,
@@ -112,6 +114,7 @@ impl Cluster {
             Kind::StalledDisk => self.stall_disk(node, lasts).await?,
             Kind::Narrow => self.narrow_links(node, lasts).await?,
             Kind::Empty => self.lose_volume(node, lasts).await?,
+            Kind::Lag => self.lag(node).await?,
             kind => self.overlap(kind, node, lasts).await?,
         };
         sleep(Duration::from_millis(fault.rest_ms)).await;
@@ -146,6 +149,33 @@ impl Cluster {
         self.hold(lasts).await?;
         self.network.cut(Cuts::new());
         Ok(true)
+    }
+
+    /// Pauses a node until it needs a snapshot, and waits until it has installed one over its old state. False if it
+    /// caught up without one.
+    async fn lag(&mut self, node: Id) -> Result<bool, String> {
+        self.until_caught_up().await?;
+        self.nodes.processes.pause(node, true)?;
+        let installs = self.nodes.installs(node);
+        let (started, mut paused_at) = (Instant::now(), None);
+        loop {
+            if let Some((id, leader)) = self.leader().await {
+                // The node has at most the leader's entries of that time, and those in its socket buffers.
+                if leader.purged > *paused_at.get_or_insert(leader.last) + BUFFERED_ENTRIES_MAX {
+                    break;
+                }
+                // A failed snapshot is requested again.
+                let _ = self.client.make_snapshot_of(self.nodes.address(id)).await;
+            }
+            self.nodes.check()?;
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                return Err(format!("the leader did not purge its log within {} s", RECOVERY_TIMEOUT.as_secs()));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.nodes.processes.pause(node, false)?;
+        self.until_caught_up().await?;
+        Ok(self.nodes.installs(node) > installs)
     }
 
     /// Kills nodes and restarts them at new addresses of `host`. Nothing listens at their old addresses.

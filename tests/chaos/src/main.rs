@@ -4,9 +4,11 @@
 //! history must be linearizable by two independent checks, every watch must have delivered every change once and in order,
 //! and all replicas must hold the same state. With `--etcd` the clients and their checks are those of the module `etcd`.
 //! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
+//! With `--memory-mib` the nodes have a memory limit, and the clients are those of the module `bulk`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
 mod availability;
+mod bulk;
 mod degraded;
 mod etcd;
 mod faults;
@@ -35,6 +37,7 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use availability::{Availability, Probe};
+use bulk::Bulk;
 use etcd::ApiServer;
 use faults::Cluster;
 use native::Native;
@@ -90,6 +93,9 @@ struct Arguments {
     /// The time within which they must make progress
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "degraded")]
     progress_within: u64,
+    /// Limits the memory of each node, and keeps the store at its quota with bulk writes and deletes; no node may abort
+    #[arg(long, value_name = "MIB", conflicts_with_all = ["upgrade_from", "etcd", "secure", "degraded", "sabotage"])]
+    memory_mib: Option<u64>,
     /// Prints one JSON object instead of the table
     #[arg(long)]
     json: bool,
@@ -123,15 +129,24 @@ impl Arguments {
             (self.degraded, " --degraded"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
-        format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}", self.nodes)
+        let memory = self.memory_mib.map(|mib| format!(" --memory-mib {mib}")).unwrap_or_default();
+        format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}{memory}", self.nodes)
+    }
+
+    /// The kinds of faults that replace the usual ones, if any.
+    fn special_kinds(&self) -> Option<&'static [Kind]> {
+        match (self.degraded, self.memory_mib) {
+            (true, _) => Some(&schedule::DEGRADED),
+            (_, Some(_)) => Some(&schedule::MEMORY),
+            _ => None,
+        }
     }
 
     /// Fails if `--only` names a fault that the rounds do not contain.
     fn check(&self) -> Result<(), String> {
-        let (kinds, advice): (&[Kind], _) =
-            if self.degraded { (&schedule::DEGRADED, "remove") } else { (&schedule::KINDS, "add") };
+        let kinds = self.special_kinds().unwrap_or(&schedule::KINDS);
         match self.only.iter().find(|kind| !kinds.contains(kind)) {
-            Some(kind) => Err(format!("this run does not inject {}; {advice} --degraded", kind.name())),
+            Some(kind) => Err(format!("these flags do not inject {}; see --degraded and --memory-mib", kind.name())),
             None => Ok(()),
         }
     }
@@ -204,6 +219,7 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // History must also reach a replica through a snapshot.
         nodes.need_snapshots();
     }
+    nodes.memory_mib = arguments.memory_mib;
     nodes.can_delay_fsyncs = arguments.degraded;
     let caller = nodes.caller();
     let client = caller.client_without_session(&nodes.addresses(), Duration::from_secs(5))?;
@@ -218,6 +234,13 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     cluster.until_served().await?;
     if arguments.etcd {
         let workload = ApiServer::new(cluster.nodes.etcd_addresses())?;
+        return rounds(arguments, cluster, workload, upgrade, directory, report).await;
+    }
+    if arguments.memory_mib.is_some() {
+        // Overwritten and deleted values then take memory too.
+        let kept = cluster.client.keep_history(Some(Duration::from_secs(600))).await;
+        kept.map_err(|error| format!("history cannot be turned on: {error}"))?;
+        let workload = Bulk::new(&cluster.nodes.addresses())?;
         return rounds(arguments, cluster, workload, upgrade, directory, report).await;
     }
     let workload = match arguments.secure {
@@ -251,6 +274,7 @@ async fn rounds(
         || Instant::now() < until
     {
         workload.start()?;
+        workload.warm_up(&mut cluster).await?;
         if arguments.sabotage && arguments.degraded {
             return cluster.sabotage_availability().await;
         } else if arguments.sabotage {
@@ -265,7 +289,7 @@ async fn rounds(
         cluster.compare_digests().await?;
         report.rounds += 1;
         report.resident.push(std::mem::take(&mut cluster.nodes.resident_max));
-        if report.resident_mib_max() > RESIDENT_MIB_MAX {
+        if arguments.memory_mib.is_none() && report.resident_mib_max() > RESIDENT_MIB_MAX {
             report.violations.push(format!("a node has {} MiB of resident memory", report.resident_mib_max()));
         }
         report.violations.extend(cluster.nodes.panics());
@@ -285,13 +309,16 @@ async fn rounds(
 
 /// Injects the faults of one round.
 async fn round(cluster: &mut Cluster, rng: &mut Rng, arguments: &Arguments, report: &mut Report) -> Result<(), String> {
-    let faults = if arguments.degraded { schedule::degraded_round(rng) } else { schedule::round(rng, arguments.nodes) };
+    let faults = match arguments.special_kinds() {
+        Some(kinds) => schedule::round_of(kinds, rng),
+        None => schedule::round(rng, arguments.nodes),
+    };
     for fault in faults {
         let is_wanted = arguments.only.is_empty() || arguments.only.contains(&fault.kind);
         if !is_wanted || (arguments.keep_members && fault.kind.changes_members()) {
             continue;
         }
-        if arguments.degraded {
+        if arguments.special_kinds().is_some() {
             eprintln!("{:?} {:?}", fault.kind, fault.target);
         }
         let done = cluster.inject(&fault).await.map_err(|why| format!("{fault}: {why}"))?;

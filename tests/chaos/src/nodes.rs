@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use d_engine_harness::processes::{LocalCluster, free_ports};
@@ -43,6 +44,8 @@ pub(crate) struct Nodes {
     preload: PathBuf,
     /// Whether fsyncs can be delayed. Each one then reads a file first.
     pub(crate) can_delay_fsyncs: bool,
+    /// The memory limit of each node, in MiB.
+    pub(crate) memory_mib: Option<u64>,
     directory: PathBuf,
     /// Highest resident memory of a node since this was last reset, in bytes.
     pub(crate) resident_max: u64,
@@ -85,6 +88,7 @@ impl Nodes {
             etcd: BTreeMap::new(),
             preload,
             can_delay_fsyncs: false,
+            memory_mib: None,
             directory,
             resident_max: 0,
         })
@@ -168,6 +172,9 @@ impl Nodes {
     /// Starts a node unless it runs. With `join` its directory is empty, and it waits until it is added to the cluster.
     pub(crate) fn start(&mut self, id: Id, join: bool, network: &Network) -> Result<(), String> {
         let mut command = self.processes.serve(self.program(id), id, join);
+        if let Some(mib) = self.memory_mib {
+            command = with_memory_limit(&command, mib);
+        }
         command.env("LD_PRELOAD", &self.preload).env("CHAOS_SLOW_NAMES", self.lookup_delay());
         if self.can_delay_fsyncs {
             command.env("CHAOS_SLOW_DISK", self.fsync_delay(id));
@@ -199,16 +206,32 @@ impl Nodes {
         self.processes.check()
     }
 
-    /// Lines of the logs that report a panic.
+    /// How many snapshots a node has installed, according to its log.
+    pub(crate) fn installs(&self, id: Id) -> usize {
+        String::from_utf8_lossy(&fs::read(self.processes.log(id)).unwrap_or_default())
+            .matches("snapshot is installed")
+            .count()
+    }
+
+    /// Lines of the logs that report a panic or a failed allocation.
     pub(crate) fn panics(&self) -> Vec<String> {
         let mut found = Vec::new();
         for id in self.ids() {
             let log = fs::read(self.processes.log(id)).unwrap_or_default();
             let text = String::from_utf8_lossy(&log);
-            found.extend(text.lines().filter(|l| l.contains("panicked at")).map(|line| format!("node {id}: {line}")));
+            let is_fatal = |line: &&str| line.contains("panicked at") || line.starts_with("memory allocation of");
+            found.extend(text.lines().filter(is_fatal).map(|line| format!("node {id}: {line}")));
         }
         found
     }
+}
+
+/// The same command with `RLIMIT_DATA` set from its start, and without core dumps.
+fn with_memory_limit(command: &Command, mib: u64) -> Command {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!(r#"ulimit -c 0 && ulimit -d {} && exec "$0" "$@""#, mib << 10));
+    shell.arg(command.get_program()).args(command.get_args());
+    shell
 }
 
 /// A new address at `host` that leads to `node`, which listens on `address`, until the handle is aborted.

@@ -74,6 +74,8 @@ pub(crate) enum Kind {
     Narrow,
     /// It restarts with an empty directory and stays among the clients' endpoints; it is replaced later (with --degraded).
     Empty,
+    /// It is paused until the leader has purged the entries that it lacks, and then installs a snapshot (with --memory-mib).
+    Lag,
 }
 
 impl Kind {
@@ -165,10 +167,13 @@ pub(crate) const DEGRADED: [Kind; 11] = [
     Kind::Empty,
 ];
 
-/// The faults of one round with `--degraded`: each kind hits the leader once and a follower once.
-pub(crate) fn degraded_round(rng: &mut Rng) -> Vec<Fault> {
+/// The faults of a round with `--memory-mib`. Each makes a node write, load or install its whole state.
+pub(crate) const MEMORY: [Kind; 4] = [Kind::Lag, Kind::Kill, Kind::Snapshot, Kind::Replace];
+
+/// The faults of a round in which each kind hits the leader once and a follower once.
+pub(crate) fn round_of(kinds: &[Kind], rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
-    for kind in DEGRADED {
+    for &kind in kinds {
         for target in [Target::Leader, Target::Follower] {
             faults.push(Fault { kind, target, lasts_ms: rng.u64(200..1_800), rest_ms: rng.u64(200..900) });
         }
@@ -212,7 +217,7 @@ mod tests {
     #[test]
     fn every_kind_belongs_to_a_round() {
         let mut rng = Rng::with_seed(7);
-        let faults = [round(&mut rng, 3), degraded_round(&mut rng)].concat();
+        let faults = [round(&mut rng, 3), round_of(&DEGRADED, &mut rng), round_of(&MEMORY, &mut rng)].concat();
         for kind in Kind::value_variants() {
             assert!(faults.iter().any(|fault| fault.kind == *kind), "{kind:?}");
         }

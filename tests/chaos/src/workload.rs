@@ -10,6 +10,11 @@ pub(crate) trait Workload {
     /// Starts the clients of a round.
     fn start(&mut self) -> Result<(), String>;
 
+    /// Waits until the cluster is in the state in which the faults are to hit it.
+    async fn warm_up(&self, _cluster: &mut Cluster) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Operations of this round so far.
     fn operations(&self) -> usize;
 
