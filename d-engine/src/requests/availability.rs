@@ -8,12 +8,14 @@ use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
 use d_engine_api::{ClientError, Result};
+use d_engine_raft::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{NodeCore, RETRY_INTERVAL};
 use crate::NodeConfig;
 use crate::util::sync::lock;
+use crate::view::Stall;
 
 /// The interval between two checks while something is wrong.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -103,6 +105,17 @@ impl NodeCore {
             true => format!("node {} has joined its cluster, but has not caught up yet", self.id()),
             false => self.situation(),
         }))
+    }
+
+    /// Fails if this node knows that its messages do not reach `leader`. A write that it forwarded would have an unknown outcome,
+    /// which a client cannot retry on another node.
+    pub(super) fn check_reaches(&self, leader: NodeId) -> Result<()> {
+        match self.view.stall() {
+            Some(stall) if stall == (Stall::LeaderUnreachable { leader }) => {
+                Err(ClientError::unavailable(format!("node {} {stall}", self.id())))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Reports whether the node is available, within an election timeout of each change.

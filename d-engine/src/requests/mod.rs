@@ -169,6 +169,9 @@ impl NodeCore {
             let error = loop {
                 match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
+                        if let Err(error) = self.check_reaches(leader) {
+                            break error;
+                        }
                         match self.transport.propose(leader, command.clone(), deadline).await {
                             Ok(Attempt::Done(reply)) => {
                                 spans::passed_on(leader, &reply);

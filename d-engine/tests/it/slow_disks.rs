@@ -93,10 +93,12 @@ async fn a_follower_with_a_stalled_disk_is_not_ready_and_is_not_counted_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready() {
+async fn a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready_and_refuses_writes() {
     let (cluster, _, [muted, _]) = cluster(|config| config).await;
     cluster.ids().into_iter().for_each(|to| cluster.cut(muted.id(), to));
     until("the node notices", || muted.readiness().is_err_and(|why| why.contains("cannot reach the leader"))).await;
+    let refused = timeout(WITHIN, muted.put("key", "value")).await.expect("the write is not forwarded");
+    assert!(matches!(refused, Err(ClientError::Unavailable { .. })), "{refused:?}");
     cluster.heal();
     until("the node is ready again", || muted.readiness().is_ok()).await;
 }
