@@ -8,15 +8,12 @@
 //! * [`KvStore`] is an ordered map with atomic batches, and the quickest way to write a backend. [`KvStorageEngine`] stores the
 //!   log in one.
 
-mod allocator;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
 mod state_machine;
 mod storage;
 
-#[doc(hidden)]
-pub use allocator::release_free_memory;
 /// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
 /// The cheaply cloneable byte buffer used in the traits' signatures.

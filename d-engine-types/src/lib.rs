@@ -3,6 +3,7 @@
 //! `d-engine-core` re-exports the types that appear in its traits, so a storage adaptor rarely needs this crate. It is useful for
 //! tools that read the [`snapshot`] format or decode a [`command`], and for backends that store their hard state in a [`slot`].
 
+mod allocator;
 mod codec;
 pub mod command;
 mod compact;
@@ -18,6 +19,8 @@ mod snapshot_metadata;
 #[doc(hidden)]
 pub mod sync;
 
+#[doc(hidden)]
+pub use allocator::release_free_memory;
 pub use codec::{Reader, checksum};
 #[doc(hidden)]
 pub use codec::{seal, unseal};
