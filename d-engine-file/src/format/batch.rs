@@ -192,7 +192,7 @@ pub(crate) enum Flaw {
     /// The bytes are not a whole batch: torn or damaged, which only the surroundings can tell.
     Bad(String),
     /// A sound batch in a form that this build does not know.
-    Unsupported(Error),
+    Unsupported(String),
 }
 
 /// A verified batch.
@@ -239,10 +239,10 @@ pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, F
     let bad = |what: &str| Flaw::Bad(what.to_owned());
     let header = header_at(segment, offset, seed).ok_or_else(|| bad("invalid or missing batch header"))?;
     if header.flags & !FLAG_LZ4 != 0 {
-        return Err(Flaw::Unsupported(Error::unsupported(format!(
+        return Err(Flaw::Unsupported(format!(
             "batch flags {:04x} (written by a newer version of d-engine)",
             header.flags
-        ))));
+        )));
     }
     let available = segment.len() as u64 - offset;
     let data_start = HEADER_LEN as u64 + RECORD_LEN as u64 * u64::from(header.records);
@@ -291,9 +291,9 @@ fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, 
                 ));
             }
             other => {
-                return Err(Flaw::Unsupported(Error::unsupported(format!(
+                return Err(Flaw::Unsupported(format!(
                     "unknown record kind {other} (written by a newer version of d-engine)"
-                ))));
+                )));
             }
         }
     }
@@ -317,7 +317,7 @@ fn read_entry(data: Bytes, index: u64, term: u64, sum: u32) -> Result<Entry, Fla
     match Entry::decode(data) {
         Ok(entry) if entry.index == index && entry.term == term => Ok(entry),
         Ok(entry) => Err(Flaw::Bad(format!("found entry {}, expected {term}.{index}", entry.id()))),
-        Err(error @ Error::Unsupported { .. }) => Err(Flaw::Unsupported(error)),
+        Err(Error::Unsupported { what }) => Err(Flaw::Unsupported(what)),
         Err(error) => Err(Flaw::Bad(error.to_string())),
     }
 }

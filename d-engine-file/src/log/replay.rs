@@ -323,10 +323,10 @@ impl Scan<'_> {
                     why = (offset, what);
                 }
                 Err(Flaw::Bad(_)) => {}
-                Err(Flaw::Unsupported(error)) => {
+                Err(Flaw::Unsupported(what)) => {
                     let path = self.wal.segment_path(self.header.sequence);
                     return Err(Error::unsupported(format!(
-                        "{} offset {offset}: {error}; use the build that wrote the log, or a newer one",
+                        "{} offset {offset}: {what}; use the build that wrote the log, or a newer one",
                         path.display()
                     )));
                 }
