@@ -86,18 +86,18 @@ impl Meter {
         seconds
     }
 
-    /// Waits until the node uses less than a quarter of a core.
+    /// Waits until the node uses less than a quarter of a core, for at most 10 s: on a slow machine, the writer alone uses more.
     pub(super) async fn settle(&self) -> Result<()> {
         const INTERVAL: Duration = Duration::from_millis(200);
         let cpu = || Usage::of(self.pid).map(|usage| usage.cpu).ok_or("the node has exited");
-        for _ in 0..300 {
+        for _ in 0..50 {
             let before = cpu()?;
             sleep(INTERVAL).await;
             if cpu()?.saturating_sub(before) < INTERVAL / 4 {
-                return Ok(());
+                break;
             }
         }
-        Err("the node is still busy after a minute".into())
+        Ok(())
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {
