@@ -3,7 +3,8 @@
 //! A hold delays neither a compaction nor any other replica. It only keeps this replica from removing the compacted history, so that
 //! the remaining pages of a read can be served.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,6 +18,8 @@ const UNFINISHED_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A hold expires this long after its revision was compacted, however busy the reader is.
 const COMPACTED_MAX: Duration = Duration::from_secs(300);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How many unfinished readers a hold remembers. The oldest are forgotten, because many never ask for a second page.
+const UNFINISHED_MAX: usize = 256;
 /// The value of `intact_from` while history is off or the state is being replaced.
 const INTERRUPTED: u64 = u64::MAX;
 
@@ -41,8 +44,8 @@ struct Hold {
     is_awaited: bool,
     /// Whether a page other than the first has been read.
     is_continued: bool,
-    /// The number of readers that have not reached their last page.
-    unfinished: usize,
+    /// For each reader that has not reached its last page, a hash of the key after which it will continue.
+    unfinished: VecDeque<u64>,
     /// `None` until the first expiry check after a page.
     idle_since: Option<Duration>,
     compacted_since: Option<Duration>,
@@ -66,13 +69,21 @@ impl Holds {
         PageInFlight { holds: self, revision }
     }
 
-    /// Holds `revision` after a page that continued an earlier one, or that is followed by more.
-    pub(crate) fn renew(&self, revision: u64, is_continued: bool, more: bool) {
+    /// Holds `revision` after a page. `after` is the key after which the page began, and `next` its last key if more follow.
+    pub(crate) fn renew(&self, revision: u64, after: Option<&[u8]>, next: Option<&[u8]>) {
+        let (after, next) = (after.map(hash_of), next.map(hash_of));
         let mut state = lock(&self.state);
         let hold = state.by_revision.entry(revision).or_default();
         (hold.is_awaited, hold.idle_since) = (true, None);
-        hold.is_continued |= is_continued;
-        hold.unfinished = hold.unfinished.saturating_sub(usize::from(is_continued)) + usize::from(more);
+        hold.is_continued |= after.is_some();
+        // A reader may repeat a page or start in the middle, and must not take another reader's place.
+        if let Some(place) = hold.unfinished.iter().position(|hash| Some(*hash) == after) {
+            hold.unfinished.remove(place);
+        }
+        hold.unfinished.extend(next);
+        if hold.unfinished.len() > UNFINISHED_MAX {
+            hold.unfinished.pop_front();
+        }
     }
 
     /// Whether a view that was taken before this call can serve the compacted `revision`. A hold also covers later
@@ -123,11 +134,18 @@ impl Holds {
             if *revision < compacted && elapsed(&mut hold.compacted_since) >= COMPACTED_MAX {
                 self.cancel_before(revision + 1);
             }
-            let idle_max = if hold.is_continued && hold.unfinished > 0 { UNFINISHED_IDLE_MAX } else { IDLE_MAX };
+            let idle_max =
+                if hold.is_continued && !hold.unfinished.is_empty() { UNFINISHED_IDLE_MAX } else { IDLE_MAX };
             hold.is_awaited &= elapsed(&mut hold.idle_since) < idle_max;
             hold.is_awaited || hold.pages_in_flight > 0
         });
     }
+}
+
+fn hash_of(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }
 
 /// Protects a revision until it is dropped.

@@ -46,7 +46,8 @@ impl Paging {
     /// Prepares for the page that follows `page`, which has read `keys` at `revision`.
     fn turn(&self, range: &KvRange, keys: StoreRange, revision: u64, page: &Page) {
         if self.may_hold(range) && (page.more || range.after.is_some()) {
-            self.holds.renew(revision, range.after.is_some(), page.more);
+            let next = page.records.last().filter(|_| page.more).map(|last| &last.key[..]);
+            self.holds.renew(revision, range.after.as_deref(), next);
         }
         if let Some(last) = page.records.last().filter(|_| page.more && self.holds.are_possible())
             && let Some(count) = if page.counts() { Some(page.count) } else { self.counts.known(revision, &keys) }

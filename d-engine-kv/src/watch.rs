@@ -114,7 +114,7 @@ impl Watches {
                 {
                     // The first hold has no effect if the history of that revision is already gone.
                     for revision in [seen, state.history.revision()] {
-                        self.shared.holds.renew(revision, false, false);
+                        self.shared.holds.renew(revision, None, None);
                     }
                 }
                 state.history.extend_omitting(changes, &omissions);

@@ -41,7 +41,7 @@ pub(super) fn read(
     let mut reading = Reading { view: &view, span, keys_left: limit, bytes: 0 };
     let mut pages = Vec::new();
     if let Some(rest) = rest {
-        holds.renew(from - 1, false, false);
+        holds.renew(from - 1, None, None);
         pages.push(reading.page(from, rest)?);
     } else {
         let range = StoreRange::revisions(from, revisions.end().saturating_add(1));

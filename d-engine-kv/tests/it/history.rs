@@ -203,6 +203,15 @@ fn a_paginated_read_holds_its_revision_until_it_is_idle() {
 }
 
 #[test]
+fn a_finished_read_does_not_shorten_the_hold_of_another() {
+    let machine = compacted_during_a_read();
+    assert_eq!(page(&machine, 3, Some("a")), Ok("b=2".into()));
+    assert_eq!(page(&machine, 3, Some("bb")), Ok("c=3".into()), "the only page of another reader");
+    (0..50).for_each(|second| tick(&machine, false, second));
+    assert_eq!(page(&machine, 3, Some("b")), Ok("c=3".into()));
+}
+
+#[test]
 fn a_hold_is_bounded_in_time_and_bytes_and_never_spans_a_gap() {
     let machine = compacted_during_a_read();
     let is_served = |second: &u64| {
