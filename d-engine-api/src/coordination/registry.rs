@@ -7,10 +7,14 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::lease::KeptLease;
-use super::{Result, View, directory, insist};
+use super::{CoordinationError, Result, View, directory, insist};
 use crate::{ClientError, KeyValue, Put, Reason};
+
+/// The interval between attempts to register again while the quota is exceeded.
+const QUOTA_PAUSE: Duration = Duration::from_millis(500);
 
 /// The registration of a service instance, which is renewed for as long as this value exists.
 ///
@@ -25,7 +29,7 @@ impl Registration {
     /// Registers `instance` of `service` at `address`. The instance name must be unique within the service.
     ///
     /// If the lease expires because the store was unreachable for longer than `ttl`, the instance is registered again
-    /// automatically.
+    /// automatically. If the quota is exceeded at that time, this happens once there is room.
     ///
     /// # Errors
     /// Fails if the service name is invalid or the store rejects the request.
@@ -96,7 +100,15 @@ impl Entry {
             if is_stopped {
                 return lease.release(&self.key).await;
             }
-            lease = self.announce().await?;
+            lease = loop {
+                match self.announce().await {
+                    Err(CoordinationError::Store(ClientError::Rejected { why: Reason::QuotaExceeded { .. } })) => {}
+                    announced => break announced?,
+                }
+                if timeout(QUOTA_PAUSE, &mut stopped).await.is_ok() {
+                    return Ok(());
+                }
+            };
         }
     }
 }

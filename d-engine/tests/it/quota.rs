@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::command::{KvCommand, KvOp};
+use d_engine::coordination::{Instances, Registration};
 use d_engine::key_value::{Delete, Put, Txn};
 use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, LocalRouter, Node, NodeConfig, Reason};
 use futures_util::future::join_all;
@@ -103,6 +104,26 @@ async fn the_smallest_voter_sets_the_quota_even_while_it_is_down_and_until_it_is
     until("the quota is forgotten", || !nodes.iter().any(knows)).await;
     eventually(|| nodes[0].put("k", "v")).await;
     shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn a_registration_that_lapses_above_the_quota_returns_once_there_is_room() {
+    const TTL: Duration = Duration::from_secs(1);
+    let node = ready(in_memory(builder(with_quota(NodeConfig::for_dir("unused"))))).await;
+    let _registration = Registration::begin(&node, "mail", "one", "a:25", TTL).await.unwrap();
+    fill(&node).await;
+    if let Some(record) = node.get("service/mail/one").await.unwrap().record {
+        // On a busy machine, the lease may have expired by itself.
+        let _ = node.lease_revoke(record.lease).await;
+    }
+    // The next keep-alive finds that the lease has ended.
+    tokio::time::sleep(TTL / 2).await;
+    node.delete_range(Delete::prefix("data/")).await.unwrap();
+    let mut instances = Instances::of(&node, "mail").await.unwrap();
+    while instances.list().is_empty() {
+        tokio::time::timeout(WITHIN, instances.changed()).await.unwrap().unwrap();
+    }
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test]
