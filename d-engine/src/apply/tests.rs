@@ -85,3 +85,27 @@ fn a_machine_that_is_never_idle_is_asked_what_is_due_after_each_round() {
     ApplyWorker::new(queue).serve(handler, &events);
     assert!(machine.looks.load(Ordering::Relaxed) >= ROUNDS as usize);
 }
+
+/// Takes 600 ms for each tick.
+struct SlowTick(Arc<WorkClock>);
+
+#[async_trait]
+impl MachineHooks for SlowTick {
+    async fn before_apply(&self, _: &[Entry]) {}
+
+    fn asked(&self) {
+        self.0.0.fetch_add(600, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_long_tick_is_followed_by_a_whole_interval_without_one() {
+    let clock = Arc::new(WorkClock::default());
+    let machine: Arc<dyn d_engine_core::StateMachine> = Arc::new(HookedMachine::new(SlowTick(Arc::clone(&clock))));
+    let events = EventLoop::new(Bounds { calls: 10, bytes: 100, messages: 10 });
+    let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
+    let mut ticks = Ticks::new(1, clock, leadership);
+    ticks.applied(1);
+    assert!(ticks.maybe_tick(Some(&*machine), &events));
+    assert_eq!(ticks.wait(), Duration::from_millis(100));
+}

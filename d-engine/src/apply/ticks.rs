@@ -64,6 +64,8 @@ impl Ticks {
                 drop(events.propose_unbounded(command));
             }
         }
+        // The interval starts now. Otherwise, after a tick that outlasts it, every chunk would wait for another tick.
+        self.next = self.clock.now().max(now) + INTERVAL;
         true
     }
 }
