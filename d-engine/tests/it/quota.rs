@@ -10,7 +10,8 @@ use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, Loc
 use futures_util::future::join_all;
 
 use crate::support::{
-    WITHIN, builder, eventually, founder_in_process, in_memory, in_process, ready, shut_down, stable_leader, until,
+    WITHIN, builder, eventually, founder_in_process, in_memory, in_process, make_leader, ready, shut_down,
+    stable_leader, until,
 };
 
 const QUOTA: u64 = 2 << 20;
@@ -162,7 +163,7 @@ async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_m
     let follower = ready(founder(2)).await;
     leader.wait_ready(WITHIN).await.unwrap();
     if !leader.is_leader() {
-        follower.transfer_leadership(1).await.unwrap();
+        make_leader(&follower, 1).await;
     }
     // The leader has no quota of its own, and asks for the other one only after the first large write.
     assert_eq!(leader.quota(), None);
