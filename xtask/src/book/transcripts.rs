@@ -79,7 +79,10 @@ fn essence(line: &str) -> Vec<&str> {
         let is_id = word.len() >= ID_LEN_MIN && !is_number && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let before = place.checked_sub(1).is_some_and(|place| BEFORE.contains(&words[place]));
         let after = word.ends_with('%') || words.get(place + 1).is_some_and(|word| AFTER.contains(word));
-        is_id || is_number && (is_row || before || after || words[place + 1..].starts_with(&["is", "the", "leader"]))
+        // Among equal quotas, the leader reports its own.
+        let is_leader = words[place + 1..].starts_with(&["is", "the", "leader"])
+            || words[..place].ends_with(&["quota", "of", "node"]);
+        is_id || is_number && (is_row || before || after || is_leader)
     };
     (0..words.len()).map(|place| if differs(place) { "#" } else { words[place] }).collect()
 }
