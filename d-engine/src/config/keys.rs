@@ -118,7 +118,7 @@ sections! {
         /// Maximum size of the history; above it, the oldest revisions are compacted regardless of their age.
         ///
         /// With a quota, history is also limited to the room that the current keys leave, and to half of the quota. Without a quota, the
-        /// default is 8 GiB. No limit applies to history that has no retention period.
+        /// default is 8 GiB, and 0 removes the limit. No limit applies to history that has no retention period.
         max_history_bytes: Option<u64> = None, BYTES.like("256MiB");
         /// Maximum number of reads and writes in flight; further requests are rejected as busy.
         ///

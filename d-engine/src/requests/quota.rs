@@ -155,7 +155,8 @@ impl NodeCore {
                 let room = (max_bytes / 4 * 3).saturating_sub(data_bytes.saturating_sub(history));
                 room.clamp(max_bytes / 32, max_bytes / 2)
             });
-            let max = room.into_iter().chain(self.config.limits.max_history_bytes).min();
+            let set = self.config.limits.max_history_bytes.map(|bytes| if bytes == 0 { u64::MAX } else { bytes });
+            let max = room.into_iter().chain(set).min();
             machine.limit_history(max.unwrap_or(HISTORY_BYTES_DEFAULT));
         });
     }

@@ -138,6 +138,23 @@ async fn history_is_compacted_to_make_room() {
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_history_limit_of_zero_is_no_limit() {
+    let mut config = NodeConfig::for_dir("unused");
+    config.limits.max_history_bytes = Some(0);
+    let node = ready(in_memory(builder(config))).await;
+    node.keep_history(Some(HOUR)).await.unwrap();
+    let first = node.put("k", "old").await.unwrap().revision;
+    node.put("k", "new").await.unwrap();
+    // A lease expires at a tick of the leader, which is also when history is compacted.
+    node.put_with(Put::new("timer", "").ttl(Duration::from_millis(500))).await.unwrap();
+    while node.get("timer").await.unwrap().record.is_some() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(node.get_at("k", first).await.unwrap().record.is_some());
+    node.shutdown().await.unwrap();
+}
+
 #[cfg(feature = "sled")]
 #[tokio::test]
 async fn data_on_disk_has_no_quota() {
