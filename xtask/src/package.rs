@@ -70,7 +70,8 @@ impl Packages {
         run("cargo package", cargo.current_dir(root()).stdin(Stdio::null()))?;
         for package in &all {
             let mut tar = Command::new("tar");
-            tar.arg("-xzf").arg(made.join(format!("{}.crate", package.full_name()))).arg("-C").arg(&unpacked);
+            // Packages have fixed modification times. Without fresh ones (-m), cargo would reuse the build of older sources.
+            tar.arg("-xmzf").arg(made.join(format!("{}.crate", package.full_name()))).arg("-C").arg(&unpacked);
             run("tar", &mut tar)?;
         }
         let packages = Self { all, unpacked, target: place.to_path_buf() };
