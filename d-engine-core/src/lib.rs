@@ -3,11 +3,13 @@
 //! A storage adaptor needs only this crate, plus `d-engine-test-suite` for its tests. The crate contains no consensus logic,
 //! async runtime or network protocol, and performs no I/O except for the snapshots of [`InMemory`].
 //!
+//! * [`Backend`] names a kind of storage and opens its stores, for the laws, the node and the command line.
 //! * [`StorageEngine`] combines a [`LogStore`] for the Raft log and a [`MetaStore`] for the hard state.
 //! * [`StateMachine`] applies committed entries. [`InMemoryState`] is a simpler alternative for state that fits in memory.
 //! * [`KvStore`] is an ordered map with atomic batches, and the quickest way to write a backend. [`KvStorageEngine`] stores the
 //!   log in one.
 
+mod backend;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
@@ -16,6 +18,7 @@ mod storage;
 
 /// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
+pub use backend::{Backend, BackendOptions};
 /// The cheaply cloneable byte buffer used in the traits' signatures.
 pub use bytes::Bytes;
 // Everything else in d-engine-types is available under this crate's name too, but is documented there.

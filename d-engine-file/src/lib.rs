@@ -9,6 +9,7 @@
 //! <dir>/wal/{seq:016x}.old       a purged segment whose file is written again
 //! ```
 //!
+//! * [`Files`]: the backend, which opens the two stores below.
 //! * [`FileStorageEngine`]: the Raft log ([`FileLogStore`]) and the hard state ([`FileMetaStore`]).
 //! * [`FileKvStore`]: a key-value store whose journal is the Raft log.
 //!
@@ -22,6 +23,7 @@ use std::sync::Arc;
 
 use d_engine_core::{Error, Result, StorageEngine};
 
+mod backend;
 mod format;
 mod inspect;
 mod kv_store;
@@ -30,6 +32,7 @@ mod meta_store;
 mod slot_file;
 pub mod vfs;
 
+pub use backend::Files;
 pub use inspect::{Inspection, SegmentPart, SegmentView, StateView, inspect};
 pub use kv_store::FileKvStore;
 pub use log::FileLogStore;
@@ -245,8 +248,3 @@ fn random_uuid() -> u128 {
     let half = |salt: u8| u128::from(RandomState::new().hash_one(salt));
     (half(0) << 64) | half(1)
 }
-
-/// Compiles the example of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use d_engine_core::{Result, StorageEngine};
 
+mod backend;
 mod crc32c;
 mod directory;
 mod error;
@@ -31,6 +32,7 @@ mod meta_store;
 mod multi_get;
 mod options;
 
+pub use backend::RocksDb;
 pub use kv_store::RocksKvStore;
 pub use log_store::RocksLogStore;
 pub use meta_store::RocksMetaStore;

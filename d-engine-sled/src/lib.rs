@@ -7,21 +7,9 @@
 //! <dir>/sled/     sled's own files
 //! ```
 //!
+//! * [`Sled`]: the backend, which opens the two stores below.
 //! * [`SledStorageEngine`]: the Raft log ([`SledLogStore`]) and the hard state ([`SledMetaStore`]).
 //! * [`SledKvStore`]: a key-value store for the state machine.
-//!
-//! ```
-//! use d_engine_kv::KvStateMachine;
-//! use d_engine_sled::{SledKvStore, SledStorageEngine};
-//! # fn main() -> Result<(), d_engine_core::Error> {
-//! # let place = tempfile::tempdir()?;
-//! # let data = place.path();
-//!
-//! let engine = SledStorageEngine::open(data.join("log"))?;
-//! let machine = KvStateMachine::new(SledKvStore::open(data.join("data"))?)?;
-//! # Ok(())
-//! # }
-//! ```
 //!
 //! # What is known to be weak
 //!
@@ -47,11 +35,13 @@ use std::sync::Arc;
 
 use d_engine_core::{Result, StorageEngine};
 
+mod backend;
 mod database;
 mod kv_store;
 mod log_store;
 mod meta_store;
 
+pub use backend::Sled;
 pub use kv_store::SledKvStore;
 pub use log_store::SledLogStore;
 pub use meta_store::SledMetaStore;
@@ -102,8 +92,3 @@ impl StorageEngine for SledStorageEngine {
         false
     }
 }
-
-/// Compiles the example of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;

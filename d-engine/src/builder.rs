@@ -1,40 +1,46 @@
-//! Puts a node together and checks that nothing is missing; starts nothing.
+//! Collects the parts of a node, checks them, and starts the node.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{LogStore, MetaStore, StateMachine, StorageEngine};
+use d_engine_core::{Backend, Error, LogStore, MetaStore, StateMachine, StorageEngine};
+use d_engine_kv::KvStateMachine;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use crate::backend::{AnyBackend, Storage};
+use crate::config::Engine;
 use crate::disk::delay::DiskDelay;
-use crate::lifecycle::start::{Setup, Storage, start};
+use crate::lifecycle::marker;
+use crate::lifecycle::start::{Setup, start};
 use crate::node::Node;
+use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
 use crate::{NodeConfig, StartupError};
 
-/// Builds a [`Node`] from a configuration, a storage engine and a state machine.
+/// Configures and starts a [`Node`]. Created by [`Node::builder`].
+///
+/// By default, the node runs the built-in key-value store on the backend named in `storage.engine`. If that key is unset, an existing
+/// data directory keeps its backend and a new one uses `file`. The log and the hard state are stored in the subdirectory `log`, and
+/// the key-value data in `kv`. Nothing is opened until [`start`](NodeBuilder::start).
 ///
 /// ```no_run
+/// # #[cfg(feature = "embedded")]
 /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::sync::Arc;
-/// use d_engine::{KvStateMachine, NodeBuilder, NodeConfig};
-/// # use d_engine::file::{FileKvStore, FileStorageEngine};
+/// use d_engine::{Node, NodeConfig, file::Files};
 ///
-/// let (_stop, shutdown_rx) = tokio::sync::watch::channel(());
-/// let node = NodeBuilder::new(NodeConfig::for_dir("./data"), shutdown_rx)
-///     .storage_engine(Arc::new(FileStorageEngine::open("./data/log")?))
-///     .state_machine(Arc::new(KvStateMachine::new(FileKvStore::open("./data/kv")?)?))
-///     .start()
-///     .await?;
-/// # let _ = node;
+/// let node = Node::builder(NodeConfig::for_dir("./data")).backend::<Files>().start().await?;
+/// node.put("colour", "blue").await?;
 /// # Ok(())
 /// # }
 /// ```
 pub struct NodeBuilder {
-    config: NodeConfig,
+    pub(crate) config: NodeConfig,
+    pub(crate) parts: Parts,
     shutdown: watch::Receiver<()>,
-    storage: Option<Storage>,
-    machine: Option<Arc<dyn StateMachine>>,
+    /// Whether a missing storage engine or state machine gets its default even if no backend is selected.
+    has_defaults: bool,
     router: Option<LocalRouter>,
     clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
@@ -63,34 +69,50 @@ mod sealed {
     impl<M: ?Sized> Sealed for std::sync::Arc<M> {}
 }
 
-impl NodeBuilder {
-    /// Creates a builder for a node with the given configuration.
+impl Node {
+    /// Returns a builder for a node with the given configuration.
     ///
-    /// The node shuts down, as with [`Node::shutdown`], when a value is sent on `shutdown` or when the sender is dropped while the node is
-    /// running. If the sender is dropped before the node starts, the channel is ignored, and the node runs until it is shut down or
-    /// dropped.
+    /// The node runs until you call [`shutdown`](Node::shutdown) or drop its last handle.
+    pub fn builder(config: NodeConfig) -> NodeBuilder {
+        NodeBuilder { has_defaults: true, ..NodeBuilder::new(config, watch::channel(()).1) }
+    }
+}
+
+impl NodeBuilder {
+    /// Like [`Node::builder`], which supersedes it, but the node also shuts down when a value is sent on `shutdown` or when the sender
+    /// is dropped while the node is running. If the sender is dropped before the node starts, the channel is ignored.
+    ///
+    /// For compatibility with version 0.3.0, a builder whose channel is already closed has no defaults: it requires either a
+    /// backend, or both a storage engine and a state machine.
+    #[doc(hidden)]
     pub fn new(config: NodeConfig, shutdown: watch::Receiver<()>) -> Self {
         Self {
             config,
+            parts: Parts::default(),
+            has_defaults: shutdown.has_changed().is_ok(),
             shutdown,
-            storage: None,
-            machine: None,
             router: None,
             clock: Arc::new(BootClock),
             disk_delay: DiskDelay::default(),
         }
     }
 
-    /// Sets the storage engine, which stores the log and the hard state. Required.
+    /// Stores the log and the key-value data in the backend `B`.
+    ///
+    /// A data directory records the name of its backend, and the node refuses a directory of any other backend.
+    #[must_use]
+    pub fn backend<B: Backend>(mut self) -> Self {
+        self.parts.backend = Some(AnyBackend::of::<B>());
+        self.has_defaults = true;
+        self
+    }
+
+    /// Stores the log and the hard state in `engine` instead of the backend.
+    ///
+    /// If the engine is volatile and no backend is selected, the key-value data is volatile too.
     #[must_use]
     pub fn storage_engine(mut self, engine: Arc<impl StorageEngine>) -> Self {
-        self.storage = Some(Storage {
-            is_volatile: engine.is_volatile(),
-            never_waits: engine.never_waits(),
-            survives_power_loss: engine.survives_power_loss(),
-            log: engine.log_store(),
-            meta: engine.meta_store(),
-        });
+        self.parts.storage = Some(Storage::of(&*engine));
         self
     }
 
@@ -99,16 +121,45 @@ impl NodeBuilder {
     /// Both stores must be durable: the node assumes that they survive a power failure.
     #[must_use]
     pub fn storage_parts(mut self, log: Arc<dyn LogStore>, meta: Arc<dyn MetaStore>) -> Self {
-        self.storage = Some(Storage { log, meta, is_volatile: false, never_waits: false, survives_power_loss: true });
+        self.parts.storage =
+            Some(Storage { log, meta, is_volatile: false, never_waits: false, survives_power_loss: true });
         self
     }
 
-    /// Sets the state machine that applies committed entries. Required.
+    /// Applies committed entries to `machine` instead of the built-in key-value store.
     ///
     /// The node flushes and stops the state machine when it shuts down.
     #[must_use]
     pub fn state_machine(mut self, machine: impl SharedStateMachine) -> Self {
-        self.machine = Some(machine.into_dyn());
+        self.parts.machine = Some(machine.into_dyn());
+        self.parts.open_machine = None;
+        self
+    }
+
+    /// Like [`state_machine`](NodeBuilder::state_machine), for a machine that is stored on disk.
+    ///
+    /// Once the data directory has been accepted, the node calls `open` with the path of its subdirectory `state`, which may not exist
+    /// yet. `open` may block.
+    #[must_use]
+    pub fn open_state_machine<M: StateMachine>(
+        mut self,
+        open: impl FnOnce(&Path) -> Result<M, Error> + Send + Sync + 'static,
+    ) -> Self {
+        self.parts.machine = None;
+        self.parts.open_machine = Some(Box::new(|dir| Ok(Arc::new(open(dir)?).into_dyn())));
+        self.has_defaults = true;
+        self
+    }
+
+    /// Changes the built-in state machine after it is opened and before it applies any entry. Replaces an earlier `extend`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extend_machine(
+        mut self,
+        extend: impl FnOnce(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync + 'static,
+    ) -> Self {
+        self.parts.extend = Some(Box::new(extend));
+        self.has_defaults = true;
         self
     }
 
@@ -126,19 +177,33 @@ impl NodeBuilder {
         self
     }
 
-    /// Validates the builder without starting the node.
+    /// Returns the problems that would prevent the node from starting, without starting it or changing anything.
+    ///
+    /// The checks cover the configuration, the TLS files and listen address of every port, and the data directory: its backend, its
+    /// log, the node it belongs to and whether it is in use. A log in files is read completely.
+    #[cfg(feature = "embedded")]
+    pub async fn check(self) -> Vec<StartupError> {
+        let found =
+            blocking("running the startup checks", move || Ok(crate::open::problems(&self.parts, &self.config)));
+        found.await.unwrap_or_else(|error| vec![error])
+    }
+
+    /// Validates the builder without opening the data directory or starting the node.
     ///
     /// # Errors
-    /// Fails if the storage engine or the state machine is missing, if the configuration is invalid, or if the storage engine is not
-    /// durable enough for a voter in a multi-node cluster.
+    /// Fails if the configuration is invalid or contradicts the builder, or if the storage is not durable enough for a voter in a
+    /// multi-node cluster.
     pub fn build(self) -> Result<Assembled, StartupError> {
-        let missing = |part, method| StartupError::MissingPart { part, method };
-        let storage = self.storage.ok_or(missing("storage engine", "storage_engine"))?;
-        let machine = self.machine.ok_or(missing("state machine", "state_machine"))?;
+        if !self.has_defaults && self.parts.storage.is_none() {
+            return Err(StartupError::MissingPart { part: "storage engine", method: "storage_engine" });
+        }
+        if !self.has_defaults && !self.parts.has_machine() {
+            return Err(StartupError::MissingPart { part: "state machine", method: "state_machine" });
+        }
         self.config.check()?;
-        check_voter(&self.config, storage.is_volatile, storage.survives_power_loss)?;
-        let Self { config, shutdown, router, clock, disk_delay, .. } = self;
-        Ok(Assembled(Setup { config, shutdown, storage, machine, router, clock, disk_delay }))
+        self.parts.check_consistent(&self.config)?;
+        self.parts.check_voter(&self.config)?;
+        Ok(Assembled(self))
     }
 
     /// Validates the builder and starts the node.
@@ -148,42 +213,62 @@ impl NodeBuilder {
     pub async fn start(self) -> Result<Node, StartupError> {
         self.build()?.start().await
     }
+
+    /// Opens the stores that the builder was not given.
+    pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
+        if self.parts.is_complete() {
+            return Ok(self);
+        }
+        let open = move || {
+            // Opening commits a new directory to its backend, so an unsuitable backend is refused first.
+            self.parts.check_voter(&self.config)?;
+            marker::check(&self.config.node.data_dir)?;
+            self.parts.open_missing(&self.config)?;
+            // The open log may guarantee less than its backend has declared.
+            self.parts.check_voter(&self.config)?;
+            Ok(self)
+        };
+        blocking("opening the data directory", open).await
+    }
 }
 
-/// Refuses storage that forgets what a voter has promised, unless the configuration allows it.
-pub(crate) fn check_voter(
-    config: &NodeConfig,
-    is_volatile: bool,
-    survives_power_loss: bool,
-) -> Result<(), StartupError> {
-    // A node that joins votes with at least one other.
-    let joined = if config.cluster.join.is_some() { 2 } else { 0 };
-    let members = config.cluster.peers.len().max(joined);
-    let what = match () {
-        () if is_volatile => "loses all data when the process exits",
-        () if !survives_power_loss => "can lose data in a power failure",
-        () => return Ok(()),
-    };
-    if members > 1 && !config.cluster.allow_unsafe_voters {
-        return Err(StartupError::UnsafeVoter { what, members });
-    }
-    Ok(())
+async fn blocking<T: Send + 'static>(
+    doing: &'static str,
+    work: impl FnOnce() -> Result<T, StartupError> + Send + 'static,
+) -> Result<T, StartupError> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
 }
 
 /// A validated node that has not been started yet. Returned by [`NodeBuilder::build`].
-pub struct Assembled(Setup);
+pub struct Assembled(NodeBuilder);
 
 impl Assembled {
-    /// Starts the node.
+    /// Opens the data directory and starts the node.
     ///
     /// Must be called within a tokio runtime that outlives the node. The cluster may not have a leader yet when this returns; use
     /// [`Node::wait_ready`] to wait for one.
     ///
     /// # Errors
-    /// Fails if the listen address is in use, the storage cannot be read, or the data directory is inconsistent or belongs to another node.
+    /// Fails if the listen address is in use, the storage cannot be read, or the data directory is in use, is inconsistent, or belongs
+    /// to another node or backend.
     /// Nothing is left running after an error.
     pub async fn start(self) -> Result<Node, StartupError> {
-        let (core, shutdown) = start(self.0).await?;
-        Ok(Node::new(core, shutdown))
+        self.launch().await
+    }
+
+    /// The future is boxed so that it is compiled in this crate, and not in every crate that awaits it.
+    #[inline(never)]
+    fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
+        Box::pin(async move {
+            let NodeBuilder { mut config, parts, shutdown, router, clock, disk_delay, .. } =
+                self.0.open_missing().await?;
+            config.storage.engine = config.storage.engine.or(parts.backend.map(|backend| Engine::named(backend.name)));
+            let (storage, machine) = parts.finish(&config)?;
+            let (core, shutdown) =
+                start(Setup { config, shutdown, storage, machine, router, clock, disk_delay }).await?;
+            Ok(Node::new(core, shutdown))
+        })
     }
 }

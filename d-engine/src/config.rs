@@ -186,7 +186,7 @@ impl NodeConfig {
         self
     }
 
-    /// Sets `storage.engine` for a new data directory. [`open`](crate::open()) detects the engine of an existing directory.
+    /// Sets `storage.engine` for a new data directory. A node detects the engine of an existing directory.
     #[must_use]
     pub fn engine(mut self, engine: Engine) -> Self {
         self.storage.engine = Some(engine);

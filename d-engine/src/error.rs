@@ -19,6 +19,12 @@ pub enum StartupError {
         /// The builder method that sets it.
         method: &'static str,
     },
+    /// The builder's settings contradict each other or the configuration.
+    #[error("{why}")]
+    Conflict {
+        /// The two settings, and how to resolve the conflict.
+        why: String,
+    },
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigErrors),
@@ -65,13 +71,9 @@ pub enum StartupError {
         wanted: Engine,
     },
     /// The storage engine was not compiled into this program.
-    #[error(
-        "this program was built without the \"{engine}\" storage engine; enable the `{engine}` feature of its \
-         d-engine dependency{}",
-        if *.engine == Engine::Rocksdb { ", which requires a C++ compiler and libclang" } else { "" }
-    )]
+    #[error("this program was built without the \"{engine}\" storage engine; {}", how_to_add(*.engine))]
     NoEngine {
-        /// The engine. Its Cargo feature has the same name.
+        /// The engine. A built-in engine has a Cargo feature with the same name.
         engine: Engine,
     },
     /// The data directory is inconsistent or belongs to another node.
@@ -135,8 +137,8 @@ pub enum StartupError {
         /// The operating system error.
         source: std::io::Error,
     },
-    /// The node had already failed when it was shut down.
-    #[error("the node failed before it was shut down: {why}")]
+    /// The node has failed, and no longer participates in its cluster.
+    #[error("the node has failed: {why}")]
     Failed {
         /// The cause.
         why: String,
@@ -156,6 +158,15 @@ pub enum StartupError {
         /// What the node is waiting for.
         why: String,
     },
+}
+
+fn how_to_add(engine: Engine) -> String {
+    let feature = format!("enable the `{engine}` feature of its d-engine dependency");
+    match engine {
+        Engine::Other(_) => "pass the backend to NodeBuilder::backend or Engine::register".to_owned(),
+        Engine::Rocksdb => format!("{feature}, which requires a C++ compiler and libclang"),
+        _ => feature,
+    }
 }
 
 impl StartupError {

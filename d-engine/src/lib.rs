@@ -30,13 +30,12 @@
 //! ```no_run
 //! # #[cfg(feature = "embedded")]
 //! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
-//! use d_engine::NodeConfig;
+//! use d_engine::{Node, NodeConfig};
 //!
 //! let config = NodeConfig::new(1, "./n1")
 //!     .listen("10.0.0.1:9081")
 //!     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
-//! let (_stop, shutdown) = tokio::sync::watch::channel(()); // sending or dropping shuts the node down
-//! let node = d_engine::open(config, shutdown).await?.start().await?;
+//! let node = Node::builder(config).start().await?;
 //! node.wait_ready(std::time::Duration::from_secs(30)).await?;
 //! # Ok(())
 //! # }
@@ -85,9 +84,7 @@
 //! # #[tokio::main]
 //! # async fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
-//! # let (_stop, shutdown) = tokio::sync::watch::channel(());
-//! let node = d_engine::open(d_engine::NodeConfig::for_dir(dir.path()), shutdown)
-//!     .await?
+//! let node = d_engine::Node::builder(d_engine::NodeConfig::for_dir(dir.path()))
 //!     .state_machine(std::sync::Arc::new(InMemory::new(Counter(0))))
 //!     .start()
 //!     .await?;
@@ -117,8 +114,8 @@
 //!
 //! # Storage
 //!
-//! [`open`](fn@open) uses the [`config::Engine`] named in the configuration, provided that its feature is enabled: `file` (the default),
-//! `mem`, `rocksdb` (for data larger than memory) or `sled` (experimental). [`NodeBuilder`] accepts any [`StorageEngine`].
+//! A node uses the [`config::Engine`] named in the configuration, provided that its feature is enabled: `file` (the default),
+//! `mem`, `rocksdb` (for data larger than memory) or `sled` (experimental). [`NodeBuilder::backend`] selects any other [`Backend`].
 //!
 //! The traits for storage adaptors are in [`storage`]. An adaptor crate only needs to depend on `d-engine-core`, and can be tested with
 //! `d-engine-test-suite`.
@@ -127,7 +124,7 @@
 //!
 //! | feature | provides | also enables |
 //! |---|---|---|
-//! | `embedded` | file storage, [`start`](fn@start) and [`open`](fn@open), for one or more nodes in a single process | |
+//! | `embedded` | file storage and [`start`](fn@start), for one or more nodes in a single process | |
 //! | `client` | [`Client`], which connects to a cluster with the framed protocol and falls back to gRPC | |
 //! | `file` (default) | | `embedded`, `client` |
 //! | `server` (default) | networking between nodes and for clients | `client` |
@@ -144,6 +141,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod apply;
+mod backend;
 mod builder;
 pub mod config;
 mod consensus;
@@ -154,10 +152,11 @@ mod host;
 mod lifecycle;
 pub mod metrics;
 mod node;
-#[cfg(feature = "embedded")]
 mod open;
 mod rebuild;
 mod requests;
+#[cfg(feature = "embedded")]
+mod shortcuts;
 mod snapshots;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -168,15 +167,16 @@ mod view;
 pub use builder::{Assembled, NodeBuilder, SharedStateMachine};
 pub use config::{ConfigErrors, NodeConfig};
 pub use d_engine_api::{ClientError, KeyValue, ReadMode, Reply};
-pub use d_engine_core::{Error, Result, StateMachine, StorageEngine};
+pub use d_engine_core::{Backend, Error, Result, StateMachine, StorageEngine};
 pub use d_engine_kv::KvStateMachine;
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
 pub use d_engine_raft::NodeId;
 pub use error::StartupError;
 pub use node::Node;
+pub use open::engine_of;
 #[cfg(feature = "embedded")]
-pub use open::{check_start, engine_of, file_stores, open, start, stores};
+pub use shortcuts::{check_start, file_stores, open, start, stores};
 pub use snapshots::archive;
 pub use transport::in_process::LocalRouter;
 pub use util::clock::{BootClock, Clock};
@@ -240,8 +240,9 @@ pub mod state_machine {
 pub mod storage {
     pub use crate::lifecycle::renewed::open_renewed;
     pub use d_engine_core::{
-        Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId,
-        LogStore, LogSummary, MetaStore, Result, StorageEngine, WriteBatch, WriteOp, async_trait,
+        Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
+        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Result, StorageEngine, WriteBatch,
+        WriteOp, async_trait,
     };
 }
 
@@ -277,6 +278,9 @@ pub use {
     d_engine_raft::StartError,
     rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore},
 };
+// For the binary, which opens the log of any backend.
+#[doc(hidden)]
+pub use backend::{AnyBackend, Storage as AnyStorage};
 // For the binary, which reads text files as well.
 #[doc(hidden)]
 pub use util::text;

@@ -38,8 +38,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 ///
 /// # Shutdown
 ///
-/// The node stops when you call [`shutdown`](Node::shutdown), when the builder's shutdown channel fires, or when the last handle is
-/// dropped. Dropping the last handle does not wait for requests in flight, and blocks for up to 10 seconds while the node's threads exit.
+/// The node stops when you call [`shutdown`](Node::shutdown) or drop the last handle. Dropping the last handle does not wait for
+/// requests in flight, and blocks for up to 10 seconds while the node's threads exit. Use [`failed`](Node::failed) to learn when a
+/// fatal error has stopped the node.
 #[derive(Clone)]
 pub struct Node {
     core: Arc<NodeCore>,
@@ -352,6 +353,20 @@ impl Node {
             Ok(Err(why)) => Err(StartupError::NotReady { why }),
             Err(_) => Err(StartupError::NotReady { why: self.core.situation() }),
         }
+    }
+
+    /// Waits until the node fails, and returns the cause as [`StartupError::Failed`].
+    ///
+    /// A node fails after a fatal error or a panic in its storage or state machine. It then rejects requests and no longer participates
+    /// in its cluster, so call [`shutdown`](Node::shutdown) and restart it. If the node has already failed, this returns immediately.
+    ///
+    /// A full disk, a lost quorum, removal from the cluster and a shutdown are not failures, so this future may never complete. Use it
+    /// in `select!`, next to your program's own reason to stop.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn failed(&self) -> StartupError {
+        StartupError::Failed { why: self.core.view.failed().await }
     }
 
     /// Ends the node as kill -9 would. Calls under way end as with [`shutdown`](Node::shutdown).

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use crate::lifecycle::marker::{self, RESTORING};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
-use crate::{NodeId, SharedStateMachine, SnapshotSection, StartupError};
+use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, Survivor};
 pub use restore::{NewCluster, Restore, restore};
 
@@ -33,7 +33,7 @@ pub struct NodeStores {
 }
 
 impl NodeStores {
-    /// Combines a storage engine and a state machine, in the form that [`NodeBuilder`](crate::NodeBuilder) accepts.
+    /// Combines a storage engine and a state machine, in the form that [`NodeBuilder`] accepts.
     pub fn new(engine: Arc<impl StorageEngine>, machine: impl SharedStateMachine) -> Self {
         Self {
             log: engine.log_store(),
@@ -41,6 +41,28 @@ impl NodeStores {
             machine: machine.into_dyn(),
             is_volatile: engine.is_volatile(),
         }
+    }
+}
+
+impl NodeBuilder {
+    /// Opens the stores that the node would run on, for use with [`restore`](restore()) and [`Survivor`]. This blocks.
+    ///
+    /// ```no_run
+    /// # #[cfg(feature = "embedded")]
+    /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
+    /// use d_engine::{Node, NodeConfig, file::Files, recovery::Survivor};
+    ///
+    /// let survivor = Survivor::open("./n1", |dir| Node::builder(NodeConfig::for_dir(dir)).backend::<Files>().into_stores()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the directory is in use, is corrupt or was created with a different backend, or if the backend is not available.
+    pub fn into_stores(self) -> Result<NodeStores, Error> {
+        self.parts.check_consistent(&self.config)?;
+        let (storage, machine) = self.parts.finish(&self.config)?;
+        Ok(NodeStores { log: storage.log, meta: storage.meta, machine, is_volatile: storage.is_volatile })
     }
 }
 

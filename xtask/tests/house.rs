@@ -26,7 +26,7 @@ const NORMAL: &[(&str, &[&str])] = &[
     ("d-engine-kv", &["d-engine-core"]),
     ("d-engine-test-suite", &["d-engine-core"]),
     ("d-engine-mem", &["d-engine-core"]),
-    ("d-engine-rocksdb", &["d-engine-core"]),
+    ("d-engine-rocksdb", &["d-engine-core", "d-engine-file"]),
     ("d-engine-sled", &["d-engine-core"]),
     ("d-engine-file", &["d-engine-core", "d-engine-mem"]),
     ("d-engine-api", &["d-engine-core", "d-engine-raft"]),

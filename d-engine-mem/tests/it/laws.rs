@@ -54,8 +54,7 @@ impl StateMachineBuilder for Mem {
     }
 }
 
-d_engine_test_suite::storage_engine_tests!(Mem);
-d_engine_test_suite::kv_store_tests!(Mem);
+d_engine_test_suite::backend_tests!(d_engine_mem::Memory);
 d_engine_test_suite::state_machine_tests!(Mem);
 
 #[tokio::test]

@@ -2,15 +2,23 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Mutex;
 
-use serde::{Deserialize, Serialize};
+use d_engine_core::{Backend, BackendOptions};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A built-in storage engine, which stores a node's log and data.
+use super::StorageSection;
+use crate::backend::AnyBackend;
+use crate::util::sync::lock;
+
+/// Process-wide, because `FromStr` and `Deserialize` have no context that could carry it.
+static REGISTERED: Mutex<Vec<AnyBackend>> = Mutex::new(Vec::new());
+
+/// The name of a [`Backend`], which stores a node's log and data.
 ///
-/// All variants exist in every build. If an engine was not compiled in, [`open`](crate::open()) fails with an error that names the Cargo
+/// All variants exist in every build. If an engine was not compiled in, starting the node fails with an error that names the Cargo
 /// feature to enable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Engine {
     /// Stores the log and the data in files, and keeps all data in memory as well.
@@ -21,11 +29,35 @@ pub enum Engine {
     Rocksdb,
     /// Stores the log and the data in sled. Experimental: a power failure can lose data.
     Sled,
+    /// Any other backend, by its [name](Backend::NAME). See [`Engine::register`].
+    Other(&'static str),
 }
 
 impl Engine {
-    /// All engines, including those that were not compiled in.
+    /// All built-in engines, including those that were not compiled in.
     pub const ALL: &[Self] = &[Self::File, Self::Mem, Self::Rocksdb, Self::Sled];
+
+    /// Lets every node in this process select `B` by name, in `storage.engine` or through an existing data directory.
+    ///
+    /// Call this before you load the configuration. A program that always uses the same backend needs only
+    /// [`NodeBuilder::backend`](crate::NodeBuilder::backend). Registering a name again replaces the earlier backend.
+    pub fn register<B: Backend>() -> Self {
+        let mut registered = lock(&REGISTERED);
+        registered.retain(|backend| backend.name != B::NAME);
+        registered.push(AnyBackend::of::<B>());
+        Self::named(B::NAME)
+    }
+
+    /// Returns the built-in engines, followed by the registered ones.
+    pub fn known() -> Vec<Self> {
+        let registered = lock(&REGISTERED);
+        let others = registered.iter().map(|backend| Self::named(backend.name));
+        Self::ALL.iter().copied().chain(others.filter(|engine| !Self::ALL.contains(engine))).collect()
+    }
+
+    pub(crate) fn named(name: &'static str) -> Self {
+        Self::ALL.iter().copied().find(|engine| engine.name() == name).unwrap_or(Self::Other(name))
+    }
 
     /// Returns the name used in configuration files and flags.
     pub fn name(self) -> &'static str {
@@ -34,17 +66,41 @@ impl Engine {
             Self::Mem => "mem",
             Self::Rocksdb => "rocksdb",
             Self::Sled => "sled",
+            Self::Other(name) => name,
         }
     }
 
-    /// Returns whether the engine was compiled into this program.
+    /// Returns whether the engine was compiled into this program or registered.
     pub fn is_available(self) -> bool {
+        self.backend().is_some()
+    }
+
+    /// Returns the backend of this name, if it is available.
+    #[doc(hidden)]
+    pub fn backend(self) -> Option<AnyBackend> {
+        let registered = lock(&REGISTERED).iter().find(|backend| backend.name == self.name()).copied();
         match self {
-            Self::File => cfg!(feature = "embedded"),
-            Self::Mem => cfg!(feature = "mem"),
-            Self::Rocksdb => cfg!(feature = "rocksdb"),
-            Self::Sled => cfg!(feature = "sled"),
+            _ if registered.is_some() => registered,
+            #[cfg(feature = "embedded")]
+            Self::File => Some(AnyBackend::of::<d_engine_file::Files>()),
+            #[cfg(feature = "mem")]
+            Self::Mem => Some(AnyBackend::of::<d_engine_mem::Memory>()),
+            #[cfg(feature = "rocksdb")]
+            Self::Rocksdb => Some(AnyBackend::rocksdb()),
+            #[cfg(feature = "sled")]
+            Self::Sled => Some(AnyBackend::of::<d_engine_sled::Sled>()),
+            _ => None,
         }
+    }
+}
+
+impl StorageSection {
+    pub(crate) fn backend_options(&self) -> BackendOptions {
+        let mut options = BackendOptions::default();
+        options.cache_bytes = self.cache_bytes;
+        options.tail_bytes = self.tail_bytes;
+        options.segment_bytes_max = self.segment_bytes_max;
+        options
     }
 }
 
@@ -58,7 +114,24 @@ impl FromStr for Engine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.iter().find(|engine| engine.name().eq_ignore_ascii_case(text.trim()));
-        found.copied().ok_or_else(|| format!("must be file, mem, rocksdb or sled, found \"{text}\""))
+        let known = Self::known();
+        let found = known.iter().find(|engine| engine.name().eq_ignore_ascii_case(text.trim()));
+        found.copied().ok_or_else(|| {
+            let mut names: Vec<_> = known.iter().map(|engine| engine.name()).collect();
+            let last = names.pop().unwrap_or_default();
+            format!("must be {} or {last}, found \"{text}\"", names.join(", "))
+        })
+    }
+}
+
+impl Serialize for Engine {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl<'de> Deserialize<'de> for Engine {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }

@@ -164,8 +164,8 @@ sections! {
         ///
         /// `file` stores both in files and keeps all data in memory as well. `rocksdb` stores the log in files and the data in RocksDB, so
         /// the data can be larger than memory. `mem` loses everything on restart. `sled` is experimental and can lose data in a power
-        /// failure. The engine of a data directory cannot be changed. If this key is unset, an existing directory keeps its engine and a
-        /// new one uses `file`.
+        /// failure. A program can add other engines; `serve --help` lists them. The engine of a data directory cannot be changed. If this
+        /// key is unset, an existing directory keeps its engine and a new one uses `file`, unless the program has another default.
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
         /// Size of the read cache of the rocksdb and sled engines.
         ///

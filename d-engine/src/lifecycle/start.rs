@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use d_engine_api::Hello;
-use d_engine_core::{LogStore, MetaStore, StateMachine};
+use d_engine_core::StateMachine;
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, NodeTls};
 use d_engine_raft::Input;
@@ -21,6 +21,7 @@ use crate::apply::snapshots::{Progress, Snapshots};
 use crate::apply::ticks::Ticks;
 use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
+use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
 use crate::disk::delay::DiskDelay;
 use crate::disk::writer::Writer;
@@ -46,15 +47,6 @@ pub(crate) struct Setup {
     pub(crate) router: Option<LocalRouter>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
-}
-
-/// Where the log and the hard state are kept.
-pub(crate) struct Storage {
-    pub(crate) log: Arc<dyn LogStore>,
-    pub(crate) meta: Arc<dyn MetaStore>,
-    pub(crate) is_volatile: bool,
-    pub(crate) never_waits: bool,
-    pub(crate) survives_power_loss: bool,
 }
 
 type Started = Result<(Arc<NodeCore>, Arc<Shutdown>), StartupError>;

@@ -6,56 +6,44 @@ use d_engine_core::Error;
 use d_engine_file::vfs::{ReadOnlyDisk, Vfs as _};
 use d_engine_raft::StartError;
 
-use super::directory::engine_of;
-use super::stores::engine_for;
-use crate::builder::check_voter;
+use super::Parts;
+use super::directory::name_of;
 use crate::config::Engine;
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
-/// A look at one thing.
-type Look = fn(&NodeConfig) -> Result<(), StartupError>;
-
-/// Checks whether a node could start with this configuration, without starting it or changing anything.
-///
-/// Returns the problems that can be detected before [`open`](crate::open()). The checks cover the configuration, the TLS files and listen
-/// address of every port, and the data directory: its engine, its log, the node it belongs to and whether it is in use.
-///
-/// This reads the entire log.
-pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
-    let config = config.clone();
-    let look = move || {
-        let looks: [Look; 3] = [|config| Ok(config.check()?), voter, directory];
-        looks.iter().filter_map(|look| look(&config).err()).chain(ports(&config)).collect()
-    };
-    let looked = tokio::task::spawn_blocking(look).await;
-    looked
-        .unwrap_or_else(|error| vec![StartupError::system("running the startup checks")(std::io::Error::other(error))])
+/// Returns every problem that can be detected without opening the stores. Blocks.
+pub(crate) fn problems(parts: &Parts, config: &NodeConfig) -> Vec<StartupError> {
+    let checks = [
+        config.check().map_err(StartupError::from),
+        parts.check_consistent(config),
+        parts.check_voter(config),
+        directory(parts, config),
+    ];
+    checks.into_iter().filter_map(Result::err).chain(ports(config)).collect()
 }
 
-/// Whether a node on this engine may vote in its cluster.
-pub(super) fn voter(config: &NodeConfig) -> Result<(), StartupError> {
-    let made_with = engine_of(&config.node.data_dir).ok().flatten();
-    match config.storage.engine.or(made_with) {
-        Some(Engine::Mem) => check_voter(config, true, false),
-        Some(Engine::Sled) => check_voter(config, false, false),
-        _ => Ok(()),
-    }
-}
-
-fn directory(config: &NodeConfig) -> Result<(), StartupError> {
+fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     let dir = &config.node.data_dir;
     crate::lifecycle::marker::check(dir)?;
-    if engine_for(dir, config.storage.engine)? == Engine::Mem {
+    if parts.is_complete() {
+        return Ok(());
+    }
+    let backend = parts.admit(config)?;
+    if backend.is_volatile {
         return Ok(());
     }
     is_writable(dir).map_err(StartupError::storage("creating the data directory"))?;
     let opening = StartupError::storage("opening the log");
-    if engine_of(dir).map_err(StartupError::storage("opening the data directory"))?.is_none() {
+    let is_new = name_of(dir).map_err(StartupError::storage("opening the data directory"))?.is_none();
+    if is_new || parts.storage.is_some() {
         return Ok(());
     }
     let log = dir.join("log");
-    if !log.join("wal").is_dir() {
+    // Another backend may have a directory named `wal` too.
+    let is_built_in = Engine::ALL.contains(&Engine::named(backend.name));
+    let is_file_log = log.join("wal").is_dir() && (is_built_in || log.join("log_state").exists());
+    if !is_file_log {
         return is_free(&log).map_err(opening);
     }
     let mut found = match d_engine_file::inspect(&log) {

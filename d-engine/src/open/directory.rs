@@ -1,6 +1,6 @@
-//! Which storage engine a data directory was made with.
+//! Records and reads which backend a data directory was created with.
 //!
-//! A file `ENGINE` names it, unless it is files: directories of versions before there was a choice have no such file.
+//! The file `ENGINE` contains the name. A directory of the `file` backend has no such file.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -12,7 +12,7 @@ use crate::config::Engine;
 use crate::util::fs::{io_error, make_dir_all, private, sync_dir};
 
 const ENGINE: &str = "ENGINE";
-/// Directories in `log` that tell engines apart where a program has opened the stores by itself.
+/// The subdirectories of `log` that identify the engine of a directory without a label.
 const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine::Sled), ("wal", Engine::File)];
 
 /// Returns the storage engine that a data directory was created with, or `None` if the directory has never been used.
@@ -20,25 +20,38 @@ const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine:
 /// This does not modify the directory.
 ///
 /// # Errors
-/// Fails if the directory cannot be read, or if a newer version created it with an engine that this version does not support.
+/// Fails if the directory cannot be read, or if its engine is neither built in nor [registered](Engine::register).
 pub fn engine_of(dir: &Path) -> Result<Option<Engine>> {
+    name_of(dir)?.map(|name| name.parse().map_err(|_| unknown_engine(dir, &name))).transpose()
+}
+
+/// Returns the name of a directory's backend, from its label or else from the layout of its log.
+pub(super) fn name_of(dir: &Path) -> Result<Option<String>> {
+    let by_layout = || LOGS.iter().find(|(name, _)| dir.join("log").join(name).is_dir());
+    Ok(label_of(dir)?.or_else(|| by_layout().map(|(_, engine)| engine.to_string())))
+}
+
+/// Returns the name in `ENGINE`. An empty file is left by a crash during the first start, and counts as missing.
+pub(super) fn label_of(dir: &Path) -> Result<Option<String>> {
     let path = dir.join(ENGINE);
     match fs::read_to_string(&path) {
-        Ok(name) => name.parse().map(Some).map_err(|_| {
-            Error::unsupported(format!("{} specifies an unknown storage engine \"{}\"", path.display(), name.trim()))
-        }),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            let log = dir.join("log");
-            Ok(LOGS.iter().find(|(name, _)| log.join(name).is_dir()).map(|(_, engine)| *engine))
-        }
+        Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty())),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         Err(error) => Err(io_error("reading", &path)(error)),
     }
 }
 
-/// Notes durably what a new directory is made with, before anything is stored in it.
-pub(super) fn label(dir: &Path, engine: Engine) -> Result<()> {
+pub(super) fn unknown_engine(dir: &Path, name: &str) -> Error {
+    Error::unsupported(format!(
+        "{} specifies an unknown storage engine \"{name}\"; open the directory with a program that uses this backend",
+        dir.join(ENGINE).display()
+    ))
+}
+
+/// Durably records the backend of a new directory, before anything is stored in it.
+pub(super) fn label(dir: &Path, engine: &str) -> Result<()> {
     let path = dir.join(ENGINE);
-    if matches!(engine, Engine::File | Engine::Mem) || path.exists() {
+    if engine == Engine::File.name() || label_of(dir)?.is_some() {
         return Ok(());
     }
     make_dir_all(dir)?;
@@ -57,9 +70,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("n1");
         assert_eq!(engine_of(&data).unwrap(), None);
-        label(&data, Engine::File).unwrap();
+        label(&data, "file").unwrap();
         assert!(!data.exists(), "files are what is there without a label");
-        label(&data, Engine::Rocksdb).unwrap();
+        make_dir_all(&data).unwrap();
+        fs::write(data.join(ENGINE), "").unwrap();
+        assert_eq!(engine_of(&data).unwrap(), None, "a crash has interrupted the first start");
+        label(&data, "rocksdb").unwrap();
         assert_eq!(engine_of(&data).unwrap(), Some(Engine::Rocksdb));
         fs::write(data.join(ENGINE), "paper\n").unwrap();
         assert!(engine_of(&data).unwrap_err().to_string().contains("storage engine \"paper\""));

@@ -1,142 +1,159 @@
-//! The stores of each storage engine, and the built-in key-value machine on them.
+//! The storage and the state machine of a node: those that the builder was given, and the backend's for the rest.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::snapshot::SnapshotCompression;
-use d_engine_core::{Error, KvStore, StorageEngine};
-use d_engine_file::{FileKvStore, FileStorageEngine, FileStorageOptions};
+use d_engine_core::{Error, StateMachine};
 use d_engine_kv::KvStateMachine;
-use tokio::sync::watch;
 
-use super::directory::{engine_of, label};
-use crate::config::{Engine, StorageSection};
+use super::directory::{engine_of, label, label_of, name_of, unknown_engine};
+use crate::backend::{AnyBackend, Storage};
+use crate::config::Engine;
 use crate::lifecycle::renewed::open_renewed;
-use crate::{NodeBuilder, NodeConfig, NodeStores, StartupError};
+use crate::{NodeConfig, StartupError};
 
-/// An open log, and a machine.
-pub(super) struct Stores {
-    log: Log,
-    machine: KvStateMachine,
+/// The default size of the key-value machine's watch buffer.
+const WATCH_BUFFER_BYTES: u64 = 16 << 20;
+
+type OpenMachine = Box<dyn FnOnce(&Path) -> Result<Arc<dyn StateMachine>, Error> + Send + Sync>;
+type Extend = Box<dyn FnOnce(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync>;
+
+/// What a builder has been given, or has opened so far.
+#[derive(Default)]
+pub(crate) struct Parts {
+    /// Supplies the missing stores. If unset, the configuration or the data directory selects the backend.
+    pub(crate) backend: Option<AnyBackend>,
+    pub(crate) storage: Option<Storage>,
+    /// A machine that replaces the built-in one.
+    pub(crate) machine: Option<Arc<dyn StateMachine>>,
+    /// Opens `machine` later.
+    pub(crate) open_machine: Option<OpenMachine>,
+    /// Adds an application to the built-in machine.
+    pub(crate) extend: Option<Extend>,
+    built_in: Option<KvStateMachine>,
+    /// The name of the backend that has opened the missing stores.
+    opened_by: Option<&'static str>,
 }
 
-/// The engines of logs have types of their own.
-enum Log {
-    File(FileStorageEngine),
-    #[cfg(feature = "mem")]
-    Mem(d_engine_mem::MemStorageEngine),
-    #[cfg(feature = "rocksdb")]
-    Rocksdb(d_engine_rocksdb::RocksStorageEngine),
-    #[cfg(feature = "sled")]
-    Sled(d_engine_sled::SledStorageEngine),
-}
+impl Parts {
+    pub(crate) fn has_machine(&self) -> bool {
+        self.open_machine.is_none() && (self.machine.is_some() || self.built_in.is_some())
+    }
 
-/// Does the same with whichever engine it is.
-macro_rules! with_engine {
-    ($log:expr, $engine:ident => $do:expr) => {
-        match $log {
-            Log::File($engine) => $do,
-            #[cfg(feature = "mem")]
-            Log::Mem($engine) => $do,
-            #[cfg(feature = "rocksdb")]
-            Log::Rocksdb($engine) => $do,
-            #[cfg(feature = "sled")]
-            Log::Sled($engine) => $do,
-        }
-    };
-}
+    pub(crate) fn is_complete(&self) -> bool {
+        self.storage.is_some() && self.has_machine()
+    }
 
-impl Stores {
-    /// Opens the stores in a data directory, which is made if it is missing.
-    pub(super) fn open(dir: &Path, storage: &StorageSection) -> Result<Self, StartupError> {
-        let engine = engine_for(dir, storage.engine)?;
-        label(dir, engine).map_err(StartupError::storage("creating the data directory"))?;
-        let (log, data) = (dir.join("log"), dir.join("kv"));
-        match engine {
-            #[cfg(feature = "mem")]
-            Engine::Mem => Self::new(Log::Mem(d_engine_mem::MemStorageEngine::new()), d_engine_mem::MemKvStore::new()),
-            #[cfg(feature = "rocksdb")]
-            Engine::Rocksdb => {
-                let mut options = d_engine_rocksdb::RocksKvOptions::default();
-                options.cache_bytes = usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX);
-                // Files hold a log better: a single write is faster, and a full disk passes by itself.
-                let log = if log.join("rocksdb").is_dir() {
-                    Log::Rocksdb(opened_log(d_engine_rocksdb::RocksStorageEngine::open(&log))?)
-                } else {
-                    file_log(&log, storage)?
-                };
-                let open = |dir: &Path| d_engine_rocksdb::RocksKvStore::open_with(dir, &options);
-                Self::new(log, opened_data(open_renewed(&data, open))?)
+    /// Refuses parts and settings that contradict each other.
+    pub(crate) fn check_consistent(&self, config: &NodeConfig) -> Result<(), StartupError> {
+        let why = match (self.backend, config.storage.engine) {
+            (Some(AnyBackend { name, .. }), Some(engine)) if name != engine.name() => format!(
+                "storage.engine is \"{engine}\", but NodeBuilder::backend selects \"{name}\"; remove one of the two"
+            ),
+            (Some(AnyBackend { name, .. }), _) if self.opened_by.is_some_and(|other| other != name) => format!(
+                "d_engine::open has already opened the data directory, but not with \"{name}\"; use Node::builder instead"
+            ),
+            _ if (self.machine.is_some() || self.open_machine.is_some()) && self.extend.is_some() => {
+                "an application runs in the built-in state machine, which NodeBuilder::state_machine replaces; remove \
+                 either the application or the state machine"
+                    .to_owned()
             }
-            #[cfg(feature = "sled")]
-            Engine::Sled => {
-                let log = Log::Sled(opened_log(d_engine_sled::SledStorageEngine::open(&log))?);
-                let open = |dir: &Path| d_engine_sled::SledKvStore::open_with_cache(dir, storage.cache_bytes);
-                Self::new(log, opened_data(open_renewed(&data, open))?)
-            }
-            // The others are refused above where they are not built in.
-            _ => {
-                let log = file_log(&log, storage)?;
-                Self::new(log, opened_data(open_renewed(&data, |dir| FileKvStore::open(dir)))?)
-            }
+            _ => return Ok(()),
+        };
+        Err(StartupError::Conflict { why })
+    }
+
+    /// Refuses storage that can forget a voter's promises, unless the configuration allows it.
+    pub(crate) fn check_voter(&self, config: &NodeConfig) -> Result<(), StartupError> {
+        let by_name = || config.storage.engine.or_else(|| engine_of(&config.node.data_dir).ok()?)?.backend();
+        let (is_volatile, survives_power_loss) = match &self.storage {
+            Some(storage) => (storage.is_volatile, storage.survives_power_loss),
+            None => self.backend.or_else(by_name).map_or((false, true), |it| (it.is_volatile, it.survives_power_loss)),
+        };
+        // A node that joins votes with at least one other.
+        let joined = if config.cluster.join.is_some() { 2 } else { 0 };
+        let members = config.cluster.peers.len().max(joined);
+        let what = match () {
+            () if is_volatile => "loses all data when the process exits",
+            () if !survives_power_loss => "can lose data in a power failure",
+            () => return Ok(()),
+        };
+        if members > 1 && !config.cluster.allow_unsafe_voters {
+            return Err(StartupError::UnsafeVoter { what, members });
         }
+        Ok(())
     }
 
-    fn new(log: Log, data: impl KvStore) -> Result<Self, StartupError> {
-        let machine = KvStateMachine::new(data).map_err(StartupError::storage("opening the state machine"))?;
-        Ok(Self { log, machine })
+    /// Opens the missing stores, and returns the storage and the machine that the node will run. Blocks if a store is missing.
+    pub(crate) fn finish(mut self, config: &NodeConfig) -> Result<(Storage, Arc<dyn StateMachine>), StartupError> {
+        self.open_missing(config)?;
+        let machine = match (self.machine, self.built_in, self.extend) {
+            (Some(machine), ..) => machine,
+            (None, Some(machine), Some(extend)) => {
+                Arc::new(extend(machine).map_err(StartupError::storage("adding the application"))?)
+            }
+            (None, machine, _) => Arc::new(machine.expect("open_missing has opened the machine")),
+        };
+        Ok((self.storage.expect("open_missing has opened the log"), machine))
     }
 
-    /// With snapshots that are stored like this.
-    pub(super) fn compressed(self, compression: SnapshotCompression) -> Self {
-        Self { machine: self.machine.with_snapshot_compression(compression), ..self }
-    }
-
-    /// Lowers the watch buffer from its default of 16 MiB to its share of `memory`.
-    pub(super) fn fitted(self, memory: Option<u64>) -> Self {
-        match memory.map(|memory| memory / 128).filter(|bytes| *bytes < 16 << 20) {
-            Some(bytes) => Self { machine: self.machine.with_watch_history(bytes as usize), ..self },
-            None => self,
+    /// Opens the missing stores, and creates the data directory if necessary. Blocks.
+    pub(crate) fn open_missing(&mut self, config: &NodeConfig) -> Result<(), StartupError> {
+        if self.is_complete() {
+            return Ok(());
         }
+        let backend = self.admit(config)?;
+        let memory = crate::host::memory::limit();
+        let mut config = config.clone();
+        config.fit_to_memory(memory);
+        let (dir, options) = (&config.node.data_dir, config.storage.backend_options());
+        if !backend.is_volatile {
+            label(dir, backend.name).map_err(StartupError::storage("creating the data directory"))?;
+        }
+        if self.storage.is_none() {
+            let log = (backend.open_log)(&dir.join("log"), &options);
+            self.storage = Some(log.map_err(StartupError::storage("opening the log"))?);
+        }
+        self.opened_by = Some(backend.name);
+        if let Some(open) = self.open_machine.take() {
+            self.machine = Some(open(&dir.join("state")).map_err(StartupError::storage("opening the state machine"))?);
+        }
+        if !self.has_machine() {
+            let data = open_renewed(&dir.join("kv"), |dir| (backend.open_data)(dir, &options));
+            let data = data.map_err(StartupError::storage("opening the key-value store"))?;
+            let machine = KvStateMachine::from_arc(data).map_err(StartupError::storage("opening the state machine"))?;
+            let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
+            self.built_in = Some(match memory.map(|memory| memory / 128) {
+                Some(bytes) if bytes < WATCH_BUFFER_BYTES => machine.with_watch_history(bytes as usize),
+                _ => machine,
+            });
+        }
+        Ok(())
     }
 
-    pub(super) fn build(self, config: NodeConfig, shutdown: watch::Receiver<()>) -> NodeBuilder {
-        let builder = NodeBuilder::new(config, shutdown).state_machine(Arc::new(self.machine));
-        with_engine!(self.log, engine => builder.storage_engine(Arc::new(engine)))
+    /// Returns the backend for the missing stores, unless the data directory belongs to another one. Writes nothing.
+    pub(crate) fn admit(&self, config: &NodeConfig) -> Result<AnyBackend, StartupError> {
+        let dir = &config.node.data_dir;
+        let wanted = self.backend.map(|backend| Engine::named(backend.name)).or(config.storage.engine);
+        // Data that outlives its log would prevent the next start.
+        #[cfg(feature = "embedded")]
+        if wanted.is_none() && self.storage.as_ref().is_some_and(|storage| storage.is_volatile) {
+            return Ok(AnyBackend::of::<d_engine_mem::Memory>());
+        }
+        let opening = || StartupError::storage("opening the data directory");
+        // A log that the caller has opened says nothing about the backend for the data.
+        let found = if self.storage.is_some() && wanted.is_some() { label_of(dir) } else { name_of(dir) };
+        let engine = match (found.map_err(opening())?, wanted) {
+            (None, wanted) => wanted.unwrap_or(Engine::File),
+            (Some(found), Some(wanted)) if found == wanted.name() => wanted,
+            (Some(found), wanted) => match (found.parse::<Engine>(), wanted) {
+                (Ok(found), Some(wanted)) if found != wanted => {
+                    return Err(StartupError::OtherEngine { path: dir.display().to_string(), found, wanted });
+                }
+                (Ok(found), _) => found,
+                (Err(_), _) => return Err(opening()(unknown_engine(dir, &found))),
+            },
+        };
+        self.backend.or_else(|| engine.backend()).ok_or(StartupError::NoEngine { engine })
     }
-
-    pub(super) fn into_node_stores(self) -> NodeStores {
-        let machine = Arc::new(self.machine);
-        with_engine!(self.log, engine => NodeStores::new(Arc::new(engine), machine))
-    }
-}
-
-/// The engine to open a directory with: the one that is wanted, or it was made with.
-pub(super) fn engine_for(dir: &Path, wanted: Option<Engine>) -> Result<Engine, StartupError> {
-    let found = engine_of(dir).map_err(StartupError::storage("opening the data directory"))?;
-    if let (Some(wanted), Some(found)) = (wanted, found)
-        && wanted != found
-    {
-        return Err(StartupError::OtherEngine { path: dir.display().to_string(), found, wanted });
-    }
-    let engine = wanted.or(found).unwrap_or(Engine::File);
-    if engine.is_available() { Ok(engine) } else { Err(StartupError::NoEngine { engine }) }
-}
-
-/// The log in files, also below data in RocksDB.
-fn file_log(dir: &Path, storage: &StorageSection) -> Result<Log, StartupError> {
-    let mut options = FileStorageOptions::default();
-    options.segment_bytes_max = storage.segment_bytes_max;
-    // The minimum would otherwise override a smaller maximum.
-    options.segment_bytes_min = options.segment_bytes_min.min(storage.segment_bytes_max);
-    options.tail_cache_bytes = storage.tail_bytes;
-    opened_log(FileStorageEngine::open_with(dir, &options)).map(Log::File)
-}
-
-fn opened_log<E: StorageEngine>(opened: Result<E, Error>) -> Result<E, StartupError> {
-    opened.map_err(StartupError::storage("opening the log"))
-}
-
-fn opened_data<S: KvStore>(opened: Result<S, Error>) -> Result<S, StartupError> {
-    opened.map_err(StartupError::storage("opening the key-value store"))
 }

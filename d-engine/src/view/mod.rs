@@ -32,6 +32,7 @@ pub(crate) struct View {
     status: Mutex<Status>,
     stall: Mutex<Option<Stall>>,
     leadership: watch::Sender<Leadership>,
+    has_failed: watch::Sender<bool>,
     /// The leader's id, 0 if none is known: read by every call.
     leader: AtomicU64,
     /// Commit index and end of the lease, for reads by lease.
@@ -51,6 +52,7 @@ impl View {
         let identity = status.identity;
         Self {
             leadership: watch::Sender::new(leadership(&status)),
+            has_failed: watch::Sender::new(status.role == Role::Failed),
             leader: AtomicU64::new(status.leader.unwrap_or(0)),
             lease: LeaseWord::default(),
             events: Events::new(&status),
@@ -65,7 +67,7 @@ impl View {
     /// Shows a new status. Returns the members to connect to if they have changed.
     pub(crate) fn publish(&self, status: Status) -> Option<Vec<(NodeId, String)>> {
         let now = leadership(&status);
-        let identity = status.identity;
+        let (identity, has_failed) = (status.identity, status.role == Role::Failed);
         self.events.note_status(&status);
         let before = std::mem::replace(&mut *self.lock(), status);
         let moved = leadership(&before) != now;
@@ -73,6 +75,9 @@ impl View {
             self.leader.store(now.leader.unwrap_or(0), Ordering::Release);
             self.leadership.send_replace(now);
             self.leader_changes.add(u64::from(now.leader.is_some() && now.leader != before.leader));
+        }
+        if has_failed && before.role != Role::Failed {
+            self.has_failed.send_replace(true);
         }
         if before.identity != identity {
             self.hello.send_modify(|hello| {
@@ -136,6 +141,13 @@ impl View {
 
     pub(crate) fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
+    }
+
+    /// Waits until the node has failed, and returns the cause.
+    pub(crate) async fn failed(&self) -> String {
+        // The channel cannot close, because `self` owns the sender.
+        let _ = self.has_failed.subscribe().wait_for(|has_failed| *has_failed).await;
+        self.failure().unwrap_or_default()
     }
 
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {

@@ -79,7 +79,11 @@ async fn wait_until_refused(node: &Node) {
 
 async fn check_failed(node: &Node, mut watcher: Watcher, cause: &str) {
     let begun = std::time::Instant::now();
-    assert_eq!(node.propose(put()).await.unwrap_err(), ClientError::Unknown, "its fate is not known");
+    let (failure, write) = tokio::join!(biased; tokio::time::timeout(WITHIN, node.failed()), node.propose(put()));
+    assert_eq!(write.unwrap_err(), ClientError::Unknown, "its fate is not known");
+    for failure in [failure.expect("the failure is reported"), node.failed().await] {
+        assert!(failure.to_string().contains(cause), "{failure}");
+    }
     let why = loop {
         match node.propose(put()).await.unwrap_err() {
             ClientError::Unavailable { why } => break why,
@@ -143,6 +147,7 @@ async fn a_full_disk_refuses_writes_with_the_cause_serves_reads_and_recovers_by_
     let (waited, ()) = tokio::join!(node.propose(put()), async {
         wait_until_refused(&node).await;
         assert!(node.read_key("key").await.is_ok(), "reads go on");
+        assert!(futures_util::FutureExt::now_or_never(node.failed()).is_none(), "a full disk is not a failure");
         let failure = node.status().failure.unwrap_or_default();
         assert!(
             failure.starts_with("writes are blocked: no space left") && failure.contains("writing so much"),

@@ -6,6 +6,7 @@ mod access;
 mod availability;
 mod backends;
 mod backends_agree;
+mod builder;
 mod calls_together;
 mod credentials;
 mod custom_commands;

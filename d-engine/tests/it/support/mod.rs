@@ -33,7 +33,7 @@ pub fn stable_leader(config: NodeConfig) -> NodeConfig {
 /// A node that runs until it is shut down or dropped.
 pub fn builder(config: NodeConfig) -> NodeBuilder {
     show_log();
-    NodeBuilder::new(config, watch::channel(()).1)
+    Node::builder(config)
 }
 
 /// Memory storage and the key-value machine.

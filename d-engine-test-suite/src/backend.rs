@@ -1,0 +1,59 @@
+//! Runs the storage laws on a [`Backend`].
+
+use std::marker::PhantomData;
+use std::path::Path;
+
+use d_engine_core::{Backend, BackendOptions, Result};
+
+use crate::directory::{self, OpenEngine, OpenKvStore};
+
+/// Generates one `#[test]` per law for both stores of a [`Backend`](d_engine_core::Backend), in the modules `storage_engine_laws`
+/// and `kv_store_laws`.
+///
+/// The optional second argument is a type whose [`directory::Backend`](crate::directory::Backend) constants declare the guarantees
+/// that the backend does not provide.
+#[macro_export]
+macro_rules! backend_tests {
+    ($backend:ty $(, $exceptions:ty)?) => {
+        $crate::storage_engine_tests!(
+            $crate::directory::InDirectory::<$crate::backend::Stores<$backend $(, $exceptions)?>>::new()
+        );
+        $crate::kv_store_tests!(
+            $crate::directory::InDirectory::<$crate::backend::Stores<$backend $(, $exceptions)?>>::new()
+        );
+    };
+}
+
+/// The stores of the backend `B` with the exceptions `E`, in the form that [`InDirectory`](directory::InDirectory) accepts.
+#[derive(Debug)]
+pub struct Stores<B, E = NoExceptions>(PhantomData<fn() -> (B, E)>);
+
+/// Declares that a backend provides every guarantee.
+#[derive(Debug)]
+pub struct NoExceptions;
+
+impl directory::Backend for NoExceptions {}
+
+impl<B: Backend, E: directory::Backend> directory::Backend for Stores<B, E> {
+    const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = E::KNOWN_FAILURES;
+    const TELLS_TORN_TAIL_FROM_DAMAGE: bool = E::TELLS_TORN_TAIL_FROM_DAMAGE;
+    const REFUSES_CLEANLY_WHEN_FULL: bool = E::REFUSES_CLEANLY_WHEN_FULL;
+    // The node relies on the backend's own constant, so the laws must test that claim.
+    const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS;
+}
+
+impl<B: Backend, E: directory::Backend> OpenEngine for Stores<B, E> {
+    type Engine = B::Log;
+
+    fn open(dir: &Path) -> Result<B::Log> {
+        B::open_log(dir, &BackendOptions::default())
+    }
+}
+
+impl<B: Backend, E: directory::Backend> OpenKvStore for Stores<B, E> {
+    type Store = B::Data;
+
+    fn open(dir: &Path) -> Result<B::Data> {
+        B::open_data(dir, &BackendOptions::default())
+    }
+}

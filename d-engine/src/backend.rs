@@ -1,0 +1,99 @@
+//! Backends and storage engines without their types, so that a node can choose one at run time.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use d_engine_core::{Backend, BackendOptions, KvStore, LogStore, MetaStore, Result, StorageEngine};
+
+/// The constants and functions of a [`Backend`].
+#[derive(Debug, Clone, Copy)]
+#[allow(missing_docs, reason = "documented on the trait")]
+pub struct AnyBackend {
+    pub name: &'static str,
+    pub about: &'static str,
+    pub is_volatile: bool,
+    pub survives_power_loss: bool,
+    pub keeps_data_in_memory: bool,
+    pub open_log: fn(&Path, &BackendOptions) -> Result<Storage>,
+    pub open_data: fn(&Path, &BackendOptions) -> Result<Arc<dyn KvStore>>,
+}
+
+impl AnyBackend {
+    pub(crate) fn of<B: Backend>() -> Self {
+        const { assert!(is_name(B::NAME), "Backend::NAME must consist of lower-case ASCII letters, digits, - and _") };
+        Self {
+            name: B::NAME,
+            about: B::ABOUT,
+            is_volatile: B::IS_VOLATILE,
+            survives_power_loss: B::SURVIVES_POWER_LOSS,
+            keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
+            open_log: |dir, options| {
+                let mut storage = Storage::of(&B::open_log(dir, options)?);
+                // If the backend and its engine disagree, the weaker guarantee applies.
+                storage.is_volatile |= B::IS_VOLATILE;
+                storage.survives_power_loss &= B::SURVIVES_POWER_LOSS;
+                Ok(storage)
+            },
+            open_data: |dir, options| Ok(Arc::new(B::open_data(dir, options)?)),
+        }
+    }
+
+    /// The `rocksdb` backend, extended to directories whose log is stored in RocksDB as well.
+    #[cfg(feature = "rocksdb")]
+    pub(crate) fn rocksdb() -> Self {
+        use d_engine_rocksdb::{RocksDb, RocksStorageEngine};
+        Self {
+            open_log: |dir, options| match dir.join("rocksdb").is_dir() {
+                true => Ok(Storage::of(&RocksStorageEngine::open(dir)?)),
+                false => Ok(Storage::of(&RocksDb::open_log(dir, options)?)),
+            },
+            ..Self::of::<RocksDb>()
+        }
+    }
+}
+
+const fn is_name(name: &str) -> bool {
+    let mut rest = name.as_bytes();
+    while let [b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_', tail @ ..] = rest {
+        rest = tail;
+    }
+    rest.is_empty() && !name.is_empty()
+}
+
+/// An open log and hard state.
+#[allow(missing_docs, reason = "documented on StorageEngine")]
+pub struct Storage {
+    pub log: Arc<dyn LogStore>,
+    pub meta: Arc<dyn MetaStore>,
+    pub is_volatile: bool,
+    pub never_waits: bool,
+    pub survives_power_loss: bool,
+}
+
+impl Storage {
+    pub(crate) fn of(engine: &impl StorageEngine) -> Self {
+        Self {
+            log: engine.log_store(),
+            meta: engine.meta_store(),
+            is_volatile: engine.is_volatile(),
+            never_waits: engine.never_waits(),
+            survives_power_loss: engine.survives_power_loss(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_survives_flags_and_files_unchanged() {
+        assert!(["file", "my-store_2"].into_iter().all(is_name));
+        assert!(!["", "Redb", "my store", "a\n", "ä"].into_iter().any(is_name));
+    }
+
+    #[test]
+    fn the_laws_test_a_backend_with_the_default_settings_of_a_node() {
+        assert_eq!(crate::NodeConfig::default().storage.backend_options(), BackendOptions::default());
+    }
+}

@@ -1,0 +1,161 @@
+//! The builder selects a backend, and supplies the parts that it is not given.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use d_engine::config::Engine;
+use d_engine::file::{FileKvStore, FileStorageEngine, Files};
+use d_engine::mem::{MemStorageEngine, Memory};
+use d_engine::storage::{BackendOptions, KvStorageEngine};
+use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, StartupError, Survivor, engine_of};
+use tokio::sync::watch;
+
+use crate::support::adder::Adder;
+use crate::support::ready;
+
+/// A third party's backend. `N` selects its name, because registration affects the whole process.
+struct Outsider<const N: usize = 0>;
+
+impl<const N: usize> Backend for Outsider<N> {
+    const NAME: &'static str = ["outsider", "registered", "fragile"][N];
+    const SURVIVES_POWER_LOSS: bool = N != 2;
+
+    type Log = KvStorageEngine<FileKvStore>;
+    type Data = FileKvStore;
+
+    fn open_log(dir: &Path, _: &BackendOptions) -> Result<Self::Log, Error> {
+        KvStorageEngine::new(FileKvStore::open(dir)?)
+    }
+
+    fn open_data(dir: &Path, _: &BackendOptions) -> Result<FileKvStore, Error> {
+        FileKvStore::open(dir)
+    }
+}
+
+fn at(dir: &Path) -> NodeBuilder {
+    Node::builder(NodeConfig::for_dir(dir))
+}
+
+/// Starts the node, writes a key, stops the node, and returns whether the key already existed.
+async fn remembers(builder: NodeBuilder) -> bool {
+    let node = ready(builder).await;
+    let existed = node.get("k").await.unwrap().value.is_some();
+    node.put("k", "v").await.unwrap();
+    node.shutdown().await.unwrap();
+    existed
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_opens_only_with_its_own_backend() {
+    let (theirs, ours) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (theirs, ours) = (theirs.path(), ours.path());
+    assert!(!remembers(at(theirs).backend::<Outsider>()).await);
+    for other in [at(theirs), at(theirs).backend::<Files>(), at(theirs).backend::<Memory>()] {
+        let error = other.start().await.unwrap_err().to_string();
+        assert!(error.contains("\"outsider\""), "{error}");
+    }
+    assert!(!theirs.join("log/wal").exists());
+    assert!(at(theirs).backend::<Outsider>().check().await.is_empty());
+    assert!(remembers(at(theirs).backend::<Outsider>()).await);
+
+    assert!(!remembers(at(ours)).await);
+    let error = at(ours).backend::<Outsider>().start().await.unwrap_err();
+    assert!(matches!(error, StartupError::OtherEngine { wanted: Engine::Other("outsider"), .. }), "{error}");
+    assert!(remembers(at(ours).backend::<Files>()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registered_backend_is_selected_by_the_configuration_and_then_by_the_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = || NodeConfig::from_toml("node.toml", "[storage]\nengine = 'registered'");
+    assert!(load().is_err());
+    let engine = Engine::register::<Outsider<1>>();
+    assert!(!remembers(Node::builder(load().unwrap().data_dir(dir.path()))).await);
+    assert_eq!(engine_of(dir.path()).unwrap(), Some(engine));
+    assert!(remembers(at(dir.path())).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_recovered_on_the_backend_of_the_builder() {
+    let place = tempfile::tempdir().unwrap();
+    let dir = place.path().join("n1");
+    remembers(at(&dir).backend::<Outsider>()).await;
+    let survivor = Survivor::open(&dir, |dir| at(dir).backend::<Outsider>().into_stores()).await.unwrap();
+    survivor.force_new_cluster().await.unwrap();
+    assert!(remembers(at(&dir).backend::<Outsider>()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_builder_and_a_volatile_node_create_no_directory() {
+    let place = tempfile::tempdir().unwrap();
+    let dir = place.path().join("n1");
+    let voter = Node::builder(NodeConfig::for_dir(&dir).peers([(1, "a:1"), (2, "b:1")])).backend::<Outsider<2>>();
+    assert!(matches!(voter.start().await, Err(StartupError::UnsafeVoter { .. })));
+    let two_backends = Node::builder(NodeConfig::for_dir(&dir).engine(Engine::Sled)).backend::<Outsider>();
+    let two_machines = at(&dir).extend_machine(Ok).state_machine(Arc::new(Adder::default()));
+    for builder in [two_backends, two_machines] {
+        assert!(matches!(builder.start().await, Err(StartupError::Conflict { .. })));
+    }
+    for _ in 0..2 {
+        assert!(!remembers(at(&dir).backend::<Memory>()).await);
+        assert!(!remembers(at(&dir).storage_engine(Arc::new(MemStorageEngine::new()))).await);
+    }
+    assert!(!dir.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backend_is_not_ignored_if_the_directory_is_already_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let opened = d_engine::open(NodeConfig::for_dir(dir.path()), watch::channel(()).1).await.unwrap();
+    assert!(matches!(opened.backend::<Outsider>().start().await, Err(StartupError::Conflict { .. })));
+}
+
+/// The registration in the published guide to storage engines.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_storage_engine_alone_gets_the_key_value_machine() -> Result<(), Error> {
+    let dir = tempfile::tempdir()?;
+    for round in 0..2 {
+        let (config, (_stop, shutdown_rx)) = (NodeConfig::for_dir(dir.path()), watch::channel(()));
+        let engine = Arc::new(FileStorageEngine::open(dir.path().join("my log"))?);
+        let node = NodeBuilder::new(config, shutdown_rx).storage_engine(engine).build()?.start().await?;
+        assert_eq!(node.put("k", "v").await.unwrap().revision, round + 1);
+        node.shutdown().await?;
+    }
+    assert!(!dir.path().join("log").exists());
+    Ok(())
+}
+
+/// The registration in the published guide to state machines.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_machine_alone_gets_the_file_log() -> Result<(), Error> {
+    let dir = tempfile::tempdir()?;
+    let mut responses = Vec::new();
+    for _ in 0..2 {
+        let (config, (_stop, shutdown_rx)) = (NodeConfig::for_dir(dir.path()), watch::channel(()));
+        let node = NodeBuilder::new(config, shutdown_rx).state_machine(Arc::new(Adder::default())).start().await?;
+        responses.push(node.propose("2").await.unwrap().response);
+        node.shutdown().await?;
+    }
+    assert_eq!(responses, ["2", "4"]);
+    assert!(!dir.path().join("kv").exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_machine_is_opened_only_after_the_directory_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || {
+        at(dir.path()).open_state_machine(|dir| {
+            std::fs::create_dir_all(dir)?;
+            Ok(Adder::default())
+        })
+    };
+    std::fs::write(dir.path().join("ENGINE"), "outsider\n").unwrap();
+    assert!(builder().start().await.is_err());
+    assert!(builder().backend::<Outsider>().check().await.is_empty());
+    assert!(!dir.path().join("state").exists());
+    let node = ready(builder().backend::<Outsider>()).await;
+    assert_eq!(node.propose("2").await.unwrap().response, "2");
+    assert!(dir.path().join("state").exists());
+    node.shutdown().await.unwrap();
+}
