@@ -1,6 +1,13 @@
-//! The `d-engine` binary: runs a node, asks a cluster, and shows both at work.
+//! The `d-engine` command line, which runs a node and administers a cluster.
 //!
-//! Everything that it does a program can do through the `d-engine` crate; no protocol decision is made here.
+//! [`Cli`] builds the same program around your own backend, application or state machine:
+//!
+//! ```no_run
+//! # use d_engine::file::Files as MyBackend;
+//! fn main() -> std::process::ExitCode {
+//!     d_engine_cli::Cli::new().backend::<MyBackend>().run()
+//! }
+//! ```
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool writes to its standard streams")]
 
 mod archives;
@@ -17,6 +24,7 @@ mod local;
 mod log;
 mod man;
 mod mistyped;
+mod program;
 mod serve;
 
 use std::process::ExitCode;
@@ -29,6 +37,7 @@ use common::failure::Failure;
 use common::output::{self, Format};
 use common::streams;
 use key_value::KeyValue;
+pub use program::Cli;
 
 /// How long the process waits at its end for output and background work.
 const LAST_MOMENT: Duration = Duration::from_secs(1);
@@ -114,18 +123,28 @@ enum Command {
     Man(man::ManArguments),
 }
 
-/// Runs the command line of this process. The library exists only for the binary and has no stable API.
+/// Runs the standard `d-engine` binary.
 #[doc(hidden)]
 pub fn main() -> ExitCode {
+    Cli::named(program::STANDARD_NAME).run()
+}
+
+/// The commands and flags, under the name of this program.
+fn command_line() -> clap::Command {
+    let name = program::name();
+    Arguments::command().name(name).after_help(AFTER_HELP.replace(program::STANDARD_NAME, name))
+}
+
+fn execute() -> ExitCode {
     common::allocator::configure();
     common::names::use_built_in_lookup();
     if let Err(failure) = common::inline_pem::check() {
         failure.report(Format::Table);
         return failure.exit.into();
     }
-    let matches = Arguments::command()
+    let matches = command_line()
         .try_get_matches()
-        .unwrap_or_else(|error| mistyped::with_suggestion(error, std::env::args_os(), &Arguments::command()).exit());
+        .unwrap_or_else(|error| mistyped::with_suggestion(error, std::env::args_os(), &command_line()).exit());
     let (format, client) = reporting(&matches);
     let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let runtime = match tokio::runtime::Runtime::new() {
@@ -187,10 +206,10 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Demo(arguments) => local::demo::demo(arguments).await,
         Command::Bench(arguments) => bench::bench(arguments).await,
         Command::Completion(arguments) => {
-            completion::completion(Arguments::command(), arguments);
+            completion::completion(command_line(), arguments);
             Ok(())
         }
-        Command::Man(arguments) => man::man(Arguments::command(), arguments),
+        Command::Man(arguments) => man::man(command_line(), arguments),
     }
 }
 

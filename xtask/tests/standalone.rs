@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// Lines of Rust from the template to a backend with its laws.
+/// Lines of Rust in the template: a backend, its laws and its binary.
 const TEMPLATE_LINES_MAX: usize = 150;
 
 fn root() -> PathBuf {
@@ -62,12 +62,13 @@ fn run(place: &Path, script: &str) {
 }
 
 #[test]
-fn the_template_becomes_a_backend_that_keeps_every_law() {
+fn the_template_becomes_a_backend_that_keeps_every_law_and_a_binary() {
     let readme = read("templates/adaptor/README.md");
     let begin = commands(&readme, &["cp -r", "cargo add --path", "cargo test"]);
     // The versions that this machine has.
     let begin = begin.replace("cd my-adaptor\n", "cd my-adaptor\ncp ../d-engine/Cargo.lock .\n");
-    run(&place("template"), &begin);
+    let build = commands(&readme, &["cargo build"]);
+    run(&place("template"), &format!("{begin}{build}{}", include_str!("standalone/own_binary.sh")));
 }
 
 #[test]
@@ -81,6 +82,6 @@ fn the_sqlite_example_stands_alone() {
 
 #[test]
 fn the_template_is_short() {
-    let lines = ["lib.rs", "laws.rs"].map(|file| read(&format!("templates/adaptor/src/{file}")).lines().count());
+    let lines = ["lib.rs", "main.rs"].map(|file| read(&format!("templates/adaptor/src/{file}")).lines().count());
     assert!(lines.iter().sum::<usize>() <= TEMPLATE_LINES_MAX, "{lines:?}");
 }

@@ -11,6 +11,7 @@ use super::restore::{print_start, start_command};
 use crate::common::engine::available;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
+use crate::program;
 
 /// Creates a new single-node cluster from a stopped node's data directory after a permanent loss of quorum
 ///
@@ -54,7 +55,8 @@ pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
 pub(super) async fn open_stopped(dir: &Path) -> Result<Survivor, Failure> {
     let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
     engine.map_or(Ok(()), available)?;
-    let opened = Survivor::open(dir, move |dir| d_engine::stores(dir, engine)).await;
+    let engine = engine.unwrap_or_else(program::default_engine);
+    let opened = Survivor::open(dir, move |dir| program::stores(dir, engine)).await;
     opened.map_err(|error| refusal(&error))
 }
 

@@ -13,6 +13,7 @@ use crate::common::engine::{available, engine};
 use crate::common::failure::Failure;
 use crate::common::input::{member, quoted};
 use crate::common::output::{Format, print_error};
+use crate::program;
 
 /// Creates the data directory for one node of a new cluster from an archive
 ///
@@ -33,7 +34,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Storage engine for the new data directory
-    #[arg(long, value_parser = engine(), default_value = "file")]
+    #[arg(long, value_parser = engine(), default_value = program::default_engine().name())]
     engine: Engine,
     /// Name that distinguishes this cluster from others restored from the same archive with the same members
     #[arg(long, value_name = "NAME", default_value = "")]
@@ -54,7 +55,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
     let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name);
     let request = if access_off { request.access_off() } else { request };
-    let made = d_engine::restore(archive, &dir, request, move |dir| d_engine::stores(dir, Some(engine))).await;
+    let made = d_engine::restore(archive, &dir, request, move |dir| program::stores(dir, engine)).await;
     let made = made.map_err(|error| refusal(&error))?;
     let NewCluster { cluster, at, .. } = made;
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());
@@ -74,6 +75,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
 
 /// The next command. Neither an archive nor a directory tells whether the nodes had certificates.
 pub(super) fn print_start(command: &str) {
+    let command = program::own_command(command);
     print_error(format_args!("start it with: {command}\nadd the --tls-* flags if the old nodes used TLS"));
 }
 

@@ -4,29 +4,32 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use d_engine::config::Engine;
 
 use super::failure::Failure;
+use crate::program::default_engine;
 
-/// Reads the name of an engine.
+/// Parses the name of an engine.
 pub(crate) fn engine() -> impl TypedValueParser<Value = Engine> {
-    let value = |engine: &Engine| PossibleValue::new(engine.name()).help(about(*engine));
-    let names = PossibleValuesParser::new(Engine::ALL.iter().map(value));
+    let value = |engine: Engine| PossibleValue::new(engine.name()).help(about(engine));
+    let names = PossibleValuesParser::new(Engine::known().into_iter().map(value));
     names.try_map(|name| name.parse::<Engine>())
 }
 
-fn about(engine: Engine) -> &'static str {
-    match engine {
-        Engine::File => {
-            "Keeps all data in memory and persists it in log and checkpoint files; the default for a new data directory"
-        }
-        Engine::Mem => "Memory only; all data is lost on restart",
-        Engine::Rocksdb => "RocksDB, for data sets larger than memory; the log is stored in files",
-        Engine::Sled => "sled (experimental); data may be lost in a power failure",
-        _ => "",
+fn about(engine: Engine) -> String {
+    let about = engine.backend().map_or("Not included in this build", |backend| backend.about);
+    match engine == default_engine() {
+        true if about.is_empty() => "The default for a new data directory".to_owned(),
+        true => format!("{about}; the default for a new data directory"),
+        false => about.to_owned(),
     }
 }
 
-/// Whether a node on it votes in a cluster of several only with --allow-unsafe-voters.
+/// Whether a node on this engine needs --allow-unsafe-voters to vote in a multi-node cluster.
 pub(crate) fn is_unsafe(engine: Engine) -> bool {
-    matches!(engine, Engine::Mem | Engine::Sled)
+    engine.backend().is_some_and(|backend| !backend.survives_power_loss)
+}
+
+/// Whether a node on this engine loses all data when it exits.
+pub(crate) fn is_volatile(engine: Engine) -> bool {
+    engine.backend().is_some_and(|backend| backend.is_volatile)
 }
 
 /// # Errors

@@ -110,11 +110,12 @@ impl Failure {
         if self.why.is_empty() {
             return;
         }
+        let next = self.next.as_deref().map(crate::program::own_command);
         if format == Format::Json {
-            return print_error(json!({ "error": self.why, "next": self.next, "exit": self.exit.code() }));
+            return print_error(json!({ "error": self.why, "next": next, "exit": self.exit.code() }));
         }
         print_error(format_args!("error: {}", self.why));
-        if let Some(next) = &self.next {
+        if let Some(next) = next {
             print_error(format_args!("try: {next}"));
         }
     }

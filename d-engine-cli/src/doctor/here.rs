@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use d_engine::cluster::inspect_host;
 use d_engine::config::Engine;
-use d_engine::{NodeConfig, StartError, StartupError, check_start, engine_of};
+use d_engine::{NodeConfig, StartError, StartupError, engine_of};
 use d_engine_net::Client;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::spawn_blocking;
@@ -31,7 +31,7 @@ pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
     findings.extend(names);
     findings.extend(security::configured_certificates(&config));
     // Not at the same time as `port`: both bind the address.
-    let errors = check_start(&config).await;
+    let errors = crate::program::builder(config.clone()).check().await;
     let obstacles: Vec<Finding> = errors.iter().filter_map(|error| obstacle(error, &config, &findings)).collect();
     [findings, obstacles].concat()
 }
@@ -60,7 +60,7 @@ fn machine(config: &NodeConfig) -> Vec<Finding> {
     let directory = &config.node.data_dir;
     let (host, settings) = (inspect_host(directory), config.inspected_settings());
     let engine = config.storage.engine.or_else(|| engine_of(directory).ok().flatten());
-    let data_on_disk = matches!(engine, Some(Engine::Rocksdb | Engine::Sled));
+    let data_on_disk = engine.and_then(Engine::backend).is_some_and(|backend| !backend.keeps_data_in_memory);
     let subject = [Subject { node: None, pid: 0, data_on_disk, host: &host, settings: &settings }];
     let measured = match disk::measure(&existing(directory)) {
         Ok(syncs) => disk::judge_syncs(&[(None, syncs)], config.raft.election_timeout_min_ms),

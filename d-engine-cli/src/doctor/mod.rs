@@ -89,6 +89,7 @@ impl Doctor {
         let settings = self.settings.iter().cloned().chain(data);
         let config = NodeConfig::load(path(self.config.clone()).as_deref(), environment(), settings)
             .map_err(|errors| Failure::usage(errors).next("d-engine config --defaults"))?;
+        let config = crate::program::with_default_engine(config);
         let is_unset = config.node.listen.is_none();
         Ok(Some(if is_unset { config.listen(DEFAULT_LISTEN) } else { config }))
     }
@@ -134,7 +135,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
 /// Prints the findings; fails if there is a problem.
 fn report(findings: &[Finding], client: &ClientArguments) -> Result<(), Failure> {
     let with_endpoints = |finding: &Finding| {
-        let next = finding.next.clone().map(|next| client.with_endpoints(next));
+        let next = finding.next.clone().map(|next| crate::program::own_command(&client.with_endpoints(next)));
         Finding { next, ..finding.clone() }
     };
     let findings: Vec<Finding> = findings.iter().map(with_endpoints).collect();

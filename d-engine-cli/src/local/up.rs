@@ -97,7 +97,7 @@ impl Up {
             }
             let first = self.port.unwrap_or(DEFAULT_PORT);
             let ports = first..first + self.nodes.unwrap_or(DEFAULT_NODES);
-            return Ok((Description::new(self.engine.unwrap_or(Engine::File), ports), true));
+            return Ok((Description::new(self.engine.unwrap_or_else(crate::program::default_engine), ports), true));
         };
         let first = found.nodes.values().next().map_or("", String::as_str);
         let (count, engine) = (found.nodes.len(), found.engine);

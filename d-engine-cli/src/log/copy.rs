@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use d_engine::Error;
+use d_engine::config::Engine;
 use d_engine::file::vfs::{ReadOnlyDisk, Vfs};
-use d_engine::storage::{LogStore, MetaStore, StorageEngine};
+use d_engine::storage::{BackendOptions, LogStore};
+use d_engine::{AnyBackend, AnyStorage, Error};
 
 use super::view::View;
 use crate::common::temporary::Temporary;
@@ -14,28 +15,33 @@ const CHUNK: u64 = 1024;
 
 impl View {
     /// Opens a copy of the directory, which itself stays unchanged.
-    pub(super) async fn of_copy<E: StorageEngine>(
-        engine: &'static str,
-        dir: &Path,
-        open: impl FnOnce(&Path) -> Result<E, Error>,
-    ) -> Result<Self, Error> {
+    pub(super) async fn of_copy(backend: AnyBackend, dir: &Path) -> Result<Self, Error> {
+        let engine = backend.name;
         let reading = |error| Error::io(format!("reading the directory {}", dir.display()), error);
-        if !dir.join("LOCK").exists() {
-            let what = format!("{} does not contain a \"{engine}\" log: the LOCK file is missing", dir.display());
-            return Err(Error::invalid(what));
-        }
-        let Some(_lock) = ReadOnlyDisk.try_lock(&dir.join("LOCK")).map_err(reading)? else {
-            return Err(Error::Locked { path: dir.display().to_string() });
+        let no_log = |why| Error::invalid(format!("{} does not contain a \"{engine}\" log: {why}", dir.display()));
+        let lock = dir.join("LOCK");
+        let lock = if lock.exists() {
+            let taken = ReadOnlyDisk.try_lock(&lock).map_err(reading)?;
+            Some(taken.ok_or_else(|| Error::Locked { path: dir.display().to_string() })?)
+        } else if Engine::ALL.iter().any(|built_in| built_in.name() == engine) {
+            return Err(no_log("the LOCK file is missing"));
+        } else {
+            // Other backends may lock another file.
+            None
         };
         let copying = |error| Error::io(format!("copying {} to the temporary directory", dir.display()), error);
         let temporary = Temporary::new("copy").map_err(copying)?;
         let copy = temporary.path().join("data");
         copy_dir(dir, &copy).map_err(copying)?;
-        let mut view = match open(&copy) {
+        let mut view = match (backend.open_log)(&copy, &BackendOptions::default()) {
             Ok(opened) => Self::of_engine(engine, dir, &opened).await,
             Err(error @ (Error::Io { .. } | Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),
             Err(error) => Self { damage: vec![error], ..Self::empty(engine, dir) },
         };
+        let is_empty = view.hard_state.is_none() && view.log.as_ref().is_some_and(|log| log.last.index == 0);
+        if lock.is_none() && is_empty && view.damage.is_empty() {
+            return Err(no_log("it has neither entries nor a hard state"));
+        }
         // Errors name the directory: the copy is removed before they are printed.
         for damage in &mut view.damage {
             if let Error::Corrupt { place, .. } = damage {
@@ -51,19 +57,19 @@ impl View {
     }
 
     /// Through the traits of an open engine: every entry is read.
-    async fn of_engine<E: StorageEngine>(engine: &'static str, dir: &Path, opened: &E) -> Self {
+    async fn of_engine(engine: &'static str, dir: &Path, opened: &AnyStorage) -> Self {
         let mut view = Self::empty(engine, dir);
-        match opened.meta_store().load_hard_state() {
+        match opened.meta.load_hard_state() {
             Ok(state) => view.hard_state = state,
             Err(error) => view.damage.push(error),
         }
-        let log = opened.log_store();
+        let log = &*opened.log;
         match log.summary().await {
             Ok(summary) => view.log = Some(summary),
             Err(error) => view.damage.push(error),
         }
         // A summary may come from memory.
-        if let Err(error) = read_all(&*log).await {
+        if let Err(error) = read_all(log).await {
             view.damage.push(error);
         }
         view
@@ -84,7 +90,7 @@ fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn read_all<L: LogStore>(log: &L) -> Result<(), Error> {
+async fn read_all(log: &dyn LogStore) -> Result<(), Error> {
     let (mut next, last) = (log.purged().index + 1, log.last_index());
     while next <= last {
         let entries = log.get_entries(next..=last.min(next + CHUNK - 1)).await?;
@@ -100,9 +106,8 @@ async fn read_all<L: LogStore>(log: &L) -> Result<(), Error> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use d_engine::config::Engine;
     use d_engine::file::FileStorageEngine;
-    use d_engine::{Entry, EntryKind, HardState, LogId};
+    use d_engine::storage::{Entry, EntryKind, HardState, LogId, MetaStore as _, StorageEngine as _};
 
     use super::*;
 
@@ -118,11 +123,11 @@ mod tests {
             engine.log_store().purge(LogId::new(1, 2)).await.unwrap();
             let locked = View::read(Engine::File, dir.path()).await;
             assert!(matches!(locked, Err(Error::Locked { .. })));
-            let locked = View::of_copy("file", dir.path(), |copy| FileStorageEngine::open(copy)).await;
+            let locked = View::of_copy(Engine::File.backend().unwrap(), dir.path()).await;
             assert!(matches!(locked, Err(Error::Locked { .. })));
         }
         let files = View::read(Engine::File, dir.path()).await.unwrap();
-        let traits = View::of_copy("file", dir.path(), |copy| FileStorageEngine::open(copy)).await.unwrap();
+        let traits = View::of_copy(Engine::File.backend().unwrap(), dir.path()).await.unwrap();
         assert!(files.damage.is_empty() && traits.damage.is_empty(), "{files:?} {traits:?}");
         assert_eq!((files.hard_state, files.log.as_ref()), (traits.hard_state, traits.log.as_ref()));
         assert_eq!(files.log.unwrap().runs, [LogId::new(2, 3)]);

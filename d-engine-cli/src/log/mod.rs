@@ -1,6 +1,5 @@
 //! log inspect, log check: what the log directory of a stopped node holds. Nothing in it is changed.
 
-#[cfg(any(feature = "rocksdb", feature = "sled", test))]
 mod copy;
 mod print;
 mod view;
@@ -12,7 +11,7 @@ use d_engine::Error;
 use d_engine::config::Engine;
 
 use crate::common::engine::{available, engine};
-use crate::common::failure::Failure;
+use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
 use crate::common::text::thousands;
 use view::View;
@@ -68,10 +67,10 @@ fn damage(view: &View) -> Option<String> {
 
 async fn read(target: &Target) -> Result<View, Failure> {
     let dir = log_dir(&target.dir);
-    let engine = match (target.engine, engine_of(&dir)) {
+    let engine = match target.engine {
         // A node with its data on RocksDB keeps its log in files.
-        (None | Some(Engine::Rocksdb), found) => found,
-        (Some(named), _) => named,
+        None | Some(Engine::Rocksdb) => engine_of(&dir).or_try("d-engine log inspect --help")?,
+        Some(named) => named,
     };
     available(engine)?;
     View::read(engine, &dir).await.map_err(|error| match error {
@@ -85,11 +84,18 @@ async fn read(target: &Target) -> Result<View, Failure> {
     })
 }
 
-/// The engine that has written a log, by what lies beside its lock. Directories of something else count as files, whose reader says
-/// what it misses.
-fn engine_of(dir: &Path) -> Engine {
+/// Detects the engine of a log from its layout, or else from the label of the data directory around it. Anything else counts as a file
+/// log, whose reader reports what is missing.
+fn engine_of(dir: &Path) -> Result<Engine, Error> {
+    if dir.join("wal").is_dir() && dir.join("log_state").exists() {
+        return Ok(Engine::File);
+    }
+    let is_inside = dir.canonicalize().is_ok_and(|dir| dir.ends_with("log"));
+    if is_inside && let Some(other @ Engine::Other(_)) = d_engine::engine_of(&dir.join(".."))? {
+        return Ok(other);
+    }
     let is_made_with = |engine: &Engine| dir.join(engine.name()).is_dir();
-    [Engine::Rocksdb, Engine::Sled].into_iter().find(is_made_with).unwrap_or(Engine::File)
+    Ok([Engine::Rocksdb, Engine::Sled].into_iter().find(is_made_with).unwrap_or(Engine::File))
 }
 
 /// A node keeps its log in `log` of its data directory.
@@ -108,9 +114,9 @@ mod tests {
         assert_eq!(log_dir(dir.path()), dir.path());
         std::fs::create_dir(dir.path().join("log")).expect("a directory");
         assert_eq!(log_dir(dir.path()), dir.path().join("log"));
-        assert_eq!(engine_of(&dir.path().join("log")), Engine::File);
+        assert_eq!(engine_of(&dir.path().join("log")).expect("an engine"), Engine::File);
         std::fs::create_dir(dir.path().join("log/sled")).expect("a directory");
-        assert_eq!(engine_of(&dir.path().join("log")), Engine::Sled);
+        assert_eq!(engine_of(&dir.path().join("log")).expect("an engine"), Engine::Sled);
         std::fs::create_dir(dir.path().join("wal")).expect("a directory");
         assert_eq!(log_dir(dir.path()), dir.path());
     }

@@ -25,13 +25,8 @@ pub(super) struct View {
 
 impl View {
     pub(super) async fn read(engine: Engine, dir: &Path) -> Result<Self, Error> {
-        match engine {
-            #[cfg(feature = "rocksdb")]
-            Engine::Rocksdb => {
-                Self::of_copy("rocksdb", dir, |copy| d_engine::rocksdb::RocksStorageEngine::open(copy)).await
-            }
-            #[cfg(feature = "sled")]
-            Engine::Sled => Self::of_copy("sled", dir, |copy| d_engine::sled::SledStorageEngine::open(copy)).await,
+        match engine.backend() {
+            Some(backend) if engine != Engine::File && !backend.is_volatile => Self::of_copy(backend, dir).await,
             _ => Self::of_files(dir),
         }
     }

@@ -3,21 +3,23 @@
 use std::collections::BTreeSet;
 
 use d_engine::config::Engine;
-use d_engine::{NodeConfig, check_start, engine_of};
+use d_engine::{NodeConfig, engine_of};
 use d_engine_net::ListenerStatus;
 
 use super::log::warn;
 use super::{exposure, start_failure};
+use crate::common::engine::is_volatile;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::print;
 
 /// Prints what a start would find. Nothing is started or changed.
 pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
     exposure::warn_if_maybe_open(config);
-    // check_start reports the files that cannot be read.
+    // The builder's check reports the files that cannot be read.
     let notices = config.listeners().into_iter().filter_map(|mut port| config.read_certificates(&mut port).ok());
     notices.flatten().collect::<BTreeSet<_>>().iter().for_each(|notice| warn(format_args!("WARNING: {notice}")));
-    let mut failures: Vec<_> = check_start(config).await.iter().map(|error| start_failure(error, config)).collect();
+    let errors = crate::program::builder(config.clone()).check().await;
+    let mut failures: Vec<_> = errors.iter().map(|error| start_failure(error, config)).collect();
     failures.extend(super::etcd::check(config).err());
     let Some(first) = failures.first() else {
         print(format_args!("node {} can start: {}", config.node.id, plan(config)));
@@ -41,7 +43,7 @@ fn plan(config: &NodeConfig) -> String {
     let made_with = engine_of(dir).ok().flatten();
     let engine = config.storage.engine.or(made_with).unwrap_or(Engine::File);
     let data = match made_with {
-        _ if engine == Engine::Mem => "in memory".to_owned(),
+        _ if is_volatile(engine) => "in memory".to_owned(),
         Some(_) => format!("in {} ({engine})", dir.display()),
         None => format!("in {}, a new directory ({engine})", dir.display()),
     };

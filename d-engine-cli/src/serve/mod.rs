@@ -21,12 +21,12 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use d_engine::config::Engine;
-use d_engine::{Error, Node, NodeConfig, Origin, StartError, StartupError};
-use tokio::sync::watch;
+use d_engine::{Error, NodeConfig, Origin, StartError, StartupError};
 
-use crate::common::engine::{available, engine};
+use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::signals::interrupted;
+use crate::program;
 use config::{environment, ineffective_variables, path, setting};
 use log::{info, warn};
 use warnings::Warnings;
@@ -146,7 +146,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let id = config.node.id;
     let listen = config.node.listen.clone().unwrap_or_default();
     let is_default = arguments.data.is_none() && config.node.data_dir == NodeConfig::default().node.data_dir;
-    if is_default && arguments.config.is_none() && config.storage.engine != Some(Engine::Mem) {
+    if is_default && arguments.config.is_none() && !config.storage.engine.is_some_and(is_volatile) {
         warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
     }
     exposure::warn_if_unencrypted(&config);
@@ -155,11 +155,10 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         return check::check(&config).await;
     }
     let parent_gone = parent_gone(arguments.exit_with_parent);
-    let (stop, shutdown) = watch::channel(());
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     let etcd_port = etcd::bind(&config).await?;
     supervisor::report_start();
-    let node = start(config.clone(), shutdown).await.map_err(|error| start_failure(&error, &config))?;
+    let node = program::builder(config.clone()).start().await.map_err(|error| start_failure(&error, &config))?;
     // With port 0 the system has chosen one.
     let listen = node.listen_address().unwrap_or(&listen);
     let warnings = Warnings::new(&config.listen(listen), is_id_given);
@@ -176,7 +175,6 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     }
     supervisor::report_end();
     etcd::stop(etcd_server).await;
-    drop(stop);
     let ended = node.shutdown().await;
     info(format_args!("node {id} has stopped"));
     ended.or_try(RETRY)
@@ -226,18 +224,17 @@ impl Serve {
             .map_err(|errors| Failure::usage(errors).next("d-engine config --defaults"))?;
         etcd::adjust_defaults(&mut config, &settings);
         let is_id_given = settings.iter().any(|setting| setting.key == "node.id" && setting.origin != Origin::Default);
+        let config = program::with_default_engine(config);
         let unset = config.node.listen.is_none();
         Ok((if unset { config.listen(DEFAULT_LISTEN) } else { config }, is_id_given))
     }
 }
 
-async fn start(config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<Node, StartupError> {
-    d_engine::open(config, shutdown).await?.start().await
-}
-
 fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {
     let next = match error {
-        StartupError::Config(_) => return Failure::usage(error).next("d-engine serve --help"),
+        StartupError::Config(_) | StartupError::Conflict { .. } => {
+            return Failure::usage(error).next("d-engine serve --help");
+        }
         StartupError::UnsafeVoter { .. } => return Failure::usage(error).next("d-engine serve --engine file …"),
         StartupError::OtherEngine { found, .. } => {
             return Failure::usage(error).next(format!("d-engine serve --engine {found} …"));

@@ -9,15 +9,35 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
-use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
+use d_engine_core::{Backend, BackendOptions, KvStorageEngine, KvStore};
+use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 
 #[cfg(test)]
-mod laws;
+d_engine_test_suite::backend_tests!(MyBackend);
 
 type Pair = (Bytes, Bytes);
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// A key-value store in a directory: for the data, or with `KvStorageEngine::new` for the log.
+/// The backend, for the laws, `NodeBuilder::backend` and the command line.
+pub struct MyBackend;
+
+impl Backend for MyBackend {
+    const NAME: &'static str = "my-store";
+    const KEEPS_DATA_IN_MEMORY: bool = true; // remove this if your database reads from disk
+
+    type Log = KvStorageEngine<MyStore>;
+    type Data = MyStore;
+
+    fn open_log(dir: &Path, _: &BackendOptions) -> Result<Self::Log> {
+        KvStorageEngine::new(MyStore::open(dir)?)
+    }
+
+    fn open_data(dir: &Path, _: &BackendOptions) -> Result<Self::Data> {
+        MyStore::open(dir)
+    }
+}
+
+/// A key-value store in a directory. A node has one for its log and one for its data.
 pub struct MyStore {
     dir: PathBuf,
     map: Mutex<Map>,

@@ -21,7 +21,7 @@ use d_engine_net::{Client, Digest};
 use tokio::time::sleep;
 
 use super::cluster::{DEADLINE, LocalCluster};
-use crate::common::engine::{available, engine};
+use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{make_room_for, print_error};
 use crate::common::signals::interrupted;
@@ -55,7 +55,7 @@ pub(crate) struct Demo {
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     tasks: u32,
     /// Storage engine for the nodes
-    #[arg(long, value_parser = engine(), default_value = "file")]
+    #[arg(long, value_parser = engine(), default_value = crate::program::default_engine().name())]
     engine: Engine,
     /// Also writes an HTML report with the results and failover plots to this file; use - to write the report to standard output
     /// and all other output to standard error
@@ -73,7 +73,7 @@ pub(crate) struct Demo {
 pub(crate) async fn demo(arguments: Demo) -> Result<(), Failure> {
     make_room_for(arguments.report.as_deref());
     available(arguments.engine)?;
-    if arguments.engine == Engine::Mem {
+    if is_volatile(arguments.engine) {
         let why = "the demo kills and restarts a node, so it requires durable storage; the \"mem\" engine loses its data \
             on restart";
         return Err(Failure::usage(why).next("d-engine demo"));

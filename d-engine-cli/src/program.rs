@@ -1,0 +1,106 @@
+//! What distinguishes one program built on this library from another: its name, its backends and its application.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use d_engine::config::Engine;
+use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, NodeStores};
+
+/// The name of the standard binary, which the commands in messages begin with.
+pub(crate) const STANDARD_NAME: &str = "d-engine";
+
+static RUNNING: OnceLock<Cli> = OnceLock::new();
+
+/// The `d-engine` command line, extended with your backend, application or state machine.
+///
+/// Every command that opens a data directory uses them: `serve`, `up`, `recover`, `snapshot`, `log` and `doctor`.
+#[must_use = "call run() to execute the command line"]
+pub struct Cli {
+    name: String,
+    default_engine: Engine,
+    steps: Vec<Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>>,
+}
+
+impl Cli {
+    /// Creates the standard command line, under the name of the current executable.
+    pub fn new() -> Self {
+        let path = std::env::args_os().next().unwrap_or_default();
+        Self::named(Path::new(&path).file_name().and_then(|name| name.to_str()).unwrap_or(STANDARD_NAME))
+    }
+
+    pub(crate) fn named(name: &str) -> Self {
+        Self { name: name.to_owned(), default_engine: Engine::File, steps: Vec::new() }
+    }
+
+    /// Adds `B` to the choices of `--engine`, and makes it the default for new data directories.
+    pub fn backend<B: Backend>(self) -> Self {
+        Self { default_engine: Engine::register::<B>(), ..self }
+    }
+
+    /// Adds `B` to the choices of `--engine` without changing the default.
+    pub fn offer_backend<B: Backend>(self) -> Self {
+        Engine::register::<B>();
+        self
+    }
+
+    /// Applies `step` to the builder of every node, for example to set a state machine.
+    ///
+    /// `serve --check` and `doctor` call `step` too, so it must not change any file. To open a state machine that is stored on disk,
+    /// use [`NodeBuilder::open_state_machine`].
+    pub fn node(mut self, step: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
+        self.steps.push(Box::new(step));
+        self
+    }
+
+    /// Runs the command in the arguments of this process, and returns its exit code.
+    ///
+    /// Call this from a synchronous `main` before you start any thread: it configures the allocator and creates a tokio runtime.
+    ///
+    /// # Panics
+    /// Panics if it is called twice in one process.
+    pub fn run(self) -> ExitCode {
+        assert!(RUNNING.set(self).is_ok(), "Cli::run can be called only once in a process");
+        crate::execute()
+    }
+}
+
+impl Default for Cli {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+pub(crate) fn name() -> &'static str {
+    RUNNING.get().map_or(STANDARD_NAME, |cli| &cli.name)
+}
+
+/// Rewrites a suggested `d-engine` command for this program, whose data the standard binary may be unable to open.
+pub(crate) fn own_command(command: &str) -> String {
+    match command.strip_prefix(STANDARD_NAME) {
+        Some(arguments) if arguments.starts_with(' ') => format!("{}{arguments}", name()),
+        _ => command.to_owned(),
+    }
+}
+
+/// The engine of a new data directory.
+pub(crate) fn default_engine() -> Engine {
+    RUNNING.get().map_or(Engine::File, |cli| cli.default_engine)
+}
+
+/// Selects this program's default engine, unless the configuration or the data directory names an engine.
+pub(crate) fn with_default_engine(config: NodeConfig) -> NodeConfig {
+    let is_open = config.storage.engine.is_none() && matches!(d_engine::engine_of(&config.node.data_dir), Ok(None));
+    if is_open && default_engine() != Engine::File { config.engine(default_engine()) } else { config }
+}
+
+/// Returns the builder for a node of this program.
+pub(crate) fn builder(config: NodeConfig) -> NodeBuilder {
+    let steps = RUNNING.get().into_iter().flat_map(|cli| &cli.steps);
+    steps.fold(Node::builder(config), |builder, step| step(builder))
+}
+
+/// Opens the stores of a stopped node, for a backup, a restore or a recovery.
+pub(crate) fn stores(dir: &Path, engine: Engine) -> Result<NodeStores, Error> {
+    builder(NodeConfig::for_dir(dir).engine(engine)).into_stores()
+}
