@@ -13,6 +13,7 @@ use toml::{Table, Value};
 use crate::{Failed, cargo_command, libclang, root, run, target};
 use staging::Package;
 
+mod backends;
 mod outside;
 mod staging;
 
@@ -30,6 +31,9 @@ pub(crate) struct Arguments {
     /// Builds the package of RocksDB storage instead of all others; takes a C++ compiler and libclang
     #[arg(long)]
     rocksdb: bool,
+    /// Only runs the programs in the README files of the backends, outside the checkout
+    #[arg(long)]
+    backends: bool,
 }
 
 /// The packages, and where they were unpacked.
@@ -43,6 +47,10 @@ struct Packages {
 
 pub(crate) fn package(arguments: &Arguments) -> Result<(), Failed> {
     let built = target().map_err(Failed::Because)?;
+    backends::run_the_readmes(&built, arguments.rocksdb)?;
+    if arguments.backends {
+        return Ok(());
+    }
     let packages = Packages::make(&built.join("packages"), arguments.prefix.as_deref())?;
     if arguments.rocksdb {
         return packages.build_with_rocksdb(&built);
@@ -108,10 +116,8 @@ impl Packages {
         let binary = self.all.iter().find(|package| package.name == "d-engine-cli");
         let binary = binary.ok_or_else(|| "d-engine-cli is not published".to_owned())?;
         let mut cargo = self.cargo();
-        cargo.args(["-p", &binary.published, "--features=rocksdb"]).envs(libclang::environment());
-        if let Some(directory) = compiled_rocksdb(built) {
-            cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1");
-        }
+        cargo.args(["-p", &binary.published, "--features=rocksdb"]);
+        link_rocksdb(&mut cargo, built);
         run("cargo build of the packages with RocksDB", &mut cargo)
     }
 
@@ -120,6 +126,14 @@ impl Packages {
         cargo.args(["build", "--manifest-path"]).arg(self.unpacked.join("Cargo.toml"));
         cargo.env("CARGO_TARGET_DIR", &self.target).envs(QUICKLY).current_dir(root()).stdin(Stdio::null());
         cargo
+    }
+}
+
+/// Sets the environment that a build with RocksDB requires.
+fn link_rocksdb(cargo: &mut Command, built: &Path) {
+    cargo.envs(libclang::environment());
+    if let Some(directory) = compiled_rocksdb(built) {
+        cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1");
     }
 }
 

@@ -6,6 +6,7 @@
 //! <dir>/store.db   the SQLite database
 //! ```
 //!
+//! * [`Sqlite`]: the backend, which opens the two stores below.
 //! * [`SqliteStorageEngine`]: the log ([`SqliteLogStore`]) and the hard state ([`SqliteMetaStore`]).
 //! * [`SqliteKvStore`]: a key-value store for the built-in state machine.
 //!
@@ -28,7 +29,7 @@ mod state;
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{Result, StorageEngine};
+use d_engine_core::{Backend, BackendOptions, Result, StorageEngine};
 
 pub use kv_store::SqliteKvStore;
 pub use log_store::SqliteLogStore;
@@ -36,6 +37,25 @@ pub use meta_store::SqliteMetaStore;
 
 use database::{Content, Database};
 use state::State;
+
+/// The backend: one SQLite database for the log and the hard state, and another for the data.
+#[derive(Debug)]
+pub struct Sqlite;
+
+impl Backend for Sqlite {
+    const NAME: &'static str = "sqlite";
+
+    type Log = SqliteStorageEngine;
+    type Data = SqliteKvStore;
+
+    fn open_log(dir: &Path, _: &BackendOptions) -> Result<SqliteStorageEngine> {
+        SqliteStorageEngine::open(dir)
+    }
+
+    fn open_data(dir: &Path, _: &BackendOptions) -> Result<SqliteKvStore> {
+        SqliteKvStore::open(dir)
+    }
+}
 
 /// The Raft log and the hard state of one directory.
 ///

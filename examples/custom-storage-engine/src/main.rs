@@ -3,12 +3,10 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use custom_storage_engine::{SqliteKvStore, SqliteStorageEngine};
-use d_engine::{KvStateMachine, Node, NodeBuilder, NodeConfig};
-use tokio::sync::watch;
+use custom_storage_engine::Sqlite;
+use d_engine::{Node, NodeConfig};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -33,17 +31,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A node in `dir`: its log and its data are two databases, independent of each other.
 async fn start(dir: &Path) -> Result<Node, Box<dyn Error>> {
-    let engine = SqliteStorageEngine::open(dir.join("log"))?;
-    let machine = KvStateMachine::new(SqliteKvStore::open(dir.join("data"))?)?;
-    // Nobody fires this watch: the node ends by `shutdown`.
-    let (_, shutdown) = watch::channel(());
-    let node = NodeBuilder::new(NodeConfig::new(1, dir), shutdown)
-        .storage_engine(Arc::new(engine))
-        .state_machine(Arc::new(machine))
-        .start()
-        .await?;
+    let node = Node::builder(NodeConfig::for_dir(dir)).backend::<Sqlite>().start().await?;
     node.wait_ready(Duration::from_secs(30)).await?;
     Ok(node)
 }

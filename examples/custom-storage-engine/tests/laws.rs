@@ -2,37 +2,19 @@
 
 use std::path::Path;
 
-use custom_storage_engine::{SqliteKvStore, SqliteStorageEngine};
+use custom_storage_engine::{Sqlite, SqliteKvStore};
 use d_engine_core::Error;
 use d_engine_kv::KvStateMachine;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
+use d_engine_test_suite::directory::{Backend, InDirectory, OpenMachine};
 
-/// A new directory for each test.
-type Sqlite = InDirectory<OnSqlite>;
+d_engine_test_suite::backend_tests!(Sqlite);
 
-/// SQLite.
-struct OnSqlite;
+/// Optional: the built-in state machine on this store.
+struct MachineOnSqlite;
 
-impl Backend for OnSqlite {}
+impl Backend for MachineOnSqlite {}
 
-impl OpenEngine for OnSqlite {
-    type Engine = SqliteStorageEngine;
-
-    fn open(dir: &Path) -> Result<SqliteStorageEngine, Error> {
-        SqliteStorageEngine::open(dir)
-    }
-}
-
-impl OpenKvStore for OnSqlite {
-    type Store = SqliteKvStore;
-
-    fn open(dir: &Path) -> Result<SqliteKvStore, Error> {
-        SqliteKvStore::open(dir)
-    }
-}
-
-/// The built-in machine over the store.
-impl OpenMachine for OnSqlite {
+impl OpenMachine for MachineOnSqlite {
     type Machine = KvStateMachine;
 
     fn open(dir: &Path) -> Result<KvStateMachine, Error> {
@@ -40,6 +22,4 @@ impl OpenMachine for OnSqlite {
     }
 }
 
-d_engine_test_suite::storage_engine_tests!(Sqlite::new());
-d_engine_test_suite::kv_store_tests!(Sqlite::new());
-d_engine_test_suite::state_machine_tests!(Sqlite::new());
+d_engine_test_suite::state_machine_tests!(InDirectory::<MachineOnSqlite>::new());

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use d_engine::{ClientError, Node, NodeConfig};
-use tokio::sync::watch;
 
 const READY: Duration = Duration::from_secs(60);
 
@@ -15,7 +14,7 @@ const READY: Duration = Duration::from_secs(60);
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     // Port 0: the system chooses a free one, which the node then tells the others.
-    let first = start(NodeConfig::new(1, dir.path().join("n1")).listen("127.0.0.1:0")).await?;
+    let first = Node::builder(NodeConfig::new(1, dir.path().join("n1")).listen("127.0.0.1:0")).start().await?;
     first.wait_ready(READY).await?;
     first.put("k", "from the days of one").await?;
     // The log before a snapshot may go: newcomers then begin with the snapshot.
@@ -43,15 +42,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn start(config: NodeConfig) -> Result<Node, Box<dyn Error>> {
-    // Not used here: `Node::shutdown` ends the nodes one by one.
-    let (_, shutdown) = watch::channel(());
-    Ok(d_engine::open(config, shutdown).await?.start().await?)
-}
-
 /// A node with an empty directory, which asks at `address` to be added.
 async fn join(id: u64, dir: &Path, address: &str) -> Result<Node, Box<dyn Error>> {
-    start(NodeConfig::new(id, dir.join(format!("n{id}"))).listen("127.0.0.1:0").join(address)).await
+    let config = NodeConfig::new(id, dir.join(format!("n{id}"))).listen("127.0.0.1:0").join(address);
+    Ok(Node::builder(config).start().await?)
 }
 
 /// Waits until `at` knows the node as a voter: the leader promotes a learner once it has caught up.

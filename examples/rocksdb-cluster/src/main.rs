@@ -1,17 +1,8 @@
-//! Three nodes over gRPC, log and data on RocksDB: one is stopped, the other two go on, and it catches up from its disk.
+//! Three nodes over gRPC on RocksDB: one is stopped, the other two continue, and it catches up after a restart.
 
-use d_engine::storage::open_renewed;
-use d_engine_rocksdb::{RocksKvStore, RocksStorageEngine};
-use three_nodes::{Result, one_stops_and_catches_up};
+use d_engine_rocksdb::RocksDb;
 
 #[tokio::main]
-async fn main() -> Result<()> {
-    let allow_unsafe_voters = false;
-    one_stops_and_catches_up("RocksDB", allow_unsafe_voters, |dir| {
-        Ok((
-            RocksStorageEngine::open(dir.join("log"))?,
-            open_renewed(&dir.join("data"), |dir| RocksKvStore::open(dir))?,
-        ))
-    })
-    .await
+async fn main() -> three_nodes::Result<()> {
+    three_nodes::one_stops_and_catches_up::<RocksDb>().await
 }

@@ -6,7 +6,6 @@ use std::error::Error;
 use std::time::Duration;
 
 use d_engine::{LocalRouter, Node, NodeConfig};
-use tokio::sync::watch;
 
 const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
 
@@ -14,12 +13,10 @@ const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let router = LocalRouter::new();
-    // Ends every node when it fires or is dropped.
-    let (_stop, shutdown) = watch::channel(());
     let mut nodes = Vec::new();
     for (id, _) in PEERS {
         let config = NodeConfig::new(id, dir.path().join(format!("n{id}"))).peers(PEERS);
-        nodes.push(d_engine::open(config, shutdown.clone()).await?.in_process(&router).start().await?);
+        nodes.push(Node::builder(config).in_process(&router).start().await?);
     }
     for node in &nodes {
         node.wait_ready(Duration::from_secs(30)).await?;

@@ -5,14 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::mem::Memory;
 #[cfg(feature = "rocksdb")]
-use d_engine::rocksdb::{RocksKvStore, RocksStorageEngine};
-use d_engine::sled::{SledKvStore, SledStorageEngine};
-use d_engine::storage::open_renewed;
+use d_engine::rocksdb::RocksDb;
+use d_engine::sled::Sled;
 use d_engine::{Client, Node};
 use three_nodes::{Result, free_peers, member};
-use tokio::sync::watch;
 
 /// Addresses of the three nodes when each runs in its own process.
 const PEERS: [(u64, &str); 3] = [(1, "127.0.0.1:9081"), (2, "127.0.0.1:9082"), (3, "127.0.0.1:9083")];
@@ -57,44 +55,24 @@ async fn main() -> Result<()> {
     let peers = PEERS.map(|(id, address)| (id, address.to_owned()));
     let node = start(id, &peers, arguments.engine, &arguments.data).await?;
     println!("node {id} listens on {}; it is interrupted by Ctrl-C", peers[usize::try_from(id)? - 1].1);
-    tokio::signal::ctrl_c().await?;
+    tokio::select! {
+        signal = tokio::signal::ctrl_c() => signal?,
+        error = node.failed() => return Err(error.into()),
+    }
     node.shutdown().await?;
     Ok(())
 }
 
 async fn start(id: u64, peers: &[(u64, String)], engine: Engine, data: &Path) -> Result<Node> {
     let config = member(id, peers, data)?;
-    let dir = data.join(format!("n{id}"));
-    let (log, data) = (dir.join("log"), dir.join("data"));
-    match engine {
-        Engine::File => {
-            // Not used here: `Node::shutdown` ends the node.
-            let (_, shutdown) = watch::channel(());
-            Ok(d_engine::open(config, shutdown).await?.start().await?)
-        }
-        Engine::Mem => {
-            let config = config.allow_unsafe_voters(true);
-            three_nodes::start(config, MemStorageEngine::new(), MemKvStore::new()).await
-        }
+    let builder = match engine {
+        Engine::File => Node::builder(config),
+        Engine::Mem => Node::builder(config.allow_unsafe_voters(true)).backend::<Memory>(),
         #[cfg(feature = "rocksdb")]
-        Engine::Rocksdb => {
-            three_nodes::start(
-                config,
-                RocksStorageEngine::open(log)?,
-                open_renewed(&data, |dir| RocksKvStore::open(dir))?,
-            )
-            .await
-        }
-        Engine::Sled => {
-            let config = config.allow_unsafe_voters(true);
-            three_nodes::start(
-                config,
-                SledStorageEngine::open(log)?,
-                open_renewed(&data, |dir| SledKvStore::open(dir))?,
-            )
-            .await
-        }
-    }
+        Engine::Rocksdb => Node::builder(config).backend::<RocksDb>(),
+        Engine::Sled => Node::builder(config.allow_unsafe_voters(true)).backend::<Sled>(),
+    };
+    Ok(builder.start().await?)
 }
 
 async fn check(engine: Engine) -> Result<()> {

@@ -9,8 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine::{Client, KvStateMachine, KvStore, Node, NodeBuilder, NodeConfig, StorageEngine};
-use tokio::sync::watch;
+use d_engine::{Backend, Client, KvStateMachine, KvStore, Node, NodeConfig, StorageEngine};
 
 /// What a step of an example returns.
 pub type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -33,40 +32,29 @@ pub fn member(id: u64, peers: &[(u64, String)], data: &Path) -> Result<NodeConfi
     Ok(NodeConfig::new(id, data.join(format!("n{id}"))).listen(listen).peers(peers.to_vec()))
 }
 
-/// A node with this log and these data; it ends by `shutdown`.
+/// Starts a node whose log and data may come from different backends.
 ///
 /// # Errors
 /// What keeps the node from starting.
 pub async fn start(config: NodeConfig, log: impl StorageEngine, data: impl KvStore) -> Result<Node> {
-    // Not used here: `Node::shutdown` ends the node.
-    let (_, shutdown) = watch::channel(());
     let machine = KvStateMachine::new(data)?;
-    Ok(NodeBuilder::new(config, shutdown)
-        .storage_engine(Arc::new(log))
-        .state_machine(Arc::new(machine))
-        .start()
-        .await?)
+    Ok(Node::builder(config).storage_engine(Arc::new(log)).state_machine(Arc::new(machine)).start().await?)
 }
 
-/// Runs three nodes on `storage`, of which one is stopped, the other two go on, and it catches up from its disk. `open`
-/// opens log and data of one node in its directory; with `allow_unsafe_voters` nodes vote whose storage does not promise
-/// to survive a loss of power.
+/// Runs three nodes on the backend `B`. One is stopped, misses a write, and catches up after a restart.
 ///
 /// # Errors
 /// What failed.
 ///
 /// # Panics
 /// If a node does not show what was written.
-pub async fn one_stops_and_catches_up<L: StorageEngine, D: KvStore>(
-    storage: &str,
-    allow_unsafe_voters: bool,
-    open: impl Fn(&Path) -> Result<(L, D)>,
-) -> Result<()> {
+pub async fn one_stops_and_catches_up<B: Backend>() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let peers = free_peers()?;
-    let run = async |id: u64| {
-        let (log, data) = open(&dir.path().join(format!("n{id}")))?;
-        start(member(id, &peers, dir.path())?.allow_unsafe_voters(allow_unsafe_voters), log, data).await
+    let run = async |id: u64| -> Result<Node> {
+        // A backend that can lose data in a power failure may vote only if the configuration allows it.
+        let config = member(id, &peers, dir.path())?.allow_unsafe_voters(!B::SURVIVES_POWER_LOSS);
+        Ok(Node::builder(config).backend::<B>().start().await?)
     };
     let mut nodes = Vec::new();
     for (id, _) in &peers {
@@ -78,7 +66,7 @@ pub async fn one_stops_and_catches_up<L: StorageEngine, D: KvStore>(
     // A client tries the nodes it knows until one answers.
     let client = Client::new(peers.iter().map(|(_, address)| address.clone()))?;
     client.put("k", "written by all three").await?;
-    println!("three nodes on {storage}: written and acknowledged");
+    println!("three nodes on {}: written and acknowledged", B::NAME);
 
     let stopped = nodes.pop().ok_or("there are three nodes")?;
     let id = stopped.id();

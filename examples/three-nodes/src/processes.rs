@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use d_engine::{Client, ClientOptions};
+use d_engine::{Client, ClientOptions, Node};
 use d_engine_harness::processes::{Lifetime, Process};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -29,8 +29,7 @@ pub async fn run_node_if_asked() -> Result<bool> {
         return Ok(false);
     }
     let peers: Vec<(u64, String)> = (1..).zip(addresses.split(',').map(str::to_owned)).collect();
-    let (_stop, shutdown) = tokio::sync::watch::channel(());
-    let node = d_engine::open(member(id.parse()?, &peers, Path::new(data))?, shutdown).await?.start().await?;
+    let node = Node::builder(member(id.parse()?, &peers, Path::new(data))?).start().await?;
     // A thread, because a read from standard input cannot be cancelled.
     let (gone, parent) = tokio::sync::oneshot::channel::<()>();
     std::thread::spawn(move || {

@@ -16,7 +16,7 @@ use crate::{Failed, cargo_command, root, run};
 /// The heading in README.md.
 const SECTION: &str = "## Embed it";
 /// What the section's commands call the checkout beside the new program.
-const CHECKOUT: &str = "../d-engine/";
+pub(super) const CHECKOUT: &str = "../d-engine/";
 
 /// What the README tells its reader to do.
 struct Instructions {
