@@ -174,7 +174,7 @@ impl NodeCore {
     }
 
     /// Asks this node's own machine as it is.
-    fn answer(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
+    pub(super) fn answer(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
         match self.with_machine(|machine| machine.answer(query))? {
             Some((answer, at)) => Ok((at, answer)),
             None => answer_of(self.read_here(query.encode())?),

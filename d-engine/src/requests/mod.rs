@@ -5,6 +5,7 @@ mod admin;
 mod admin_recovery;
 mod availability;
 mod cluster_watch;
+mod copies;
 mod credentials;
 mod health;
 #[cfg(feature = "server")]
@@ -186,9 +187,10 @@ impl NodeCore {
                     None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
-                        if let Err(error) = self.check_quota(&command) {
-                            break error;
-                        }
+                        let _reservation = match self.check_quota(&command) {
+                            Ok(reservation) => reservation,
+                            Err(error) => break error,
+                        };
                         let reply =
                             match self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?)) {
                                 Ok(proposed) => proposed.reply(),

@@ -1,8 +1,8 @@
 //! Keeps the data within the memory of the smallest voter.
 //!
 //! The leader rejects a write before it enters the log, so replicas need not agree on the quota, and members of any version can follow.
-//! Writes that are already in flight can exceed the quota. `raft.max_unapplied_bytes` bounds their encoded size, but not the values that
-//! they copy into the history.
+//! Writes that are already in flight can exceed the quota. `raft.max_unapplied_bytes` bounds their encoded size, and `copies.rs` the
+//! values that they copy into the history.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::NodeCore;
+use super::copies::{Copies, Reservation};
 use crate::NodeConfig;
 use crate::host::memory;
 use crate::util::sync::lock;
@@ -52,6 +53,7 @@ pub(super) struct Quotas {
     is_memory_short: AtomicBool,
     /// The last report of each other voter. It stays while the voter is down, because the data must fit when it returns.
     peers: Mutex<BTreeMap<NodeId, (Quota, Instant)>>,
+    pub(super) copies: Copies,
 }
 
 impl Quotas {
@@ -63,20 +65,24 @@ impl Quotas {
             own_max: own_max.into(),
             is_memory_short: false.into(),
             peers: Mutex::default(),
+            copies: Copies::default(),
         }
     }
 }
 
 impl NodeCore {
-    /// Rejects a command that adds data if this node is the leader and the quota is exceeded.
-    pub(super) fn check_quota(&self, command: &Bytes) -> Result<()> {
+    /// Rejects a command that adds data if this node is the leader and the quota is exceeded. The caller holds the reservation
+    /// until the command is applied.
+    pub(super) fn check_quota(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
         // A follower redirects the caller instead: it may not have applied the delete that made room.
-        let exceeded = self.exceeded_quota(command.len()).filter(|_| self.view.leader() == Some(self.id()));
-        let Some(quota) = exceeded else { return Ok(()) };
+        if self.view.leader() != Some(self.id()) {
+            return Ok(None);
+        }
+        let Some(quota) = self.exceeded_quota(command.len()) else { return self.reserve_copies(command) };
         let is_rejected = |request| adds_data(&request) || quota.is_memory_short && stores_records(&request);
         match KvRequest::decode_bytes(command.clone()).is_ok_and(is_rejected) {
             true => Err(Reason::from(quota).into()),
-            false => Ok(()),
+            false => Ok(None),
         }
     }
 
@@ -125,6 +131,9 @@ impl NodeCore {
 
     fn data_bytes(&self) -> Option<u64> {
         let counts = self.machine.ask(|machine| machine.key_value_counts())??;
+        if counts.history_bytes > 0 {
+            self.quotas.copies.are_possible.store(true, Ordering::Relaxed);
+        }
         Some(counts.memory_bytes? + counts.leases * LEASE_BYTES)
     }
 

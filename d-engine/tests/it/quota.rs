@@ -139,6 +139,23 @@ async fn history_is_compacted_to_make_room() {
 }
 
 #[tokio::test]
+async fn values_that_writes_copy_into_the_history_count_before_they_are_applied() {
+    let node = ready(in_memory(builder(with_quota(NodeConfig::for_dir("unused"))))).await;
+    node.keep_history(Some(Duration::ZERO)).await.unwrap();
+    fill_half(&node).await;
+    let touch = |keys| (0..keys).fold(Txn::new(), |txn, key| txn.then(Put::keep_value(format!("data/half/{key}"))));
+    let error = node.txn(touch(32)).await.unwrap_err();
+    assert!(error.to_string().contains("would copy another 1048576 bytes"), "{error}");
+
+    let results = join_all((0..200).map(|_| node.txn(touch(4)))).await;
+    assert!(results[0].is_ok());
+    assert!(results.iter().all(|result| matches!(result, Ok(_) | Err(ClientError::Busy)) || is_over_quota(result)));
+    let quota = node.quota().unwrap();
+    assert!(quota.data_bytes < QUOTA + QUOTA / 8, "{quota}");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_history_limit_of_zero_is_no_limit() {
     let mut config = NodeConfig::for_dir("unused");
     config.limits.max_history_bytes = Some(0);
