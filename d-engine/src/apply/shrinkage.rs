@@ -93,8 +93,11 @@ impl Sizes {
         if self.ticks != 0 {
             return Step::Nothing;
         }
-        let is_falling = std::mem::replace(&mut self.at_last_check, bytes) > bytes + BYTES_MIN / 16;
-        if self.untrimmed - bytes >= BYTES_MIN {
+        let before = std::mem::replace(&mut self.at_last_check, bytes);
+        let is_falling = before > bytes + BYTES_MIN / 16;
+        // The requests that wrote a small state may have used far more memory than the state itself, and an idle node has time to trim.
+        let is_idle = before == bytes && !is_busy;
+        if self.untrimmed - bytes >= if is_idle { BYTES_MIN / 16 } else { BYTES_MIN } {
             self.untrimmed = bytes;
             self.trims_due = self.trims_due.max(u32::from(is_busy));
             Step::Trim
@@ -127,13 +130,14 @@ mod tests {
 
     #[test]
     fn space_is_released_once_after_the_state_has_halved_and_stopped_shrinking() {
-        let found = steps(&mut Sizes::default(), false, [500, 200, 10, 5, 5, 5, 5, 5]);
-        assert_eq!(found, [Nothing, Trim, Trim, Nothing, Release, Trim, Trim, Nothing]);
+        let found = steps(&mut Sizes::default(), false, [500, 200, 10, 5, 5, 5, 5, 5, 5]);
+        assert_eq!(found, [Nothing, Trim, Trim, Nothing, Trim, Release, Trim, Trim, Nothing]);
     }
 
     #[test]
     fn small_changes_cause_no_snapshot() {
-        assert_eq!(steps(&mut Sizes::default(), false, [15, 0, 0, 15, 0, 0]), [Nothing; 6]);
+        assert_eq!(steps(&mut Sizes::default(), false, [15, 0, 15, 0, 15, 0]), [Nothing; 6]);
+        assert_eq!(steps(&mut Sizes::default(), false, [15, 0, 0, 0]), [Nothing, Nothing, Trim, Nothing]);
         assert_eq!(steps(&mut Sizes::default(), false, [500, 300, 300, 300]), [Nothing, Trim, Nothing, Nothing]);
     }
 
