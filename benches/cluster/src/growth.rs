@@ -28,6 +28,8 @@ const VALUE: Bytes = Bytes::from_static(&[b'v'; 100]);
 const PAGE: u32 = 500;
 /// There is one further lease for this many keys.
 const KEYS_PER_LEASE: u64 = 100;
+/// The calls abandon paginated reads, whose revisions the node protects from compaction for a minute.
+const HOLDS_EXPIRE_AFTER: Duration = Duration::from_secs(62);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Args)]
@@ -106,6 +108,7 @@ impl Run {
         let leases = leases.await?;
         let native_ratio = native::calls(&self, lease, filled).await;
         let etcd_ratio = etcd::calls(&self, lease, filled).await;
+        sleep(HOLDS_EXPIRE_AFTER).await;
         self.deletions(lease).await?;
         let revoke = |client: Client, number| {
             let id = leases[number as usize];
