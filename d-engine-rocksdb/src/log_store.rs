@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Entry, Error, LogId, LogStore, Reader, Result, checksum};
 use rocksdb::{DBRawIterator, Snapshot, WriteBatch};
@@ -22,6 +22,8 @@ use crate::options::bounded;
 
 const STATE: &str = "log_state";
 const STATE_VERSION: u8 = 1;
+/// The size of the buffers that the entries of one read share.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The Raft log of one data directory.
 ///
@@ -198,7 +200,7 @@ impl RocksLogStore {
             let found = view.entries.get_pinned_cf(self.database.entries()?, key(from));
             let found =
                 self.database.failures().read("reading an entry", found).map_err(|e| name_entries(e, from, to))?;
-            return Ok(vec![self.decode(from, found.as_deref())?]);
+            return Ok(vec![self.decode(from, found.as_deref().map(Bytes::copy_from_slice))?]);
         }
         self.read_several(view, from, to, max_bytes)
     }
@@ -208,13 +210,22 @@ impl RocksLogStore {
         let mut found = view.entries.raw_iterator_cf_opt(self.database.entries()?, options);
         found.seek_to_first();
         let mut entries: Vec<Entry> = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut buffer) = (0, BytesMut::new());
         for index in from..=to {
             let here = found.item().filter(|(found, _)| *found == key(index)).map(|(_, bytes)| bytes);
             if here.is_none() {
                 let read = self.database.failures().read("reading entries", found.status());
                 read.map_err(|error| name_entries(error, index, to))?;
             }
+            let here = here.map(|stored| {
+                // Entries share buffers, which saves two allocations each.
+                if buffer.capacity() < stored.len() {
+                    let rest = stored.len().saturating_mul((to - index + 1) as usize);
+                    buffer = BytesMut::with_capacity(rest.min(READ_BUFFER_BYTES).max(stored.len()));
+                }
+                buffer.extend_from_slice(stored);
+                buffer.split().freeze()
+            });
             let entry = self.decode(index, here)?;
             if let Some(before) = entries.last().filter(|before| before.term > entry.term) {
                 let place = format!("entry {} follows entry {}, which has a higher term", entry.id(), before.id());
@@ -230,10 +241,10 @@ impl RocksLogStore {
         Ok(entries)
     }
 
-    /// The entry at `index`, from what stands in its place.
-    fn decode(&self, index: u64, found: Option<&[u8]>) -> Result<Entry> {
+    /// Decodes and checks the value that is stored under `index`.
+    fn decode(&self, index: u64, found: Option<Bytes>) -> Result<Entry> {
         let bytes = found.ok_or_else(|| self.corrupt(index, &format!("entry {index} is missing")))?;
-        let entry = Entry::decode(Bytes::copy_from_slice(bytes)).map_err(|e| self.corrupt(index, &e.to_string()))?;
+        let entry = Entry::decode(bytes).map_err(|e| self.corrupt(index, &e.to_string()))?;
         if entry.index != index {
             return Err(self.corrupt(index, &format!("found entry {} at index {index}", entry.id())));
         }
