@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use d_engine_core::KvReject;
-use d_engine_core::command::AccessError;
+use d_engine_core::command::{AccessError, AppError};
 use d_engine_raft::{ChangeError, NodeId, Rejection};
 
 use super::MembershipError;
@@ -52,6 +52,8 @@ fn rejected(why: &Reason) -> String {
     match why {
         // It ends with a command, and helps once that was run.
         Reason::Access(why) => why.to_string(),
+        // Some of these are temporary, and each says what to do.
+        Reason::App(why) => why.to_string(),
         // A retry succeeds once there is room.
         Reason::QuotaExceeded { why } => why.clone(),
         why => format!("{why}; retrying the same request will not help"),
@@ -227,6 +229,9 @@ pub enum Reason {
         /// Which node's quota is exceeded, and what to do about it.
         why: String,
     },
+    /// A request to an application failed, or a command would write to its keys.
+    #[error(transparent)]
+    App(AppError),
 }
 
 impl ClientError {
@@ -259,6 +264,12 @@ impl From<AccessError> for ClientError {
     }
 }
 
+impl From<AppError> for ClientError {
+    fn from(why: AppError) -> Self {
+        KvReject::App(why).into()
+    }
+}
+
 impl From<KvReject> for Reason {
     fn from(reject: KvReject) -> Self {
         match reject {
@@ -280,6 +291,8 @@ impl From<KvReject> for Reason {
             KvReject::Compacted { first_revision, .. } => Self::Compacted { first_revision },
             KvReject::FutureRevision { revision, current } => Self::FutureRevision { revision, current },
             KvReject::NoHistory => Self::NoHistory,
+            KvReject::App(why @ AppError::QuotaExceeded) => Self::QuotaExceeded { why: why.to_string() },
+            KvReject::App(why) => Self::App(why),
             other => Self::Unsupported { why: other.to_string() },
         }
     }

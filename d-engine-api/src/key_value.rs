@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,7 +19,7 @@ use super::{
     ClientError, CompareAndSwapResponse, CountResponse, Delete, DeleteRangeResponse, DeleteResponse, Digest,
     GetResponse, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseListResponse, LeaseRevokeResponse,
     LeaseTimeToLiveResponse, Put, PutResponse, PutWithResponse, Range, RangeResponse, ReadMode, Reason, Reply, Result,
-    Session, Txn, TxnResponse, Watch, Watcher,
+    Session, SessionCalls, Txn, TxnResponse, Watch, Watcher,
 };
 
 /// The messages of a watch, until it ends or breaks.
@@ -55,6 +55,11 @@ pub trait KvCalls: Send + Sync + 'static {
 
     /// Time for one call, with all its attempts.
     fn timeout(&self) -> Duration;
+
+    /// Returns whether every write already gets a session.
+    fn has_session(&self) -> bool {
+        false
+    }
 }
 
 /// The API of the built-in key-value store, for a local node or a remote cluster. Cheap to clone.
@@ -75,12 +80,14 @@ pub trait KvCalls: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct KeyValue {
     calls: Arc<dyn KvCalls>,
+    /// The same store with a session, if `calls` has none. Clones share it.
+    with_session: Arc<OnceLock<KeyValue>>,
 }
 
 impl KeyValue {
     /// Creates a `KeyValue` that sends its requests through `calls`.
     pub fn new(calls: Arc<dyn KvCalls>) -> Self {
-        Self { calls }
+        Self { calls, with_session: Arc::default() }
     }
 
     /// Sets a key. If the key was attached to a lease, it is detached.
@@ -301,6 +308,14 @@ impl KeyValue {
         Session::open(Arc::clone(&self.calls)).await
     }
 
+    /// Returns a store whose writes use a session, which is renewed when it expires.
+    pub(super) fn in_session(&self) -> &Self {
+        if self.calls.has_session() {
+            return self;
+        }
+        self.with_session.get_or_init(|| Self::new(Arc::new(SessionCalls::new(Arc::clone(&self.calls), true))))
+    }
+
     pub(super) async fn propose(&self, command: KvCommand) -> Result<(LogId, KvOutcome)> {
         command.check_with(usize::MAX, usize::MAX)?;
         let deadline = Instant::now() + self.calls.timeout();
@@ -322,7 +337,7 @@ impl fmt::Debug for KeyValue {
     }
 }
 
-/// Whether callers may propose the command: the leader alone decides by its clock that a lease has ended.
+/// Whether callers may propose the command: only the leader decides, by its clock, that a lease has expired or a timer is due.
 ///
 /// # Errors
 /// `Rejected` with `Unsupported`.
@@ -331,6 +346,9 @@ pub fn check_is_for_callers(command: &KvCommand) -> Result<()> {
         KvCommand::LeaseExpire { .. } | KvCommand::LeaseCheckpoint { .. } => {
             let why = "only the leader can expire or checkpoint a lease; to revoke a lease, use LeaseRevoke".to_owned();
             Err(Reason::Unsupported { why }.into())
+        }
+        KvCommand::AppFire { .. } => {
+            Err(Reason::Unsupported { why: "only the leader can fire an application's timers".to_owned() }.into())
         }
         _ => Ok(()),
     }

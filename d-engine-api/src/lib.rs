@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 pub mod admission;
+mod app;
 mod cluster_view;
 pub mod coordination;
 mod error;
@@ -38,8 +39,9 @@ mod watcher;
 
 pub use access::{AccessList, AccessToken};
 pub use admin::{MembershipError, Operated, Operation};
+pub use app::{AppCallResponse, AppEvent, AppEvents, AppQueryResponse};
 pub use cluster_view::{ClusterLoad, ClusterObserver, ClusterView, NodeAnswer, NodeView};
-pub use d_engine_core::command::{AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
+pub use d_engine_core::command::{AccessError, AccessRights, AccessUser, AppError, AppStatus, KeyGrant, KeySpan};
 pub use d_engine_core::command::{KvChange, KvLease, KvOp, KvOpResult, Relation};
 pub use error::{ClientError, LeaderHint, Reason, Result};
 pub use hello::{Hello, PROTOCOL_VERSIONS};
@@ -51,7 +53,7 @@ pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
 pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;
-pub use report::{NodeEvent, NodeReport};
+pub use report::{AppReport, NodeEvent, NodeReport};
 pub use requests::{Delete, Put, Range, Txn, Watch};
 pub use responses::{
     CompareAndSwapResponse, CountResponse, DeleteRangeResponse, DeleteResponse, Digest, GetResponse,

@@ -28,6 +28,8 @@ pub struct NodeReport {
     pub quota: Option<Quota>,
     /// The quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
     pub cluster_quota: Option<Quota>,
+    /// The application that the node runs, if any.
+    pub app: Option<AppReport>,
 }
 
 impl NodeReport {
@@ -46,6 +48,18 @@ impl NodeReport {
             _ => "its certificate".to_owned(),
         }
     }
+}
+
+/// The application that a node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct AppReport {
+    /// The application's name.
+    pub name: String,
+    /// The version of the node's build.
+    pub version: u32,
+    /// The node's wall-clock time, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// A notable event, such as a new leader, a membership change, a snapshot transfer, or the start or end of a problem.

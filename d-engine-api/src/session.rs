@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use d_engine_core::command::{KvWatch, SessionHeader};
+use d_engine_core::command::{AppError, KvWatch, SessionHeader};
 use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
 use tokio::sync::Semaphore;
@@ -222,6 +222,10 @@ impl KvCalls for SessionCalls {
     fn timeout(&self) -> Duration {
         self.inner.timeout()
     }
+
+    fn has_session(&self) -> bool {
+        true
+    }
 }
 
 /// Whether a command may be applied twice without harm, and so needs no sequence number.
@@ -245,6 +249,7 @@ fn is_outcome(why: &Reason) -> bool {
             | Reason::LeaseExists { .. }
             | Reason::KeyNotFound { .. }
             | Reason::DuplicateKey { .. }
+            | Reason::App(AppError::Panicked | AppError::Misuse { .. } | AppError::Reserved { .. })
     )
 }
 

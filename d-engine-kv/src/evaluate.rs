@@ -9,6 +9,7 @@ use d_engine_core::{
     Entry, EntryKind, Error, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, LogId, Result, WriteBatch,
 };
 
+use crate::app::Handler;
 use crate::change::Change;
 use crate::deferred::{self, Deferred};
 use crate::layout::{Bookkeeping, result_key};
@@ -46,6 +47,7 @@ pub(crate) fn evaluate(
     tables: &mut Tables,
     chunk: &[Entry],
     deferral: Deferral<'_>,
+    handler: Option<&dyn Handler>,
 ) -> Result<Evaluated> {
     let mut overlay = Overlay::new(store, book, chunk.len(), deferral);
     let steps = decode(chunk, book.last_applied, &mut overlay)?;
@@ -56,9 +58,11 @@ pub(crate) fn evaluate(
     for (step, entry) in steps.into_iter().zip(chunk) {
         responses.push(match step {
             Step::Skip => Bytes::new(),
-            Step::Run { session: None, work } => outcomes.encode(&run(work, entry.index, &mut overlay, tables)?),
+            Step::Run { session: None, work } => {
+                outcomes.encode(&run(work, entry.index, &mut overlay, tables, handler)?)
+            }
             Step::Run { session: Some(header), work } => {
-                run_in_session(header, work, entry.index, &mut overlay, tables, store, &mut outcomes)?
+                run_in_session(header, work, entry.index, &mut overlay, tables, handler, &mut outcomes)?
             }
         });
     }
@@ -160,14 +164,20 @@ fn reserve(command: &KvCommand, overlay: &mut Overlay<'_>) -> usize {
     }
 }
 
-fn run(work: Work<'_>, index: u64, overlay: &mut Overlay<'_>, tables: &mut Tables) -> Result<KvOutcome> {
+fn run(
+    work: Work<'_>,
+    index: u64,
+    overlay: &mut Overlay<'_>,
+    tables: &mut Tables,
+    handler: Option<&dyn Handler>,
+) -> Result<KvOutcome> {
     match work {
-        Ok(Task::Put { value, place }) => Ok(Run { index, overlay, tables }.put_value(place, value)),
+        Ok(Task::Put { value, place }) => Ok(Run { index, overlay, tables, handler }.put_value(place, value)),
         // One that is not read in place, as of an older version.
         Ok(Task::Other(KvCommand::Put { value, .. }, place)) => {
-            Ok(Run { index, overlay, tables }.put_value(place, &value))
+            Ok(Run { index, overlay, tables, handler }.put_value(place, &value))
         }
-        Ok(Task::Other(command, place)) => Run { index, overlay, tables }.run(command, place),
+        Ok(Task::Other(command, place)) => Run { index, overlay, tables, handler }.run(command, place),
         Err(reject) => Ok(KvOutcome::Rejected(reject)),
     }
 }
@@ -178,20 +188,20 @@ fn run_in_session(
     index: u64,
     overlay: &mut Overlay<'_>,
     tables: &mut Tables,
-    store: &dyn KvStore,
+    handler: Option<&dyn Handler>,
     outcomes: &mut OutcomeBuffer,
 ) -> Result<Bytes> {
     match tables.sessions.admit(header, index) {
         Err(reject) => Ok(KvOutcome::Rejected(reject).encode()),
         Ok(Admission::Known(response)) => Ok(response),
-        Ok(Admission::Stored) => store.get(&result_key(header.session, header.sequence))?.ok_or_else(|| {
+        Ok(Admission::Stored) => overlay.store().get(&result_key(header.session, header.sequence))?.ok_or_else(|| {
             let SessionHeader { session, sequence, .. } = header;
             Error::corrupt(format!(
                 "key-value state: the result for sequence number {sequence} of session {session} is missing"
             ))
         }),
         Ok(Admission::Fresh) => {
-            let response = outcomes.encode(&run(work, index, overlay, tables)?);
+            let response = outcomes.encode(&run(work, index, overlay, tables, handler)?);
             tables.sessions.done(header, &response);
             Ok(response)
         }

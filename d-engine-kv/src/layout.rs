@@ -10,6 +10,7 @@
 //! | `0x00 "S"` + session | the session: lowest unanswered number, last entry |
 //! | `0x00 "U"` + name | the user: its rights, and hashes of its secrets |
 //! | `0x00 "access"` | whether access control is on |
+//! | `0x00 "app"` | the installed application: its name, version and time (`installed.rs`) |
 //! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
 //! | `0x00 "settings"` | what commands have set: limit of sessions, next lease |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
@@ -34,6 +35,8 @@ pub(crate) const BOOKKEEPING_KEY: &[u8] = b"\x00state";
 pub(crate) const SETTINGS_KEY: &[u8] = b"\x00settings";
 /// Key of the switch of access control.
 pub(crate) const ACCESS_KEY: &[u8] = b"\x00access";
+/// Key of the installed application.
+pub(crate) const APP_KEY: &[u8] = b"\x00app";
 const ADVERTISED: u8 = b'A';
 const ROLE: u8 = b'G';
 const LEASED: u8 = b'K';
@@ -203,6 +206,8 @@ pub(crate) enum Place<'a> {
     Advertised,
     /// The settings.
     Settings,
+    /// The installed application.
+    App,
     /// A user's key.
     User,
     /// An earlier record of a user's key.
@@ -219,6 +224,9 @@ impl<'a> Place<'a> {
         }
         if store_key == SETTINGS_KEY {
             return Some(Self::Settings);
+        }
+        if store_key == APP_KEY {
+            return Some(Self::App);
         }
         if store_key == ACCESS_KEY {
             return Some(Self::Access);

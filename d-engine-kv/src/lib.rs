@@ -7,6 +7,7 @@
 //! the time of leases separately, and what it decides comes back through the log.
 
 mod access;
+pub mod app;
 mod change;
 mod changed_keys;
 mod deferred;
@@ -17,6 +18,7 @@ mod history_clock;
 mod history_size;
 mod holds;
 mod inspect;
+mod installed;
 mod layout;
 mod lease_clock;
 mod leases;
@@ -39,6 +41,7 @@ mod swept;
 mod tables;
 mod watch;
 
+pub use app::Handler;
 pub use inspect::SnapshotContent;
 pub use machine::KvStateMachine;
 pub use snapshot::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};

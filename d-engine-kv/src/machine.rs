@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::command::{AccessControl, EncodedPut, KvWatch, check_key};
+use d_engine_core::command::{AccessControl, EncodedPut, KvWatch, check_app_name, check_key};
 use d_engine_core::snapshot::SnapshotCompression;
 use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{
@@ -16,6 +16,7 @@ use d_engine_core::{
     LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
 };
 
+use crate::app::{self, Handler};
 use crate::evaluate::evaluate;
 use crate::history_clock::{AGES_NODE, HistoryClock};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
@@ -66,6 +67,9 @@ pub struct KvStateMachine {
     clock: Mutex<Clock>,
     watches: Watches,
     access: Arc<AccessControl>,
+    handler: Option<Arc<dyn Handler>>,
+    /// The application's active version, or 0, to be read without waiting for a chunk.
+    app_version: AtomicU32,
     compression: SnapshotCompression,
     running: AtomicBool,
 }
@@ -115,6 +119,8 @@ impl KvStateMachine {
         Ok(Self {
             leases_count: AtomicU64::new(tables.leases.len() as u64),
             sessions_count: AtomicU64::new(tables.sessions.len() as u64),
+            handler: None,
+            app_version: AtomicU32::new(tables.app.as_ref().map_or(0, |app| app.version)),
             has_views,
             applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
             history_bytes: AtomicU64::new(0),
@@ -128,6 +134,15 @@ impl KvStateMachine {
             compression: SnapshotCompression::None,
             running: AtomicBool::new(false),
         })
+    }
+
+    /// Sets the application that runs inside this state machine. Every member of the cluster needs the same one.
+    ///
+    /// Once the leader has installed it, a state machine without it, or with a version below the active one, fails to start.
+    #[must_use]
+    pub fn with_handler(mut self, handler: Arc<dyn Handler>) -> Self {
+        self.handler = Some(handler);
+        self
     }
 
     /// Sets how many bytes of recent changes are kept for watchers that reconnect or start at a past revision. The default is 16
@@ -169,7 +184,7 @@ impl KvStateMachine {
         let before = self.book.now();
         let room = |has_history| self.watches.room(has_history);
         let deferral = Deferral { direct_keys_max: self.store.direct_keys_max(), room: &room };
-        let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral)?;
+        let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
@@ -253,6 +268,7 @@ impl KvStateMachine {
 
     fn show_counts(&self, Live { tables, retention, .. }: &Live) {
         self.history_bytes.store(retention.bytes(), Ordering::Relaxed);
+        self.app_version.store(tables.app.as_ref().map_or(0, |app| app.version), Ordering::Relaxed);
         self.leases_count.store(tables.leases.len() as u64, Ordering::Relaxed);
         self.sessions_count.store(tables.sessions.len() as u64, Ordering::Relaxed);
     }
@@ -289,6 +305,10 @@ impl KvStateMachine {
         if let KvQuery::Get { key } = query {
             return self.get_record(key);
         }
+        let handler = self.handler.as_deref();
+        if let Some(answer) = app::answer_without_state(query, handler, self.app_version.load(Ordering::Relaxed)) {
+            return Ok((answer, self.last_applied()));
+        }
         let _page = match query {
             KvQuery::Range(range) if self.paging.may_hold(range) => {
                 let revision = if range.revision == 0 { self.book.now().revision } else { range.revision };
@@ -299,7 +319,12 @@ impl KvStateMachine {
         let mut found = None;
         self.at_one_point(&mut |view| {
             let book = Bookkeeping::load(view)?;
-            found = Some((answer(view, &book, query, &self.paging)?, book.last_applied));
+            let answer = match query {
+                KvQuery::App { app, query } => app::answer(view, book.revision, handler, app, Some(query)),
+                KvQuery::AppStatus { app } => app::answer(view, book.revision, handler, app, None),
+                _ => answer(view, &book, query, &self.paging),
+            };
+            found = Some((answer?, book.last_applied));
             Ok(())
         })?;
         let (mut answer, last_applied) = found.ok_or_else(view_not_run)?;
@@ -335,6 +360,15 @@ impl KvStateMachine {
 #[async_trait]
 impl StateMachine for KvStateMachine {
     fn start(&self) -> Result<(), Error> {
+        if let Some(handler) = &self.handler {
+            check_app_name(handler.name()).map_err(|why| Error::invalid(why.to_string()))?;
+            if handler.version() == 0 {
+                return Err(Error::invalid("the application's version is 0; versions count from 1"));
+            }
+        }
+        if let Some(installed) = &read_lock(&self.applying).tables.app {
+            app::require(self.handler.as_deref(), &installed.name, installed.version)?;
+        }
         self.running.store(true, Ordering::Release);
         Ok(())
     }
@@ -379,6 +413,12 @@ impl StateMachine for KvStateMachine {
         // What is written most is read in place; anything else is copied once, to be decoded.
         if EncodedPut::of(command).is_some() {
             return Ok(());
+        }
+        // A node asks only a wrapper that does not declare itself, and neither checks nor stamps that machine's commands.
+        if KvRequest::is_for_app(command) {
+            return Err(Error::unsupported(
+                "a state machine that wraps the key-value store must forward StateMachine::is_key_value to run an application",
+            ));
         }
         KvRequest::decode_bytes(Bytes::copy_from_slice(command)).map(drop)
     }

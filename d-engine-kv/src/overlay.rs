@@ -197,6 +197,16 @@ impl<'a> Overlay<'a> {
         user_key(&self.keys[place])
     }
 
+    /// Like [`key`](Overlay::key), without counting a reference.
+    pub(crate) fn key_slice(&self, place: usize) -> &[u8] {
+        &self.keys[place][1..]
+    }
+
+    /// The store, without the chunk's changes.
+    pub(crate) fn store(&self) -> &dyn KvStore {
+        self.store
+    }
+
     /// Begins a command: what it changes has one revision.
     pub(crate) fn begin(&mut self) {
         self.counted = false;

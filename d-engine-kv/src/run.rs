@@ -7,6 +7,7 @@ use d_engine_core::command::{
 };
 use d_engine_core::{Direction, Error, KvCommand, KvOutcome, KvRecord, Result};
 
+use crate::app::{self, Handler};
 use crate::fault::Fault;
 use crate::layout::{StoreRange, user_key};
 use crate::leases::Granted;
@@ -22,6 +23,7 @@ pub(crate) struct Run<'a, 'store> {
     pub(crate) index: u64,
     pub(crate) overlay: &'a mut Overlay<'store>,
     pub(crate) tables: &'a mut Tables,
+    pub(crate) handler: Option<&'a dyn Handler>,
 }
 
 type Outcome<T> = std::result::Result<T, Fault>;
@@ -41,6 +43,9 @@ impl Run<'_, '_> {
     /// # Errors
     /// What the store says.
     pub(crate) fn run(mut self, command: KvCommand, place: usize) -> Result<KvOutcome> {
+        if let Some(app) = self.tables.app.as_ref().filter(|app| app.is_written_by(&command)) {
+            return Ok(app.reserved());
+        }
         self.overlay.begin();
         let outcome = match self.perform(command, place) {
             Ok(outcome) => outcome,
@@ -51,8 +56,11 @@ impl Run<'_, '_> {
         Ok(outcome)
     }
 
-    /// Carries [`KvCommand::Put`] out, which is never refused.
+    /// Executes [`KvCommand::Put`], which is rejected only for the keys of an application.
     pub(crate) fn put_value(self, place: usize, value: &[u8]) -> KvOutcome {
+        if let Some(app) = self.tables.app.as_ref().filter(|app| app.keys.contains(self.overlay.key_slice(place))) {
+            return app.reserved();
+        }
         self.overlay.begin();
         self.overlay.put(place, value, 0, &mut self.tables.leases);
         self.tables.leases.remove_emptied();
@@ -145,6 +153,9 @@ impl Run<'_, '_> {
                 }
                 kept.compacted = revision;
                 kept_outcome(current, Some(*kept))
+            }
+            KvCommand::AppInstall { .. } | KvCommand::AppCall { .. } | KvCommand::AppFire { .. } => {
+                app::run(command, self.handler, self.overlay, self.tables)?
             }
             _ => {
                 return Err(Error::unsupported("this state machine does not implement the requested command").into());

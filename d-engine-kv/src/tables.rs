@@ -1,4 +1,4 @@
-//! What the machine keeps in memory besides the records: leases, sessions, users, settings.
+//! What the machine keeps in memory besides the records: leases, sessions, users, settings and the application.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_core::{Direction, Error, KvView, Reader, Result, WriteBatch};
 
 use crate::access::Access;
-use crate::layout::{BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
+use crate::installed::Installed;
+use crate::layout::{APP_KEY, BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
 use crate::leases::Leases;
 use crate::scan::Scan;
 use crate::sessions::Sessions;
@@ -96,6 +97,9 @@ pub(crate) struct Tables {
     pub(crate) access: Access,
     /// The URLs that the present chunk records, by member.
     pub(crate) advertised: BTreeMap<u64, Bytes>,
+    pub(crate) app: Option<Installed>,
+    /// Whether the present chunk may have changed `app`.
+    pub(crate) is_app_changed: bool,
     pub(crate) settings: Settings,
     /// What the store holds.
     stored: Settings,
@@ -129,6 +133,7 @@ impl Tables {
             Some(Place::AccessUser(name)) => self.access.load_user(name, value)?,
             Some(Place::AccessRole(name)) => self.access.load_role(name, value)?,
             Some(Place::Advertised) => {}
+            Some(Place::App) => self.app = Some(Installed::decode(value)?),
             Some(Place::Settings) => {
                 self.settings = Settings::decode(value)?;
                 self.stored = self.settings;
@@ -156,6 +161,11 @@ impl Tables {
         self.access.write(batch);
         while let Some((node, urls)) = self.advertised.pop_first() {
             batch.put(advertised_key(node), urls);
+        }
+        if let Some(app) = &self.app
+            && std::mem::take(&mut self.is_app_changed)
+        {
+            batch.put(Bytes::from_static(APP_KEY), app.encode());
         }
         if self.settings != self.stored {
             // Equal states have equal records, whether they were chunks ago or never anything else.

@@ -5,6 +5,7 @@
 //! validates every length before allocating.
 
 mod access;
+mod app;
 mod codec;
 mod lease;
 mod operation;
@@ -24,6 +25,10 @@ pub use access::{
     ADMIN_ROLE, AccessChange, AccessControl, AccessError, AccessNeed, AccessRights, AccessRole, AccessSecret,
     AccessUser, KeyGrant, MAX_GRANTS, MAX_ROLES, MAX_USER_LEN, MAX_USER_ROLES, MAX_USERS, Permissions, RoleChange,
     check_user_name, format_token, shown_name, unix_time_ms, user_of_token,
+};
+pub use app::{
+    APP_EVENTS_KEPT, AppError, AppStatus, MAX_APP_VALUE_LEN, MAX_TIMERS_FIRED, Stamp, app_event_key, app_prefix,
+    check_app_name,
 };
 use codec::codec;
 pub use lease::{KvLease, LeaseMark, LeaseTime};
@@ -158,6 +163,30 @@ pub enum KvCommand {
         /// Comma-separated URLs, or empty if there are none.
         urls: Bytes,
     },
+    /// Installs an application, which reserves its [prefix](app_prefix), or raises its active version. The leader accepts it only if
+    /// every member runs that version. Does not create a revision.
+    AppInstall {
+        /// The application's name.
+        app: String,
+        /// The version. The leader replaces 0 with the newest version that any member runs.
+        version: u32,
+    },
+    /// Runs a command of the installed application.
+    AppCall {
+        /// The leader overwrites this field.
+        stamp: Stamp,
+        /// The application's name.
+        app: String,
+        /// The command, in the application's own encoding.
+        command: Bytes,
+    },
+    /// Runs up to [`MAX_TIMERS_FIRED`] of the application's timers that are due. The leader proposes this command.
+    AppFire {
+        /// The leader's time, and the seed of the timers' random numbers.
+        stamp: Stamp,
+        /// The application's name.
+        app: String,
+    },
 }
 
 const SUBJECT: &str = "key-value command";
@@ -182,12 +211,15 @@ codec! { enum KvCommand "{} of kind" {
     17 = HistoryLimit { keep_ms },
     18 = Compact { revision },
     19 = Advertise { node, urls },
+    20 = AppInstall { app, version },
+    21 = AppCall { stamp, app, command },
+    22 = AppFire { stamp, app },
 } }
 
 impl KvCommand {
     /// Encodes the command for proposal as `version u8 = 1 | flags u8 = 0 | tag u8 | fields`. The fields are `key value` (put,
     /// tag 1), `key` (delete, tag 2) or `key expected? value?` (compare-and-swap, tag 3). A field is a little-endian `u32` length
-    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 19,
+    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 22,
     /// encode their fields in declaration order. A list is preceded by a `u32` count.
     ///
     /// # Panics
@@ -255,6 +287,11 @@ impl KvCommand {
             Self::HistoryLimit { .. } | Self::Compact { .. } => Ok(()),
             Self::Advertise { urls, .. } => check_value(Some(urls), MAX_KEY_LEN),
             Self::Access(change) => change.check(),
+            Self::AppInstall { app, .. } | Self::AppFire { app, .. } => Ok(check_app_name(app)?),
+            Self::AppCall { app, command, .. } => {
+                check_app_name(app)?;
+                check_value(Some(command), max_value_len)
+            }
         }
     }
 
@@ -265,6 +302,7 @@ impl KvCommand {
             Self::Access(change) => change.feature_level(),
             Self::SessionOpenAs { .. } | Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Advertise { .. } => 2,
             Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
+            Self::AppInstall { .. } | Self::AppCall { .. } | Self::AppFire { .. } => 3,
             Self::Txn(txn) if txn.is_of_level_3() => 3,
             Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }

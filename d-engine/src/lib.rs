@@ -168,7 +168,7 @@ pub use builder::{Assembled, NodeBuilder, SharedStateMachine};
 pub use config::{ConfigErrors, NodeConfig};
 pub use d_engine_api::{ClientError, KeyValue, ReadMode, Reply};
 pub use d_engine_core::{Backend, Error, Result, StateMachine, StorageEngine};
-pub use d_engine_kv::KvStateMachine;
+pub use d_engine_kv::{Handler, KvStateMachine};
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
 pub use d_engine_raft::NodeId;
@@ -188,10 +188,11 @@ pub use d_engine_types::command;
 /// Requests and responses of [`KeyValue`].
 pub mod key_value {
     pub use d_engine_api::{
-        CompareAndSwapResponse, CountResponse, Delete, DeleteRangeResponse, DeleteResponse, Digest, GetResponse,
-        History, KeyValue, KvChange, KvLease, KvOp, KvOpResult, LeaseGrantResponse, LeaseKeepAliveResponse,
-        LeaseListResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Put, PutResponse, PutWithResponse, Range,
-        RangeResponse, Reason, RecordsResponse, Relation, Session, Txn, TxnResponse, Watch, Watched, Watcher,
+        AppCallResponse, AppError, AppEvent, AppEvents, AppQueryResponse, AppStatus, CompareAndSwapResponse,
+        CountResponse, Delete, DeleteRangeResponse, DeleteResponse, Digest, GetResponse, History, KeyValue, KvChange,
+        KvLease, KvOp, KvOpResult, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseListResponse, LeaseRevokeResponse,
+        LeaseTimeToLiveResponse, Put, PutResponse, PutWithResponse, Range, RangeResponse, Reason, RecordsResponse,
+        Relation, Session, Txn, TxnResponse, Watch, Watched, Watcher,
     };
 }
 
@@ -212,8 +213,9 @@ pub mod cluster {
     #[cfg(feature = "server")]
     pub use crate::host::inspect_host;
     pub use d_engine_api::{
-        ClusterView, Directory, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError,
-        NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Quota, Reach, TransferProgress,
+        AppReport, ClusterView, Directory, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus,
+        MembershipError, NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Quota, Reach,
+        TransferProgress,
     };
     pub use d_engine_core::Membership;
 }
@@ -232,7 +234,7 @@ pub mod state_machine {
         ApplyResult, Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, LogId, Result, SnapshotChecksum,
         SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
     };
-    pub use d_engine_kv::{KvStateMachine, SnapshotContent};
+    pub use d_engine_kv::{KvStateMachine, SnapshotContent, app};
     pub use d_engine_types::{ChecksumWriter, Reader};
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod app;
 mod commands;
 mod history;
 mod large_deletions;

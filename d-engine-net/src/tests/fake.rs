@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::command::{
-    AccessControl, KeySpan, KvChange, KvLease, KvOpResult, KvRange, KvWatch, WatchEnd, WatchMessage,
+    AccessControl, AppError, AppStatus, KeySpan, KvChange, KvLease, KvOpResult, KvRange, KvWatch, WatchEnd,
+    WatchMessage,
 };
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord, KvReject, KvRequest, LogId, WatchSink};
 use tokio::net::TcpListener;
@@ -22,7 +23,7 @@ use crate::peers::{PeerSink, Peers};
 use crate::server::{Listeners, serve};
 use crate::sync::lock;
 use crate::tls::NodeTls;
-use crate::wire::Hello;
+use crate::wire::{Hello, filled};
 
 pub(super) const VALUE_LEN_MAX: usize = 1 << 20;
 
@@ -172,6 +173,12 @@ impl FakeNode {
         let mut state = lock(&self.map);
         let (map, revision) = &mut *state;
         match command {
+            KvCommand::AppCall { command, .. } if command.is_empty() => KvOutcome::Rejected(AppError::Panicked.into()),
+            KvCommand::AppCall { command, .. } => {
+                *revision += 1;
+                KvOutcome::AppCalled { revision: *revision, succeeded: true, output: command }
+            }
+            KvCommand::AppInstall { .. } => KvOutcome::AppInstalled { revision: *revision, version: 2 },
             KvCommand::Put { key, value } => {
                 *revision += 1;
                 let record = KvRecord::new(key.clone(), value, *revision, *revision, 1);
@@ -268,6 +275,8 @@ impl NodeService for FakeNode {
         let (map, revision) = (&state.0, state.1);
         let answer = match query {
             KvQuery::Get { key } => KvAnswer::Get { record: map.get(&key).cloned(), revision },
+            KvQuery::App { query, .. } => KvAnswer::App { answer: query, revision },
+            KvQuery::AppStatus { .. } => KvAnswer::AppStatus(filled!(AppStatus { active_version: 1, node_version: 2 })),
             KvQuery::Range(KvRange { count_only: true, .. }) => KvAnswer::Count { count: map.len() as u64, revision },
             KvQuery::Lease { id, .. } => {
                 let lease = (id <= 1_000).then(|| KvLease::new(id, 10, 9, 0));

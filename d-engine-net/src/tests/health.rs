@@ -43,7 +43,7 @@ async fn the_process_always_serves_and_its_services_while_the_node_is_ready() {
     let refused = health.check(of("kv")).await.unwrap_err();
     assert!(refused.code() == Code::NotFound && refused.message().contains("d_engine.v1.Kv"), "{refused}");
     let listed = health.list(HealthListRequest {}).await.unwrap().into_inner().statuses;
-    assert_eq!((listed.len(), listed[""].status(), listed["d_engine.v1.Lease"].status()), (9, Serving, NotServing));
+    assert_eq!((listed.len(), listed[""].status(), listed["d_engine.v1.Lease"].status()), (10, Serving, NotServing));
     assert_eq!(changes.message().await.unwrap().unwrap().status(), NotServing);
     // Open watches end with the server.
     within(Duration::from_secs(1), server.stop()).await;

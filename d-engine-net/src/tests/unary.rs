@@ -52,6 +52,27 @@ async fn every_operation_goes_there_and_back() {
 }
 
 #[tokio::test]
+async fn the_app_service_carries_sessions_results_and_errors() {
+    let (server, channel) = start().await;
+    let (mut client, app) = (v1::app_client::AppClient::new(channel), || "a".to_owned());
+    let call = |command, session| v1::AppCallRequest { app: app(), command: Bytes::from_static(command), session };
+    for _ in 0..2 {
+        let session = Some(v1::SessionHeader { session: 1, sequence: 1, lowest: 1 });
+        let called = client.call(call(b"c", session)).await.unwrap().into_inner();
+        assert_eq!((called.succeeded, &called.output[..], called.at.unwrap().revision), (true, &b"c"[..], 1));
+    }
+    let status = client.call(call(b"", None)).await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
+    assert_eq!(status_to_error(&status), Some(crate::api::AppError::Panicked.into()));
+    let query = v1::AppQueryRequest { app: app(), query: "q".into(), mode: 0 };
+    assert_eq!(client.query(query).await.unwrap().into_inner().answer, "q");
+    let found = client.status(v1::AppStatusRequest { app: app() }).await.unwrap().into_inner();
+    assert_eq!((found.active_version, found.node_version), (1, 2));
+    assert_eq!(client.upgrade(v1::AppUpgradeRequest { app: app() }).await.unwrap().into_inner().version, 2);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn more_calls_than_share_the_task_of_a_connection_each_get_their_own_answer() {
     let (server, channel) = start().await;
     let calls = (0..500_u16).map(|number| {

@@ -129,6 +129,31 @@ pub enum KvOutcome {
         /// The oldest readable revision, or 0 if history is off.
         first_revision: u64,
     },
+    /// An application was installed or upgraded, or already had that version.
+    AppInstalled {
+        /// The store's revision, which this command does not advance.
+        revision: u64,
+        /// The active version.
+        version: u32,
+    },
+    /// An application ran a command.
+    AppCalled {
+        /// The store's revision after the command.
+        revision: u64,
+        /// False if the application returned an error, in which case the command changed no key.
+        succeeded: bool,
+        /// The command's output, or the application's error.
+        output: Bytes,
+    },
+    /// An application's timers ran, each at its own revision.
+    AppFired {
+        /// The store's revision after the last timer.
+        revision: u64,
+        /// The number of timers that ran.
+        fired: u64,
+        /// How many of them panicked or exceeded a limit.
+        failed: u64,
+    },
 }
 
 /// The result of one operation.
@@ -198,6 +223,9 @@ codec! { enum KvOutcome "{} of kind" {
     14 = AccessChanged { revision, created },
     15 = HistoryKept { revision, keep_ms, first_revision },
     16 = Advertised { revision },
+    17 = AppInstalled { revision, version },
+    18 = AppCalled { revision, succeeded, output },
+    19 = AppFired { revision, fired, failed },
 } }
 
 impl KvOutcome {

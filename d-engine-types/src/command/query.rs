@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::codec::{self, ENVELOPE_LEN, Tagged as _, codec};
-use super::{AccessRole, AccessUser, KeySpan, KvLease, KvRange, KvRecord, KvReject};
+use super::{AccessRole, AccessUser, AppStatus, KeySpan, KvLease, KvRange, KvRecord, KvReject};
 use crate::Result;
 
 /// A read-only query, which `StateMachine::read_at` evaluates at one point in time.
@@ -52,6 +52,28 @@ pub enum KvQuery {
     },
     /// Reads the access control settings with all permissions, and with [redacted](super::AccessSecret::redacted) secrets.
     AccessDetails,
+    /// Runs a query of an application.
+    App {
+        /// The application's name.
+        app: String,
+        /// The query, in the application's own encoding.
+        query: Bytes,
+    },
+    /// Reads the status of an application.
+    AppStatus {
+        /// The application's name.
+        app: String,
+    },
+    /// Checks that an application can decode a command, and that its active version understands it. The leader asks this before it
+    /// proposes the command.
+    AppCheck {
+        /// The application's name.
+        app: String,
+        /// The command.
+        command: Bytes,
+    },
+    /// Reads which application the state machine was built with. Does not read the store.
+    AppRunning,
 }
 
 /// The response to a [`KvQuery`]. `revision` is the store's revision when the query was evaluated.
@@ -145,6 +167,24 @@ pub enum KvAnswer {
         /// Comma-separated URLs, or empty if there are none.
         urls: Bytes,
     },
+    /// The response to [`KvQuery::App`].
+    App {
+        /// The application's answer.
+        answer: Bytes,
+        /// The store's revision.
+        revision: u64,
+    },
+    /// The response to [`KvQuery::AppStatus`].
+    AppStatus(AppStatus),
+    /// The response to [`KvQuery::AppCheck`] if the command may be proposed.
+    AppChecked,
+    /// The response to [`KvQuery::AppRunning`].
+    AppRunning {
+        /// The application's name.
+        name: String,
+        /// The version of this build, or 0 if there is no application.
+        version: u32,
+    },
     /// The query was rejected.
     Rejected(KvReject),
 }
@@ -163,6 +203,10 @@ codec! { enum KvQuery "{} of kind" {
     8 = Advertised { node },
     9 = AccessDetails,
     10 = LeasesIn { ids, spans },
+    11 = App { app, query },
+    12 = AppStatus { app },
+    13 = AppCheck { app, command },
+    14 = AppRunning,
 } }
 
 codec! { enum KvAnswer "{} of kind" {
@@ -177,6 +221,10 @@ codec! { enum KvAnswer "{} of kind" {
     9 = History { revision, keep_ms, first_revision, compacted },
     10 = Rejected(reject),
     11 = Advertised { urls },
+    12 = App { revision, answer },
+    13 = AppStatus(status),
+    14 = AppChecked,
+    15 = AppRunning { name, version },
 } }
 
 impl KvQuery {
@@ -193,6 +241,8 @@ impl KvQuery {
     /// | 7 | history | none |
     /// | 8 | advertised | `node u64` |
     /// | 10 | leases in | a list of `id u64`, a list of `start end?` |
+    ///
+    /// Tags 11 to 14 encode their fields in declaration order.
     ///
     /// The option bits of a range are: 0 reverse, 1 keys only, 2 count only, 3 `after` is present, 4 `revision` is present, 5
     /// with count, 6 whole.
@@ -235,7 +285,7 @@ impl KvAnswer {
     /// | 6 | count | `revision u64 count u64` |
     /// | 7 | access | `revision u64 on u8 count u32 users count u32 roles` |
     ///
-    /// Tags 8 to 11 encode their fields in the order given by the `codec!` invocation in the source. A record is
+    /// Tags 8 to 15 encode their fields in the order given by the `codec!` invocation in the source. A record is
     /// `key value create u64 mod u64 version u64 lease u64`. A lease is
     /// `id u64 ttl u64 remaining u64 renewals u64 keys u64 count u32 keys`. Users are encoded as in [`AccessUser::encode`].
     pub fn encode(&self) -> Bytes {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::AccessError;
 use super::codec::codec;
+use super::{AccessError, AppError};
 
 /// The reason why a command was rejected. A rejected command changes nothing, and would be rejected again in the same state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -135,6 +135,9 @@ pub enum KvReject {
     /// Past revisions cannot be read because history is off.
     #[error("history is off, so only the current revision can be read; to turn it on, run: d-engine history on")]
     NoHistory,
+    /// A request to an application failed, or a command would write to its keys.
+    #[error(transparent)]
+    App(AppError),
 }
 
 codec! { enum KvReject "{}: rejection" {
@@ -156,4 +159,5 @@ codec! { enum KvReject "{}: rejection" {
     16 = Compacted { revision, first_revision },
     17 = FutureRevision { revision, current },
     18 = NoHistory,
+    19 = App(why),
 } }

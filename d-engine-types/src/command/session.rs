@@ -7,6 +7,9 @@ use super::{KvCommand, SUBJECT};
 use crate::codec::Reader;
 use crate::{Error, Result};
 
+const APP_INSTALL: u8 = 20;
+const APP_FIRE: u8 = 22;
+
 /// Identifies a command within a session, so that it is applied only once even if it is proposed repeatedly.
 ///
 /// The client numbers its commands from 1 and may reuse a number only to retry the same command. The state machine stores a
@@ -99,12 +102,18 @@ impl KvRequest {
         out.into()
     }
 
-    /// Returns whether an encoded request changes the access settings or the history. Reads only the envelope.
+    /// Returns whether an encoded request changes the access settings, the history or an application's version. Reads only the
+    /// envelope.
     pub fn is_administrative(bytes: &[u8]) -> bool {
         const ACCESS: u8 = 15;
         const HISTORY_LIMIT: u8 = 17;
         const COMPACT: u8 = 18;
-        matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT, ..])
+        matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT | APP_INSTALL, ..])
+    }
+
+    /// Returns whether an encoded request is an `AppInstall`, `AppCall` or `AppFire`. Reads only the envelope.
+    pub fn is_for_app(bytes: &[u8]) -> bool {
+        matches!(bytes, [VERSION, _, APP_INSTALL..=APP_FIRE, ..])
     }
 
     /// Decodes the output of [`encode`](KvRequest::encode) or [`KvCommand::encode`]. Keys and values are slices of `bytes`.

@@ -63,6 +63,7 @@ impl NodeCore {
         self.spawn(super::availability::monitor(Arc::downgrade(self)));
         self.spawn(super::quota::watch_own(Arc::downgrade(self)));
         self.spawn(super::quota::watch_peers(Arc::downgrade(self)));
+        self.start_app();
         #[cfg(not(feature = "server"))]
         let _ = asks_to_join;
         #[cfg(feature = "server")]

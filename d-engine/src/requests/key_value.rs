@@ -126,12 +126,17 @@ impl NodeCore {
     /// for revocations in a cluster that already uses that level: a member that is down must not keep an admin from revoking a token.
     pub(super) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
         let needed = command.feature_level();
-        if needed == 1 || self.transport.is_in_process() {
+        // The leader checks every member before it installs an application.
+        let is_call = matches!(command, KvCommand::AppCall { .. });
+        let is_installed = || self.app.as_ref().is_some_and(|app| app.is_installed());
+        if needed == 1 || is_call && is_installed() || self.transport.is_in_process() {
             return Ok(());
         }
         let is_revocation = matches!(command, KvCommand::Access(change) if change.is_revocation());
-        let allows_unknown =
-            needed == 2 || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
+        let is_app = is_call || matches!(command, KvCommand::AppInstall { .. });
+        let allows_unknown = needed == 2
+            || is_app
+            || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
         for Member { node, incarnation, .. } in self.view.status().membership.members {
             let known = self.in_cluster(|cluster| cluster.versions.get(&node).copied());
             let why = match known.filter(|(of, _)| *of == incarnation) {

@@ -3,6 +3,7 @@
 mod addresses;
 mod admin;
 mod admin_recovery;
+mod app;
 mod availability;
 mod cluster_watch;
 mod copies;
@@ -79,6 +80,7 @@ pub(crate) struct NodeCore {
     is_removed: AtomicBool,
     availability: Availability,
     quotas: quota::Quotas,
+    app: Option<app::App>,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
     /// As they were a few seconds ago; `None`: the node has no directory.
@@ -117,6 +119,7 @@ impl NodeCore {
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire)),
             quotas: quota::Quotas::new(&config),
+            app: app::App::of(&*machine),
             config,
             events,
             view,
@@ -191,11 +194,14 @@ impl NodeCore {
                             Ok(reservation) => reservation,
                             Err(error) => break error,
                         };
-                        let reply =
-                            match self.serving().and_then(|events| Ok(events.propose(command.clone(), deadline)?)) {
-                                Ok(proposed) => proposed.reply(),
-                                Err(error) => break error,
-                            };
+                        let prepared = match self.is_for_app(&command) {
+                            true => self.prepare_for_app(&command, deadline).await,
+                            false => Ok(command.clone()),
+                        };
+                        let reply = match prepared.and_then(|command| Ok(self.serving()?.propose(command, deadline)?)) {
+                            Ok(proposed) => proposed.reply(),
+                            Err(error) => break error,
+                        };
                         match self.outcome_here(reply.await) {
                             Ok(Attempt::Done(reply)) => return Ok(reply),
                             Ok(Attempt::NotLeader) if forward == Forward::Never => break self.not_leader(),

@@ -38,6 +38,7 @@ impl NodeCore {
         report.commit_micros_p50 = commits.map(|(p50, _)| micros(p50));
         report.commit_micros_p99 = commits.map(|(_, p99)| micros(p99));
         (report.quota, report.cluster_quota) = (self.own_quota(), self.quota());
+        report.app = self.app_report();
         report.events = self.view.events.list();
         report
     }

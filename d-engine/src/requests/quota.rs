@@ -199,7 +199,8 @@ impl NodeCore {
         join_all(voters.iter().map(|voter| update(voter.node))).await;
     }
 
-    async fn poll(&self, node: NodeId) -> Option<NodeReport> {
+    /// Asks another member for its report.
+    pub(super) async fn poll(&self, node: NodeId) -> Option<NodeReport> {
         // Unlike `ask_report`, this connection stays open.
         #[cfg(feature = "server")]
         if let Some(connection) = self.transport.connection_to(node) {
@@ -258,6 +259,7 @@ pub(super) async fn watch_peers(node: Weak<NodeCore>) {
 }
 
 /// Whether a command can add data without a bound. Sessions, users and roles are limited in number, and deleting keys may require them.
+/// An application's call is checked when it is applied, because only then is it known whether it adds or removes data.
 fn adds_data(request: &KvRequest) -> bool {
     // Kubernetes compacts the history only after it has stored the revision under this key.
     let is_compaction =

@@ -1,6 +1,6 @@
 //! The time that consensus goes by: monotonic, and running on while the machine is suspended.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// A monotonic clock, used for Raft timeouts and leader leases. Tests can supply their own.
 ///
@@ -8,6 +8,11 @@ use std::time::Duration;
 pub trait Clock: Send + Sync + 'static {
     /// Returns the time elapsed since a fixed origin. The value must never decrease.
     fn now(&self) -> Duration;
+
+    /// Returns the wall-clock time, which the leader passes to an application's commands and timers.
+    fn wall(&self) -> SystemTime {
+        SystemTime::now()
+    }
 }
 
 /// Whole milliseconds.

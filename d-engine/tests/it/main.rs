@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod app_handlers;
 mod availability;
 mod backends;
 mod backends_agree;

@@ -8,7 +8,7 @@ use crate::Operation;
 /// What a request does, and to what.
 pub(in crate::admission) struct Action {
     pub(super) name: &'static str,
-    /// A user name, a role name or a node id.
+    /// A user name, a role name, a node id or an application's name.
     pub(super) subject: Option<String>,
     pub(super) detail: Option<String>,
 }
@@ -33,6 +33,7 @@ impl Action {
             KvCommand::HistoryLimit { keep_ms: Some(0) } => Self::new("history.keep").with("until compacted"),
             KvCommand::HistoryLimit { keep_ms: Some(ms) } => Self::new("history.keep").with(format!("{ms} ms")),
             KvCommand::Compact { revision } => Self::new("history.compact").with(format!("revision {revision}")),
+            KvCommand::AppInstall { app, .. } => Self::new("app.upgrade").on(app),
             _ => Self::new("write"),
         }
     }
@@ -109,6 +110,7 @@ mod tests {
             KvCommand::Access(AccessChange::Off),
             KvCommand::HistoryLimit { keep_ms: None },
             KvCommand::Compact { revision: 1 },
+            KvCommand::AppInstall { app: "a".into(), version: 0 },
             KvCommand::SessionOpenAs { id: 1 },
             KvCommand::Delete { key: "k".into() },
         ];

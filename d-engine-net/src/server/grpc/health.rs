@@ -26,8 +26,9 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The whole process.
 const PROCESS: &str = "";
 /// Services of the node: they serve while the node is ready.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 9] = [
     v1::access_server::SERVICE_NAME,
+    v1::app_server::SERVICE_NAME,
     v1::cluster_server::SERVICE_NAME,
     v1::kv_server::SERVICE_NAME,
     v1::lease_server::SERVICE_NAME,

@@ -2,6 +2,7 @@
 
 pub(super) mod access_service;
 mod admission;
+mod app;
 pub(super) mod cluster;
 pub(super) mod framed;
 pub(super) mod health;

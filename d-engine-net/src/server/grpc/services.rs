@@ -25,6 +25,7 @@ use crate::server::http::Http;
 use crate::server::limits::limited::{Lasting, Limited, Limits};
 use crate::sync::Stop;
 use crate::wire::v1::access_server::AccessServer;
+use crate::wire::v1::app_server::AppServer;
 use crate::wire::v1::cluster_server::ClusterServer;
 use crate::wire::v1::kv_server::KvServer;
 use crate::wire::v1::lease_server::LeaseServer;
@@ -75,9 +76,11 @@ pub(crate) fn routes(
     let snapshots = SnapshotsServer::new(SnapshotService::new(gate.clone(), peers, stop.clone()));
     let (kv, leases) = (KvServer::new(key_value.clone()), LeaseServer::new(key_value.clone()));
     let kv = limits.guard(Lasting::Neither, kv.max_decoding_message_size(len_max));
+    let app = AppServer::new(key_value.clone()).max_decoding_message_size(len_max);
     let routes = Routes::default()
         .add_service(limits.guard(Lasting::Both, pipeline.max_decoding_message_size(len_max)))
         .add_service(kv.clone())
+        .add_service(limits.guard(Lasting::Neither, app))
         .add_service(limits.guard(Lasting::Neither, leases.max_decoding_message_size(len_max)))
         .add_service(limits.guard(Lasting::Neither, AccessServer::new(key_value.clone())))
         .add_service(limits.guard(Lasting::Neither, SessionServer::new(key_value)))

@@ -116,6 +116,7 @@ fn shorten_parts(detail: &mut v1::ErrorDetail) {
         Some(wire::Error::Rejected(rejected)) => {
             rejected.key.truncate(PART_LEN_MAX);
             shorten(&mut rejected.why);
+            rejected.app.iter_mut().for_each(|refusal| shorten(&mut refusal.text));
             let texts = rejected.membership.iter_mut().flat_map(|refusal| &mut refusal.texts);
             texts.for_each(shorten);
             rejected.access.iter_mut().flat_map(|refusal| &mut refusal.texts).for_each(shorten);

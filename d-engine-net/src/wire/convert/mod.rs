@@ -2,6 +2,7 @@
 //! panic.
 
 mod access;
+mod app;
 mod errors;
 mod inspection;
 mod kv;

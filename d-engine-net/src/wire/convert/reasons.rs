@@ -1,6 +1,7 @@
 //! Reasons for which a request is rejected.
 
 use super::access::{access_from_wire, access_to_wire};
+use super::app::{app_error_from_wire, app_error_to_wire};
 use super::operation::{membership_from_wire, membership_to_wire};
 use crate::api::Reason;
 use crate::wire::v1::error_detail as wire;
@@ -42,6 +43,10 @@ pub(super) fn reason_to_wire(why: Reason) -> wire::Rejected {
         Reason::Access(error) => {
             wire::Rejected { access: Some(access_to_wire(&error)), ..because(wire::Reason::Access, error.to_string()) }
         }
+        Reason::App(error) => {
+            let rejected = because(wire::Reason::App, error.to_string());
+            wire::Rejected { app: Some(app_error_to_wire(error)), ..rejected }
+        }
         other => because(wire::Reason::Unsupported, other.to_string()),
     }
 }
@@ -60,6 +65,7 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
         highest,
         membership,
         access,
+        app,
     } = rejected;
     match wire::Reason::try_from(reason) {
         Ok(wire::Reason::EmptyKey) => Reason::EmptyKey,
@@ -84,6 +90,7 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
         Ok(wire::Reason::Unsupported) => Reason::Unsupported { why },
         Ok(wire::Reason::Membership) => membership_from_wire(membership.unwrap_or_default()),
         Ok(wire::Reason::Access) => access_from_wire(access.unwrap_or_default(), why),
+        Ok(wire::Reason::App) => app_error_from_wire(app.unwrap_or_default(), why),
         Ok(wire::Reason::Unspecified) | Err(_) => Reason::Unsupported {
             why: format!(
                 "a node running a newer version rejected the request (unknown reason code {reason}, details: \
@@ -96,6 +103,8 @@ pub(super) fn reason_from_wire(rejected: wire::Rejected) -> Reason {
 /// One example of each reason.
 #[cfg(test)]
 pub(super) fn examples() -> Vec<Reason> {
+    use d_engine_core::command::AppError;
+
     let (len, limit, key) = (9, 8, bytes::Bytes::from_static(b"k"));
     vec![
         Reason::EmptyKey,
@@ -117,5 +126,14 @@ pub(super) fn examples() -> Vec<Reason> {
         Reason::Malformed { why: "bad".to_owned() },
         Reason::Unsupported { why: "new".to_owned() },
         Reason::Access(d_engine_core::command::AccessError::NoToken),
+        Reason::App(AppError::NotRunning { name: "a".to_owned() }),
+        Reason::App(AppError::Undecodable { why: "w".to_owned() }),
+        Reason::App(AppError::TooNew { needed: 2, active: 1 }),
+        Reason::App(AppError::Panicked),
+        Reason::App(AppError::Misuse { why: "w".to_owned() }),
+        Reason::App(AppError::Reserved { prefix: "p".to_owned() }),
+        Reason::App(AppError::PrefixInUse { prefix: "p".to_owned() }),
+        Reason::App(AppError::MemberBehind { why: "w".to_owned() }),
+        Reason::App(AppError::ClockSkew { why: "w".to_owned() }),
     ]
 }

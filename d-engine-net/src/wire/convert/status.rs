@@ -2,7 +2,8 @@
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire};
 use crate::api::{
-    CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota, TransferProgress,
+    AppReport, CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota,
+    TransferProgress,
 };
 use crate::wire::{filled, v1};
 
@@ -38,6 +39,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         listeners: report.listeners.into_iter().map(listener_to_wire).collect(),
         quota: report.quota.map(quota_to_wire),
         cluster_quota: report.cluster_quota.map(quota_to_wire),
+        app: report.app.map(|AppReport { name, version, time_ms, .. }| v1::AppReport { name, version, time_ms }),
     }
 }
 
@@ -53,6 +55,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         listeners: listeners.into_iter().map(listener_from_wire).collect(),
         quota: report.quota.map(quota_from_wire),
         cluster_quota: report.cluster_quota.map(quota_from_wire),
+        app: report.app.take().map(app_from_wire),
         status: status_from_wire(report)?,
     }))
 }
@@ -120,6 +123,11 @@ fn quota_to_wire(quota: Quota) -> v1::Quota {
 fn quota_from_wire(quota: v1::Quota) -> Quota {
     let v1::Quota { node, data_bytes, max_bytes, is_memory_short } = quota;
     filled!(Quota { node, data_bytes, max_bytes, is_memory_short })
+}
+
+fn app_from_wire(app: v1::AppReport) -> AppReport {
+    let v1::AppReport { name, version, time_ms } = app;
+    filled!(AppReport { name, version, time_ms })
 }
 
 fn event_to_wire(event: NodeEvent) -> v1::NodeEvent {

@@ -2683,6 +2683,591 @@ pub mod access_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppCallRequest {
+    /// The application's name.
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub command: ::prost::bytes::Bytes,
+    /// Without a session, a retry runs the command again.
+    #[prost(message, optional, tag = "3")]
+    pub session: ::core::option::Option<SessionHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppCallResponse {
+    #[prost(message, optional, tag = "1")]
+    pub at: ::core::option::Option<At>,
+    /// False if the application returned an error. The command then changed no data.
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+    /// The command's output, or the application's error.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub output: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppQueryRequest {
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub query: ::prost::bytes::Bytes,
+    #[prost(enumeration = "ReadMode", tag = "3")]
+    pub mode: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppQueryResponse {
+    #[prost(message, optional, tag = "1")]
+    pub at: ::core::option::Option<At>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub answer: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppStatusRequest {
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppStatusResponse {
+    /// The version whose behaviour the cluster uses, or 0 if the application is not installed yet.
+    #[prost(uint32, tag = "1")]
+    pub active_version: u32,
+    /// The version of the responding node's build.
+    #[prost(uint32, tag = "2")]
+    pub node_version: u32,
+    /// The time of the latest command, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    /// The number that the next event will get.
+    #[prost(uint64, tag = "4")]
+    pub next_event: u64,
+    /// No timer is due before this time. Absent if no timer is waiting.
+    #[prost(uint64, optional, tag = "5")]
+    pub next_timer_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppUpgradeRequest {
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppUpgradeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub at: ::core::option::Option<At>,
+    /// The active version.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+}
+/// Generated client implementations.
+pub mod app_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Requests to the application that the nodes run. The application defines the bytes; a typed one uses MessagePack with field
+    /// names.
+    ///
+    /// Events are the keys `app/NAME/.events/NUMBER`, where the number has 20 digits and counts from 1. To subscribe, read them with
+    /// Kv.Range, then watch the prefix from the revision after that read, and ignore deletions.
+    #[derive(Debug, Clone)]
+    pub struct AppClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> AppClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AppClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AppClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Runs a command. Requires write permission on the prefix `app/NAME/`.
+        pub async fn call(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppCallRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppCallResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::wire::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.App/Call");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.App", "Call"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Runs a query. Requires read permission on the prefix `app/NAME/`.
+        pub async fn query(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppQueryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppQueryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::wire::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.App/Query");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.App", "Query"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the application's versions and its next event number, linearizably.
+        pub async fn status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::wire::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.App/Status");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.App", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Activates the newest version that any member runs, if every member runs it. Requires an admin.
+        pub async fn upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::wire::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.App/Upgrade");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.App", "Upgrade"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod app_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AppServer.
+    #[async_trait]
+    pub trait App: std::marker::Send + std::marker::Sync + 'static {
+        /// Runs a command. Requires write permission on the prefix `app/NAME/`.
+        async fn call(
+            &self,
+            request: tonic::Request<super::AppCallRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppCallResponse>, tonic::Status>;
+        /// Runs a query. Requires read permission on the prefix `app/NAME/`.
+        async fn query(
+            &self,
+            request: tonic::Request<super::AppQueryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppQueryResponse>,
+            tonic::Status,
+        >;
+        /// Returns the application's versions and its next event number, linearizably.
+        async fn status(
+            &self,
+            request: tonic::Request<super::AppStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppStatusResponse>,
+            tonic::Status,
+        >;
+        /// Activates the newest version that any member runs, if every member runs it. Requires an admin.
+        async fn upgrade(
+            &self,
+            request: tonic::Request<super::AppUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppUpgradeResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Requests to the application that the nodes run. The application defines the bytes; a typed one uses MessagePack with field
+    /// names.
+    ///
+    /// Events are the keys `app/NAME/.events/NUMBER`, where the number has 20 digits and counts from 1. To subscribe, read them with
+    /// Kv.Range, then watch the prefix from the revision after that read, and ignore deletions.
+    #[derive(Debug)]
+    pub struct AppServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AppServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AppServer<T>
+    where
+        T: App,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/d_engine.v1.App/Call" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallSvc<T: App>(pub Arc<T>);
+                    impl<T: App> tonic::server::UnaryService<super::AppCallRequest>
+                    for CallSvc<T> {
+                        type Response = super::AppCallResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppCallRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as App>::call(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallSvc(inner);
+                        let codec = crate::wire::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.App/Query" => {
+                    #[allow(non_camel_case_types)]
+                    struct QuerySvc<T: App>(pub Arc<T>);
+                    impl<T: App> tonic::server::UnaryService<super::AppQueryRequest>
+                    for QuerySvc<T> {
+                        type Response = super::AppQueryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppQueryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as App>::query(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = QuerySvc(inner);
+                        let codec = crate::wire::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.App/Status" => {
+                    #[allow(non_camel_case_types)]
+                    struct StatusSvc<T: App>(pub Arc<T>);
+                    impl<T: App> tonic::server::UnaryService<super::AppStatusRequest>
+                    for StatusSvc<T> {
+                        type Response = super::AppStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as App>::status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StatusSvc(inner);
+                        let codec = crate::wire::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.App/Upgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpgradeSvc<T: App>(pub Arc<T>);
+                    impl<T: App> tonic::server::UnaryService<super::AppUpgradeRequest>
+                    for UpgradeSvc<T> {
+                        type Response = super::AppUpgradeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as App>::upgrade(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpgradeSvc(inner);
+                        let codec = crate::wire::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AppServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "d_engine.v1.App";
+    impl<T> tonic::server::NamedService for AppServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Operation {
     /// The node must not pass this on to the leader; if it does not lead, it answers NotLeader.
     #[prost(bool, tag = "15")]
@@ -2875,6 +3460,20 @@ pub struct NodeStatus {
     /// The quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
     #[prost(message, optional, tag = "29")]
     pub cluster_quota: ::core::option::Option<Quota>,
+    /// The application that the node runs, if any.
+    #[prost(message, optional, tag = "30")]
+    pub app: ::core::option::Option<AppReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppReport {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The version of the node's build.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    /// The node's wall-clock time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
 }
 /// The size of the data, compared with the quota of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3597,6 +4196,9 @@ pub mod error_detail {
         /// For REASON_ACCESS; `why` has it in words.
         #[prost(message, optional, tag = "17")]
         pub access: ::core::option::Option<super::AccessRefusal>,
+        /// For REASON_APP; `why` has the message.
+        #[prost(message, optional, tag = "18")]
+        pub app: ::core::option::Option<super::AppRefusal>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Unavailable {
@@ -3664,6 +4266,8 @@ pub mod error_detail {
         Membership = 32,
         /// Access control refuses the request, or a change of its settings.
         Access = 33,
+        /// A request to an application failed, or a command would write to its keys.
+        App = 34,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3695,6 +4299,7 @@ pub mod error_detail {
                 Self::QuotaExceeded => "REASON_QUOTA_EXCEEDED",
                 Self::Membership => "REASON_MEMBERSHIP",
                 Self::Access => "REASON_ACCESS",
+                Self::App => "REASON_APP",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3723,6 +4328,7 @@ pub mod error_detail {
                 "REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
                 "REASON_MEMBERSHIP" => Some(Self::Membership),
                 "REASON_ACCESS" => Some(Self::Access),
+                "REASON_APP" => Some(Self::App),
                 _ => None,
             }
         }
@@ -3932,6 +4538,92 @@ pub mod access_refusal {
                 "KIND_GRANT_NOT_FOUND" => Some(Self::GrantNotFound),
                 "KIND_INVALID_NAME" => Some(Self::InvalidName),
                 "KIND_TOO_MANY" => Some(Self::TooMany),
+                _ => None,
+            }
+        }
+    }
+}
+/// Why a request to an application failed. The request changed no key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppRefusal {
+    #[prost(enumeration = "app_refusal::Kind", tag = "1")]
+    pub kind: i32,
+    /// The application's name or prefix, or a description, depending on the kind.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// For KIND_TOO_NEW: the first version that understands the command, and the active version.
+    #[prost(uint32, tag = "3")]
+    pub needed: u32,
+    #[prost(uint32, tag = "4")]
+    pub active: u32,
+}
+/// Nested message and enum types in `AppRefusal`.
+pub mod app_refusal {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        /// The node was not started with this application.
+        NotRunning = 1,
+        /// The application cannot decode the command or query.
+        Undecodable = 2,
+        /// The command was introduced by a version that is not active yet.
+        TooNew = 3,
+        /// The application's code panicked.
+        Panicked = 4,
+        /// The application broke a rule of the engine, such as a size limit.
+        Misuse = 5,
+        /// A key-value command would write to the application's keys.
+        Reserved = 6,
+        /// The application cannot be installed, because other keys have its prefix.
+        PrefixInUse = 7,
+        /// A member lacks the version to activate, or does not respond.
+        MemberBehind = 8,
+        /// The leader's clock disagrees with those of the other voters.
+        ClockSkew = 9,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::NotRunning => "KIND_NOT_RUNNING",
+                Self::Undecodable => "KIND_UNDECODABLE",
+                Self::TooNew => "KIND_TOO_NEW",
+                Self::Panicked => "KIND_PANICKED",
+                Self::Misuse => "KIND_MISUSE",
+                Self::Reserved => "KIND_RESERVED",
+                Self::PrefixInUse => "KIND_PREFIX_IN_USE",
+                Self::MemberBehind => "KIND_MEMBER_BEHIND",
+                Self::ClockSkew => "KIND_CLOCK_SKEW",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_NOT_RUNNING" => Some(Self::NotRunning),
+                "KIND_UNDECODABLE" => Some(Self::Undecodable),
+                "KIND_TOO_NEW" => Some(Self::TooNew),
+                "KIND_PANICKED" => Some(Self::Panicked),
+                "KIND_MISUSE" => Some(Self::Misuse),
+                "KIND_RESERVED" => Some(Self::Reserved),
+                "KIND_PREFIX_IN_USE" => Some(Self::PrefixInUse),
+                "KIND_MEMBER_BEHIND" => Some(Self::MemberBehind),
+                "KIND_CLOCK_SKEW" => Some(Self::ClockSkew),
                 _ => None,
             }
         }

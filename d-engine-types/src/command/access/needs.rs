@@ -1,5 +1,6 @@
 //! What each request takes. Every match here names every kind: a new one does not compile without saying what it needs.
 
+use super::super::app::app_span;
 use super::super::{KeySpan, KvCommand, KvDelete, KvOp, KvPut, KvQuery, KvRange, KvTxn, KvWatch, LeaseChoice};
 
 /// A permission that a request requires. A caller must have every permission in a list; any user satisfies an empty list.
@@ -37,6 +38,9 @@ impl KvCommand {
             Self::PutWith(put) => put_needs(put),
             Self::DeleteRange(delete) => delete_needs(delete),
             Self::Txn(txn) => txn_needs(txn),
+            Self::AppInstall { .. } => vec![AccessNeed::Admin],
+            Self::AppCall { app, .. } => vec![AccessNeed::Write(app_span(app))],
+            Self::AppFire { .. } => vec![AccessNeed::Node],
             Self::LeaseGrant { .. } => Vec::new(),
             Self::LeaseKeepAlive { ids } => ids.iter().copied().map(AccessNeed::WriteLease).collect(),
             Self::LeaseRevoke { id } => vec![AccessNeed::WriteLease(*id)],
@@ -95,7 +99,9 @@ impl KvQuery {
             Self::LeasesIn { .. } => vec![AccessNeed::Admin],
             // A lease without keys is protected only by its id.
             Self::Leases { .. } | Self::Access | Self::AccessDetails => vec![AccessNeed::Admin],
-            Self::Advertised { .. } | Self::History => Vec::new(),
+            Self::App { app, .. } => vec![AccessNeed::Read(app_span(app))],
+            Self::AppCheck { .. } => vec![AccessNeed::Node],
+            Self::Advertised { .. } | Self::History | Self::AppStatus { .. } | Self::AppRunning => Vec::new(),
         }
     }
 }

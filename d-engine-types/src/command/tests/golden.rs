@@ -157,6 +157,15 @@ fn command_bytes_of_version_1_stay_readable() {
         (KvCommand::HistoryLimit { keep_ms: None }, "17 0"),
         (KvCommand::HistoryLimit { keep_ms: Some(5) }, "17 1 5u64"),
         (KvCommand::Compact { revision: 5 }, "18 5u64"),
+        (KvCommand::AppInstall { app: "a".into(), version: 2 }, "20 1u32 a 2u32"),
+        (
+            KvCommand::AppCall { stamp: Stamp::new(3, 4), app: "a".into(), command: "c".into() },
+            "21 3u64 4u64 0 1u32 a 1u32 c",
+        ),
+        (
+            KvCommand::AppFire { stamp: Stamp { is_full: true, ..Stamp::new(3, 4) }, app: "a".into() },
+            "22 3u64 4u64 1 1u32 a",
+        ),
     ];
     let header = SessionHeader { session: 1, sequence: 3, lowest: 2 };
     for (command, parts) in golden {
@@ -165,6 +174,7 @@ fn command_bytes_of_version_1_stay_readable() {
         let plain = bytes(&format!("1 0 {parts}"));
         assert_eq!(command.encode(), plain, "{command:?}");
         assert_eq!(KvCommand::decode(&plain).unwrap(), command);
+        assert_eq!(KvRequest::is_for_app(&plain), format!("{command:?}").starts_with("App"));
         let in_session = bytes(&format!("1 1 {tag} 1u64 3u64 2u64 {fields}"));
         let request = KvRequest::new(command, Some(header));
         assert_eq!(request.encode(), in_session);
@@ -257,6 +267,14 @@ fn rejection_bytes_of_version_1_stay_readable() {
         (KvReject::Compacted { revision: 2, first_revision: 3 }, "1 0 4 16 2u64 3u64"),
         (KvReject::FutureRevision { revision: 4, current: 3 }, "1 0 4 17 4u64 3u64"),
         (KvReject::NoHistory, "1 0 4 18"),
+        (AppError::NotRunning { name: "a".into() }.into(), "1 0 4 19 1 1u32 a"),
+        (AppError::Undecodable { why: "w".into() }.into(), "1 0 4 19 2 1u32 w"),
+        (AppError::TooNew { needed: 2, active: 1 }.into(), "1 0 4 19 3 2u32 1u32"),
+        (AppError::Panicked.into(), "1 0 4 19 4"),
+        (AppError::Misuse { why: "w".into() }.into(), "1 0 4 19 5 1u32 w"),
+        (AppError::Reserved { prefix: "p".into() }.into(), "1 0 4 19 6 1u32 p"),
+        (AppError::PrefixInUse { prefix: "p".into() }.into(), "1 0 4 19 7 1u32 p"),
+        (AppError::QuotaExceeded.into(), "1 0 4 19 11"),
     ];
     let outcomes = rejections.map(|(reject, parts)| (KvOutcome::Rejected(reject), parts));
     stay(KvOutcome::encode, KvOutcome::decode_bytes, outcomes);
@@ -321,6 +339,28 @@ fn query_and_answer_bytes_of_version_1_stay_readable() {
             (KvAnswer::Rejected(KvReject::NoHistory), "1 0 10 18"),
         ],
     );
+}
+
+#[test]
+fn application_bytes_of_version_1_stay_readable() {
+    let outcomes = [
+        (KvOutcome::AppInstalled { revision: 9, version: 2 }, "1 0 17 9u64 2u32"),
+        (KvOutcome::AppCalled { revision: 9, succeeded: true, output: "o".into() }, "1 0 18 9u64 1 1u32 o"),
+        (KvOutcome::AppFired { revision: 9, fired: 2, failed: 1 }, "1 0 19 9u64 2u64 1u64"),
+    ];
+    stay(KvOutcome::encode, KvOutcome::decode_bytes, outcomes);
+    let queries = [
+        (KvQuery::App { app: "a".into(), query: "q".into() }, "1 0 11 1u32 a 1u32 q"),
+        (KvQuery::AppStatus { app: "a".into() }, "1 0 12 1u32 a"),
+    ];
+    stay(KvQuery::encode, KvQuery::decode_bytes, queries);
+    let (name, next_timer_ms) = ("a".to_owned(), Some(5));
+    let status = AppStatus { name, active_version: 1, node_version: 2, time_ms: 3, next_event: 4, next_timer_ms };
+    let answers = [
+        (KvAnswer::App { answer: "a".into(), revision: 9 }, "1 0 12 9u64 1u32 a"),
+        (KvAnswer::AppStatus(status), "1 0 13 1u32 a 1u32 2u32 3u64 4u64 1 5u64"),
+    ];
+    stay(KvAnswer::encode, KvAnswer::decode_bytes, answers);
 }
 
 #[test]

@@ -1,0 +1,194 @@
+//! Executes the commands that install an application, call it and run its timers.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use d_engine_core::command::{AppError, MAX_TIMERS_FIRED, Stamp, app_prefix};
+use d_engine_core::{Direction, Error, KvCommand, KvOutcome, Result};
+
+use super::context::{Context, Effects, Timer, split_mix};
+use super::view::View;
+use super::{Failure, Handler, contain, require};
+use crate::fault::Fault;
+use crate::installed::Installed;
+use crate::layout::StoreRange;
+use crate::leases::Leases;
+use crate::overlay::Overlay;
+use crate::tables::Tables;
+
+type Outcome<T> = Result<T, Fault>;
+
+/// Executes `AppInstall`, `AppCall` or `AppFire`.
+pub(crate) fn run(
+    command: KvCommand,
+    handler: Option<&dyn Handler>,
+    overlay: &mut Overlay<'_>,
+    tables: &mut Tables,
+) -> Outcome<KvOutcome> {
+    match command {
+        KvCommand::AppInstall { app, version } => install(app, version, handler, overlay, tables),
+        KvCommand::AppCall { stamp, app, command } => {
+            Execution::begin(app, stamp, handler, overlay, tables)?.call(stamp, &command)
+        }
+        KvCommand::AppFire { stamp, app } => Execution::begin(app, stamp, handler, overlay, tables)?.fire(stamp),
+        _ => Err(Error::invalid("the command is not for an application").into()),
+    }
+}
+
+fn install(
+    name: String,
+    version: u32,
+    handler: Option<&dyn Handler>,
+    overlay: &Overlay<'_>,
+    tables: &mut Tables,
+) -> Outcome<KvOutcome> {
+    let mut app = match &tables.app {
+        Some(app) if app.name == name => app.clone(),
+        Some(app) => {
+            let why = format!("cannot install '{name}': the cluster already runs the application '{}'", app.name);
+            return Err(AppError::Misuse { why }.into());
+        }
+        None => {
+            let (app, mut is_in_use) = (Installed::new(name, 1), false);
+            let keys = StoreRange::of_keys(&app.keys.start, app.keys.end.as_deref());
+            overlay.walk(keys, Direction::Forward).each(&mut |_, _| {
+                is_in_use = true;
+                Ok(false)
+            })?;
+            if is_in_use {
+                return Err(AppError::PrefixInUse { prefix: app_prefix(&app.name) }.into());
+            }
+            app
+        }
+    };
+    let version = app.version.max(version);
+    require(handler, &app.name, version)?;
+    app.version = version;
+    (tables.app, tables.is_app_changed) = (Some(app), true);
+    Ok(KvOutcome::AppInstalled { revision: overlay.book.revision, version })
+}
+
+/// One log entry that runs the application's code.
+struct Execution<'a, 'store> {
+    handler: &'a dyn Handler,
+    app: &'a mut Installed,
+    overlay: &'a mut Overlay<'store>,
+    leases: &'a mut Leases,
+}
+
+impl<'a, 'store> Execution<'a, 'store> {
+    fn begin(
+        name: String,
+        stamp: Stamp,
+        handler: Option<&'a dyn Handler>,
+        overlay: &'a mut Overlay<'store>,
+        tables: &'a mut Tables,
+    ) -> Outcome<Self> {
+        let Tables { app, is_app_changed, leases, .. } = tables;
+        let Some(app) = app.as_mut().filter(|app| app.name == name) else {
+            return Err(AppError::NotRunning { name }.into());
+        };
+        let handler = require(handler, &name, app.version)?;
+        app.time_ms = app.time_ms.max(stamp.time_ms);
+        *is_app_changed = true;
+        Ok(Self { handler, app, overlay, leases })
+    }
+
+    fn call(mut self, stamp: Stamp, command: &[u8]) -> Outcome<KvOutcome> {
+        let handler = self.handler;
+        let (result, effects) = self.in_context(stamp.seed, |cx| apply(handler, cx, command))?;
+        let (result, effects) = (result?, effects?);
+        if result.is_ok() {
+            if stamp.is_full && self.grows(&effects)? {
+                return Err(AppError::QuotaExceeded.into());
+            }
+            self.commit(effects)?;
+        }
+        let (succeeded, Ok(output) | Err(output)) = (result.is_ok(), result);
+        Ok(KvOutcome::AppCalled { revision: self.overlay.book.revision, succeeded, output })
+    }
+
+    /// Runs the timers that are due by the leader's clock, each at its own revision.
+    fn fire(mut self, stamp: Stamp) -> Outcome<KvOutcome> {
+        let rows = RefCell::new(&mut *self.overlay);
+        let timers = Timer::earliest(View::new(&rows, self.app), MAX_TIMERS_FIRED + 1)?;
+        let due = timers.iter().take(MAX_TIMERS_FIRED).take_while(|timer| timer.at_ms <= stamp.time_ms).count();
+        self.app.next_timer_ms = timers.get(due).map(|timer| timer.at_ms);
+        let (handler, mut seeds, mut fired, mut failed) = (self.handler, stamp.seed, 0, 0);
+        for timer in &timers[..due] {
+            let run = |cx: &mut Context<'_>| cx.take_timer(timer).map(|command| apply(handler, cx, &command));
+            let (Some(result), effects) = self.in_context(split_mix(&mut seeds), run)? else { continue };
+            fired += 1;
+            let effects = match (result, effects) {
+                (Err(Fault::Error(error)), _) => return Err(error.into()),
+                (Ok(Ok(_)), Ok(effects)) => effects,
+                (result, effects) => {
+                    failed += u64::from(result.is_err() || effects.is_err());
+                    // The timer is still removed, or it would run forever.
+                    self.in_context(0, |cx| cx.take_timer(timer))?.1?
+                }
+            };
+            self.commit(effects)?;
+        }
+        Ok(KvOutcome::AppFired { revision: self.overlay.book.revision, fired, failed })
+    }
+
+    fn in_context<T>(
+        &mut self,
+        seed: u64,
+        run: impl FnOnce(&mut Context<'_>) -> T,
+    ) -> Result<(T, Result<Effects, AppError>)> {
+        let rows = RefCell::new(&mut *self.overlay);
+        let mut cx = Context::new(View::new(&rows, self.app), self.handler, seed);
+        let result = run(&mut cx);
+        Ok((result, cx.finish()?))
+    }
+
+    /// Whether the keys and values would be larger in total than they are now.
+    fn grows(&mut self, effects: &Effects) -> Result<bool> {
+        let (mut before, mut after) = (0, 0);
+        for (key, value) in &effects.writes {
+            let place = self.overlay.place(key)?;
+            before += self.overlay.record(place).map_or(0, |record| key.len() + record.value().len());
+            after += value.as_ref().map_or(0, |value| key.len() + value.len());
+        }
+        Ok(after > before)
+    }
+
+    fn commit(&mut self, effects: Effects) -> Result<()> {
+        self.overlay.begin();
+        for (key, value) in effects.writes {
+            let place = self.overlay.place(&key)?;
+            match value {
+                Some(value) => self.overlay.put(place, &value, 0, self.leases),
+                None => _ = self.overlay.delete(place, self.leases),
+            }
+        }
+        (self.app.next_event, self.app.next_timer_ms) = (effects.next_event, effects.next_timer_ms);
+        Ok(())
+    }
+}
+
+/// Returns the handler's output, or its own error.
+fn apply(handler: &dyn Handler, cx: &mut Context<'_>, command: &[u8]) -> Outcome<Result<Bytes, Bytes>> {
+    let result = match contain(|| handler.apply(cx, command))? {
+        Ok(output) => Ok(output),
+        Err(Failure::Refused(error)) => Err(error),
+        // The decoder's message can differ between builds, so it must not become a replicated result.
+        Err(Failure::Undecodable(_)) if contain(|| handler.since(command))?.is_ok() => {
+            return Err(AppError::Undecodable { why: "its content is invalid".to_owned() }.into());
+        }
+        Err(Failure::Undecodable(why)) => {
+            return Err(Error::unsupported(format!(
+                "version {} of the application '{}' cannot decode a command that another build has accepted: {why}; \
+                 start a build that understands the command",
+                handler.version(),
+                handler.name()
+            ))
+            .into());
+        }
+    };
+    let (Ok(output) | Err(output)) = &result;
+    cx.check_len(output);
+    Ok(result)
+}

@@ -1,0 +1,91 @@
+//! Applications: your own commands, which run inside the key-value state machine.
+//!
+//! An application's rows are ordinary keys with the prefix `app/NAME/`, so reads, watches, history, permissions and snapshots cover
+//! them. Only its commands can write them. This module works on bytes; `d_engine::app` adds types.
+
+mod commands;
+mod context;
+mod queries;
+mod view;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use d_engine_core::command::AppError;
+use d_engine_core::{Error, Result};
+
+pub(crate) use commands::run;
+pub use context::Context;
+pub(crate) use queries::{answer, answer_without_state};
+pub use view::View;
+
+/// The code of an application. Register it with [`KvStateMachine::with_handler`](crate::KvStateMachine::with_handler).
+///
+/// Every replica runs [`apply`](Handler::apply) for every command, so its effects may depend only on the command and the
+/// [`Context`]. A new build also replays old commands, so changed behaviour must depend on [`View::version`].
+///
+/// A panic in [`since`](Handler::since), [`apply`](Handler::apply) or [`query`](Handler::query) fails that request with
+/// [`AppError::Panicked`], and the node keeps running.
+pub trait Handler: Send + Sync + 'static {
+    /// Returns the application's name: 1 to 64 ASCII letters, digits, dots, hyphens and underscores.
+    fn name(&self) -> &str;
+
+    /// Returns the version of this build, counting from 1.
+    fn version(&self) -> u32;
+
+    /// Decodes a command, and returns the first version that understands it. The leader calls this before the command enters the
+    /// log.
+    ///
+    /// # Errors
+    /// Returns the reason why the command cannot be decoded.
+    fn since(&self, command: &[u8]) -> Result<u32, String>;
+
+    /// Executes a command, and returns its output. All of its writes share one revision.
+    ///
+    /// # Errors
+    /// An error discards the command's writes, events and timers.
+    fn apply(&self, cx: &mut Context<'_>, command: &[u8]) -> Result<Bytes, Failure>;
+
+    /// Evaluates a query at one point in time. It may run on a thread of the async runtime, so it should be quick.
+    ///
+    /// # Errors
+    /// Returns the reason why the query cannot be decoded.
+    fn query(&self, view: &View<'_>, query: &[u8]) -> Result<Bytes, String>;
+}
+
+/// The reason why [`Handler::apply`] did not execute a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// The application's own error, which the caller receives.
+    Refused(Bytes),
+    /// The command cannot be decoded. If [`Handler::since`] cannot decode it either, this replica stops: the leader could, so
+    /// skipping the command would make the replicas diverge.
+    Undecodable(String),
+}
+
+/// Returns the handler if it can execute `version` of the application `name`.
+///
+/// # Errors
+/// `Unsupported`, which stops this replica.
+pub(crate) fn require<'a>(handler: Option<&'a dyn Handler>, name: &str, version: u32) -> Result<&'a dyn Handler> {
+    let found = match handler {
+        Some(handler) if handler.name() == name && handler.version() >= version => return Ok(handler),
+        Some(handler) => format!("runs version {} of '{}'", handler.version(), handler.name()),
+        None => "runs no application".to_owned(),
+    };
+    Err(Error::unsupported(format!(
+        "the data belongs to version {version} of the application '{name}', but this program {found}; start a build \
+         that includes that version or a later one"
+    )))
+}
+
+/// Checks that the handler can decode a command, and that the `active` version understands it.
+fn check_command(handler: &dyn Handler, command: &[u8], active: u32) -> Result<(), AppError> {
+    let needed = contain(|| handler.since(command))?.map_err(|why| AppError::Undecodable { why })?.max(1);
+    if needed > active { Err(AppError::TooNew { needed, active }) } else { Ok(()) }
+}
+
+/// Runs the application's code. The panic hook has already printed the message of a panic.
+fn contain<T>(code: impl FnOnce() -> T) -> Result<T, AppError> {
+    catch_unwind(AssertUnwindSafe(code)).map_err(|_| AppError::Panicked)
+}

@@ -1,0 +1,194 @@
+//! Reads of an application's rows.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use d_engine_core::command::MAX_KEY_LEN;
+use d_engine_core::{Direction, Error, KvView, Result};
+
+use crate::installed::Installed;
+use crate::layout::{StoreRange, user_key, with_store_key};
+use crate::overlay::Overlay;
+use crate::record::Record;
+use crate::scan::Scan;
+
+/// Read access to an application's rows.
+///
+/// Keys are relative to the application's prefix. Keys that start with a dot hold its events and timers, and are not visible here.
+///
+/// If the store fails, reads return nothing, and the request fails whatever the handler returns.
+pub struct View<'a> {
+    rows: &'a dyn Rows,
+    pub(super) app: &'a Installed,
+    /// What the current command has written, by full key. `None` deletes the key.
+    pub(super) writes: Writes,
+    fault: OnceCell<Error>,
+    /// Stays set if the store panics, which must not be mistaken for a panic of the application.
+    is_reading: Cell<bool>,
+}
+
+pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
+
+impl<'a> View<'a> {
+    pub(super) fn new(rows: &'a dyn Rows, app: &'a Installed) -> Self {
+        Self { rows, app, writes: Writes::new(), fault: OnceCell::new(), is_reading: Cell::new(false) }
+    }
+
+    /// Returns the value of a row.
+    pub fn get(&self, key: &[u8]) -> Option<Bytes> {
+        if is_row_key(key) { self.get_full(&self.full_key(&[key])) } else { None }
+    }
+
+    /// Returns up to `limit` keys and values from `start` (inclusive) to `end` (exclusive), in the order of `direction`. If `end` is
+    /// `None`, the range extends to the last row.
+    pub fn range(&self, start: &[u8], end: Option<&[u8]>, direction: Direction, limit: usize) -> Vec<(Bytes, Bytes)> {
+        let (dot, after_dot): (&[u8], &[u8]) = (b".", b"/");
+        let mut parts = [(start, Some(end.map_or(dot, |end| end.min(dot)))), (start.max(after_dot), end)];
+        if direction == Direction::Backward {
+            parts.reverse();
+        }
+        let mut found = Vec::new();
+        for (start, end) in parts {
+            found.extend(self.scan(start, end, direction, limit - found.len()));
+        }
+        found
+    }
+
+    /// Returns the application's active version, which may be lower than that of this build.
+    pub fn version(&self) -> u32 {
+        self.app.version
+    }
+
+    /// Returns the time of the current command, in milliseconds since the Unix epoch. It comes from the leader's clock, and never
+    /// decreases. In a query, it is the time of the latest command.
+    pub fn now_ms(&self) -> u64 {
+        self.app.time_ms
+    }
+
+    pub(super) fn full_key(&self, parts: &[&[u8]]) -> Vec<u8> {
+        let prefix = &self.app.keys.start;
+        let mut key = Vec::with_capacity(prefix.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+        key.extend_from_slice(prefix);
+        parts.iter().for_each(|part| key.extend_from_slice(part));
+        key
+    }
+
+    pub(super) fn get_full(&self, key: &[u8]) -> Option<Bytes> {
+        match self.writes.get(key) {
+            Some(written) => written.clone(),
+            // No such key exists, and a store may fail on it.
+            None if key.len() > MAX_KEY_LEN => None,
+            None => self.read(|| self.rows.get(key)),
+        }
+    }
+
+    /// Like [`range`](View::range), but includes the keys that start with a dot.
+    pub(super) fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        limit: usize,
+    ) -> Vec<(Bytes, Bytes)> {
+        if limit == 0 || end.is_some_and(|end| end <= start) {
+            return Vec::new();
+        }
+        let bound = |key: &[u8]| {
+            let mut key = self.full_key(&[key]);
+            // Further bytes cannot change how it compares with a key.
+            key.truncate(MAX_KEY_LEN + 1);
+            key
+        };
+        let start = bound(start);
+        let end = end.map_or_else(|| self.app.keys.end.as_deref().unwrap_or_default().to_vec(), bound);
+        let range = StoreRange::of_keys(&start, Some(&end));
+        let written = self.writes.range(start..end);
+        let deleted = written.clone().filter(|(_, value)| value.is_none()).count();
+        let mut found = self.read(|| self.rows.scan(range, direction, limit.saturating_add(deleted)));
+        if written.clone().next().is_some() {
+            let mut merged: BTreeMap<_, _> = found.into_iter().map(|(key, value)| (key, Some(value))).collect();
+            merged.extend(written.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())));
+            found = merged.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            if direction == Direction::Backward {
+                found.reverse();
+            }
+            found.truncate(limit);
+        }
+        found.into_iter().map(|(key, value)| (key.slice(self.app.keys.start.len()..), value)).collect()
+    }
+
+    fn read<T: Default>(&self, read: impl FnOnce() -> Result<T>) -> T {
+        if self.fault.get().is_some() || self.is_reading.replace(true) {
+            return T::default();
+        }
+        let found = read();
+        self.is_reading.set(false);
+        found.unwrap_or_else(|error| {
+            self.fault.get_or_init(|| error);
+            T::default()
+        })
+    }
+
+    /// Returns the writes, or the store's error: a local fault must never become a replicated result.
+    pub(super) fn finish(self) -> Result<Writes> {
+        match self.fault.into_inner() {
+            Some(error) => Err(error),
+            None if self.is_reading.get() => Err(Error::backend("the store panicked while an application read it")),
+            None => Ok(self.writes),
+        }
+    }
+}
+
+impl fmt::Debug for View<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").field("app", &self.app.name).finish_non_exhaustive()
+    }
+}
+
+/// Whether an application may use this relative key.
+pub(super) fn is_row_key(key: &[u8]) -> bool {
+    key.first().is_some_and(|first| *first != b'.')
+}
+
+/// The values that a view reads, by full key.
+pub(super) trait Rows {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
+    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+}
+
+/// For commands. The overlay keeps each record, so a chunk reads it only once.
+impl Rows for RefCell<&mut Overlay<'_>> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let mut overlay = self.borrow_mut();
+        let place = overlay.place(key)?;
+        Ok(overlay.record(place).cloned().map(Record::into_value))
+    }
+
+    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        let mut found = Vec::new();
+        self.borrow().walk(range, direction).each(&mut |key, record| {
+            found.push((user_key(&key), record.into_value()));
+            Ok(found.len() < limit)
+        })?;
+        Ok(found)
+    }
+}
+
+/// For queries. It is `None` before the application is installed, because keys with its prefix are not its rows yet.
+impl Rows for Option<&dyn KvView> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let Some(view) = self else { return Ok(None) };
+        Ok(with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?.map(Record::into_value))
+    }
+
+    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        let Some(view) = self else { return Ok(Vec::new()) };
+        let (mut scan, mut found) = (Scan::new(*view, range, direction, limit), Vec::new());
+        while let Some((key, record)) = scan.next()? {
+            found.push((key, record.into_value()));
+        }
+        Ok(found)
+    }
+}
