@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_core::{Error, KvQuery, StateMachine};
+use d_engine_core::{Error, KvQuery, KvRequest, StateMachine};
 
 use crate::crash::process::Child;
 use crate::crash::redirect::BuilderIn;
@@ -41,9 +41,9 @@ pub trait StateMachineBuilder: Send + Sync {
     }
 
     /// Returns the key at which [`get`](StateMachine::get) finds the effect of [`command`](StateMachineBuilder::command)`(n)`, or
-    /// `None` if there is no such key. Override it together with `command`.
+    /// `None` if there is no such key. The default is the key of the built-in put, or `None` for custom commands.
     fn key(&self, n: u64) -> Option<Bytes> {
-        Some(entries::key(n))
+        has_built_in_commands(self).then(|| entries::key(n))
     }
 
     /// Returns a command that changes the value that `command(n)` set at `key(n)`. The default is a built-in put of a different
@@ -54,9 +54,9 @@ pub trait StateMachineBuilder: Send + Sync {
     }
 
     /// Returns a command that fails and changes nothing, or `None` if no command can fail. The default is a built-in
-    /// compare-and-swap.
+    /// compare-and-swap, or `None` for custom commands.
     fn failing_command(&self) -> Option<Bytes> {
-        Some(entries::failing())
+        has_built_in_commands(self).then(entries::failing)
     }
 
     /// Returns a query for [`read_at`](StateMachine::read_at) whose response reflects as much of the state as possible. The laws
@@ -83,6 +83,10 @@ pub trait StateMachineBuilder: Send + Sync {
     fn survives_power_loss(&self) -> bool {
         true
     }
+}
+
+fn has_built_in_commands<B: StateMachineBuilder + ?Sized>(builder: &B) -> bool {
+    KvRequest::decode_bytes(builder.command(1)).is_ok()
 }
 
 /// The list of the laws, from which the tests and `run_all_tests` are made.
@@ -183,7 +187,9 @@ impl<B: StateMachineBuilder> Suite<B> for StateMachineTestSuite {
         builder.cleanup().await?;
         let machine = builder.build().await?;
         machine.start()?;
-        machine.reset().await?;
+        if machine.last_applied().index > 0 {
+            machine.reset().await?;
+        }
         let chunk = laws::commands(builder, 1..=n);
         let taken = performance::time(async { machine.apply(chunk).await.map(drop) }).await?;
         machine.stop()?;

@@ -31,31 +31,24 @@ async fn a_store_in_memory_is_told_to_say_so() {
 #[derive(Default)]
 struct List {
     items: Mutex<(Vec<Bytes>, LogId)>,
+    has_len: bool,
 }
 
 const PUSH: &[u8] = b"push ";
 
 #[async_trait]
 impl StateMachine for List {
-    fn start(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn stop(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn is_running(&self) -> bool {
-        true
-    }
-
     fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(None)
     }
 
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
+        if !chunk.is_sorted_by(|one, next| one.index < next.index) {
+            return Err(Error::invalid("the indexes do not increase"));
+        }
         let mut items = self.items.lock().unwrap();
-        for entry in chunk {
+        let applied = items.1.index;
+        for entry in chunk.into_iter().filter(|entry| entry.index > applied) {
             if entry.data.starts_with(PUSH) {
                 items.0.push(entry.data.slice(PUSH.len()..));
             }
@@ -65,15 +58,11 @@ impl StateMachine for List {
     }
 
     fn len(&self) -> usize {
-        self.items.lock().unwrap().0.len()
+        if self.has_len { self.items.lock().unwrap().0.len() } else { 0 }
     }
 
     fn last_applied(&self) -> LogId {
         self.items.lock().unwrap().1
-    }
-
-    fn snapshot_metadata(&self) -> Option<SnapshotMetadata> {
-        None
     }
 
     async fn generate_snapshot_data(&self, _: PathBuf, _: LogId) -> Result<SnapshotChecksum, Error> {
@@ -83,29 +72,22 @@ impl StateMachine for List {
     async fn apply_snapshot_from_file(&self, _: &SnapshotMetadata, _: PathBuf) -> Result<(), Error> {
         Err(Error::unsupported("snapshots"))
     }
-
-    fn flush(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn reset(&self) -> Result<(), Error> {
-        *self.items.lock().unwrap() = Default::default();
-        Ok(())
-    }
 }
 
 /// How much the author has said.
 #[derive(Clone, Copy, PartialEq)]
 enum Said {
     Nothing,
+    NoLen,
     Commands,
     CommandsAndKeys,
+    Everything,
 }
 
 #[async_trait]
 impl StateMachineBuilder for Said {
     async fn build(&self) -> Result<Arc<dyn StateMachine>, Error> {
-        Ok(Arc::new(List::default()))
+        Ok(Arc::new(List { has_len: *self != Self::NoLen, ..List::default() }))
     }
 
     async fn cleanup(&self) -> Result<(), Error> {
@@ -119,9 +101,13 @@ impl StateMachineBuilder for Said {
 
     fn key(&self, n: u64) -> Option<Bytes> {
         match KvCommand::decode(&create_test_entry(n, 1).data) {
-            Ok(KvCommand::Put { key, .. }) if *self != Self::CommandsAndKeys => Some(key),
+            Ok(KvCommand::Put { key, .. }) if matches!(self, Self::Nothing | Self::Commands) => Some(key),
             _ => None,
         }
+    }
+
+    fn is_volatile(&self) -> bool {
+        *self == Self::Everything
     }
 }
 
@@ -129,9 +115,15 @@ impl StateMachineBuilder for Said {
 async fn a_machine_is_told_what_its_builder_has_to_say() {
     for (said, advice) in [
         (Said::Nothing, "override `StateMachineBuilder::command`, `key`"),
+        (Said::NoLen, "A node does not need `StateMachine::len`, but the laws do"),
         (Said::Commands, "also override `key`"),
         (Said::CommandsAndKeys, "return true from `StateMachineBuilder::is_volatile`"),
     ] {
         expect_advice(StateMachineTestSuite::run_all_tests_with(said, &Child::none()).await, advice);
     }
+}
+
+#[tokio::test]
+async fn the_laws_need_neither_start_stop_is_running_nor_reset() {
+    StateMachineTestSuite::run_all_tests_with(Said::Everything, &Child::none()).await.unwrap();
 }

@@ -2,7 +2,8 @@
 
 use d_engine_core::{Entry, EntryKind, LogId};
 
-use super::{StateMachineBuilder, TERM, apply, commands, expect_state, fresh, up_to};
+use super::{NO_RESET, StateMachineBuilder, TERM, apply, commands, expect_state, fresh, reset, up_to};
+use crate::reopen::open_again;
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 /// A new state machine is empty and has applied no entries.
@@ -22,7 +23,12 @@ pub async fn it_runs_between_start_and_stop<B: StateMachineBuilder>(builder: &B)
     why.equal("after start(), is_running()", machine.is_running(), true)?;
     apply(builder, why, &*machine, 1..=1).await?;
     why.ok("stop()", machine.stop())?;
-    why.equal("after stop(), is_running()", machine.is_running(), false)?;
+    let is_running = machine.is_running();
+    drop(machine);
+    if is_running && why.ok("build()", open_again(|| {}, || builder.build()).await)?.is_running() {
+        return not_checked("the state machine does not implement is_running(), which a node never calls");
+    }
+    why.equal("after stop(), is_running()", is_running, false)?;
     held()
 }
 
@@ -171,7 +177,9 @@ pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> 
     let why = Why("a node that is reset to rejoin the cluster applies the log again from the first entry");
     let machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=20).await?;
-    why.ok("reset()", machine.reset().await)?;
+    if !reset(why, &*machine).await? {
+        return not_checked(NO_RESET);
+    }
     expect_state(builder, why, &*machine, "after reset()", &[], 21)?;
     apply(builder, why, &*machine, 1..=2).await?;
     expect_state(builder, why, &*machine, "after calling reset() and applying new commands", &up_to(2), 21)?;

@@ -15,7 +15,7 @@ pub use apply::*;
 use bytes::Bytes;
 use contents::{Contents, overwrites};
 pub use crash::*;
-use d_engine_core::{Entry, EntryKind, LogId, StateMachine};
+use d_engine_core::{Entry, EntryKind, Error, LogId, StateMachine};
 pub use history::*;
 pub use readers::*;
 pub use reopen::*;
@@ -28,6 +28,8 @@ use crate::suite::law::{Violation, Why};
 
 /// The term of every command that the laws apply.
 const TERM: u64 = 3;
+
+const NO_RESET: &str = "the state machine does not implement reset(), which a node never calls";
 
 /// Command `n` at index `n`.
 pub(super) fn commands<B: StateMachineBuilder>(builder: &B, range: RangeInclusive<u64>) -> Vec<Entry> {
@@ -42,6 +44,27 @@ async fn fresh<B: StateMachineBuilder>(builder: &B, why: Why) -> Result<Arc<dyn 
         why.ok("calling reset() on a state machine that cleanup() did not empty", machine.reset().await)?;
     }
     Ok(machine)
+}
+
+/// Resets the state machine. Returns false if it does not implement `reset`.
+async fn reset(why: Why, machine: &dyn StateMachine) -> Result<bool, Violation> {
+    match machine.reset().await {
+        Err(Error::Unsupported { .. }) => Ok(false),
+        result => why.ok("reset()", result).map(|()| true),
+    }
+}
+
+/// Returns an empty state machine: the same one after a reset, or else a new one.
+async fn emptied<B: StateMachineBuilder>(
+    builder: &B,
+    why: Why,
+    machine: Arc<dyn StateMachine>,
+) -> Result<Arc<dyn StateMachine>, Violation> {
+    if reset(why, &*machine).await? {
+        return Ok(machine);
+    }
+    drop(machine);
+    fresh(builder, why).await
 }
 
 async fn open<B: StateMachineBuilder>(builder: &B, why: Why) -> Result<Arc<dyn StateMachine>, Violation> {

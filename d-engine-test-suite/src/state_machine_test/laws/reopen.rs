@@ -1,7 +1,9 @@
 //! Laws of closing and opening. Closing is no crash: what a crash may take is found by killing and by power cuts.
 
 use super::snapshot::{NO_SNAPSHOTS, install, take};
-use super::{Contents, StateMachineBuilder, apply, expect_state, fresh, overwrites, reopen, up_to};
+use super::{
+    Contents, NO_RESET, StateMachineBuilder, apply, emptied, expect_state, fresh, overwrites, reopen, reset, up_to,
+};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the state machine is volatile";
@@ -71,7 +73,7 @@ pub async fn an_installed_snapshot_is_durable_on_return<B: StateMachineBuilder>(
     let Some(snapshot) = take(why, &*machine).await? else {
         return not_checked(NO_SNAPSHOTS);
     };
-    why.ok("reset()", machine.reset().await)?;
+    machine = emptied(builder, why, machine).await?;
     apply(builder, why, &*machine, 1..=2).await?;
     install(why, &*machine, &snapshot).await?;
     machine = reopen(builder, why, machine).await?;
@@ -88,7 +90,9 @@ pub async fn reset_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> 
     let mut machine = fresh(builder, why).await?;
     apply(builder, why, &*machine, 1..=9).await?;
     why.ok("flush()", machine.flush())?;
-    why.ok("reset()", machine.reset().await)?;
+    if !reset(why, &*machine).await? {
+        return not_checked(NO_RESET);
+    }
     machine = reopen(builder, why, machine).await?;
     expect_state(builder, why, &*machine, "after calling reset() and reopening the state machine", &[], 10)?;
     held()

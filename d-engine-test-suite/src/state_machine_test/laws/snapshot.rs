@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::{Error, LogId, Membership, SnapshotChecksum, SnapshotMetadata, StateMachine};
 use tempfile::TempDir;
 
-use super::{Contents, StateMachineBuilder, TERM, apply, expect_state, fresh, overwrites, up_to};
+use super::{Contents, StateMachineBuilder, TERM, apply, emptied, expect_state, fresh, overwrites, up_to};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 pub(super) const NO_SNAPSHOTS: &str = "the state machine does not support snapshots";
@@ -72,13 +72,13 @@ pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) 
         install(why, &*machine, &snapshot).await?;
         then.expect(builder, why, &*machine, &when)?;
 
-        why.ok("reset()", machine.reset().await)?;
+        let machine = emptied(builder, why, machine).await?;
         install(why, &*machine, &snapshot).await?;
         then.expect(
             builder,
             why,
             &*machine,
-            &format!("after calling reset() and installing a snapshot of {count} items"),
+            &format!("after installing a snapshot of {count} items in an empty state machine"),
         )?;
         apply(builder, why, &*machine, next..=next + 2).await?;
         why.equal(
@@ -120,7 +120,7 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
     let Some(snapshot) = take(why, &*machine).await? else {
         return not_checked(NO_SNAPSHOTS);
     };
-    why.ok("reset()", machine.reset().await)?;
+    let machine = emptied(builder, why, machine).await?;
     apply(builder, why, &*machine, 1..=4).await?;
 
     let good = why.ok("reading the snapshot", std::fs::read(&snapshot.path).map_err(Error::from))?;
