@@ -389,7 +389,8 @@ pub fn outcome_of(reply: Reply) -> Result<(LogId, KvOutcome)> {
 /// `Rejected` if the answer is not one of the built-in state machine.
 pub fn answer_of(reply: Reply) -> Result<(LogId, KvAnswer)> {
     let answer = KvAnswer::decode_bytes(reply.response).map_err(|error| {
-        let why = format!("the state machine is not the built-in key-value store; cannot decode its response: {error}");
+        tracing::debug!(%error, "cannot decode the response to a key-value query");
+        let why = "the state machine is not the built-in key-value store, or is a newer version of it".to_owned();
         Reason::Unsupported { why }
     })?;
     Ok((reply.at, answer))

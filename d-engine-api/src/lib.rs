@@ -20,6 +20,7 @@ mod limits;
 mod listeners;
 #[doc(hidden)]
 pub mod metrics;
+mod part_names;
 mod quota;
 mod readiness;
 mod renamed;
@@ -50,6 +51,7 @@ pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
 pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
+pub use part_names::PartNames;
 pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;

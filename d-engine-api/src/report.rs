@@ -1,6 +1,6 @@
 //! A node's status, extended with counters and recent events.
 
-use super::{ListenerStatus, NodeStatus, Quota};
+use super::{ListenerStatus, NodeStatus, PartNames, Quota};
 
 /// A node's status, extended with counters and recent events.
 ///
@@ -10,6 +10,8 @@ use super::{ListenerStatus, NodeStatus, Quota};
 pub struct NodeReport {
     /// The node's status.
     pub status: NodeStatus,
+    /// The node's backend and state machine. Empty for releases that do not report them.
+    pub names: PartNames,
     /// When the first certificate on any port expires, CAs included, in seconds since the Unix epoch. `None` without TLS.
     pub certificate_expires_at: Option<u64>,
     /// The number of writes that the node has applied since it started.

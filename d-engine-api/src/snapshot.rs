@@ -4,6 +4,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::{LogId, SnapshotChecksum, SnapshotMetadata};
 
+use crate::PartNames;
+
 /// A snapshot that a leader offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOffer {
@@ -62,6 +64,11 @@ pub struct SnapshotHead {
 pub trait SnapshotSource: Send {
     /// Returns the snapshot's header.
     fn head(&self) -> SnapshotHead;
+
+    /// Returns the backend and the state machine of the node that took the snapshot. A wrapper should forward this call.
+    fn part_names(&self) -> PartNames {
+        PartNames::default()
+    }
 
     /// Returns the next chunk of at most [`SNAPSHOT_CHUNK_LEN_MAX`](crate::SNAPSHOT_CHUNK_LEN_MAX) bytes, or `None`
     /// after the last chunk.

@@ -18,7 +18,7 @@ use d_engine_types::sync::{read_lock, write_lock};
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
     ApplyResult, ChecksumWriter, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView,
-    StateMachine,
+    StateMachine, UNNAMED_MACHINE,
 };
 
 /// The name of a snapshot in the directory that it is written into.
@@ -59,6 +59,12 @@ const PIECE_LEN: usize = BLOCK_LEN_MAX / 2;
 /// # assert!(matches!(applied, std::task::Poll::Ready(Ok(answers)) if answers[0].response == "5"));
 /// ```
 pub trait InMemoryState: Sized + Send + Sync + 'static {
+    /// The name of this kind of state, such as `bank`; see [`StateMachine::machine_name`].
+    ///
+    /// If you keep the default, the first key-value request that a node receives passes a key-value query to
+    /// [`query`](InMemoryState::query), to find out whether the state implements that API.
+    const MACHINE_NAME: &'static str = UNNAMED_MACHINE;
+
     /// Applies a command and returns the response for the caller that proposed it. Each log entry is applied once, but a command
     /// that a client retries can be in the log more than once. Report an invalid command in the response.
     ///
@@ -67,13 +73,13 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     /// [`check`](InMemoryState::check).
     fn apply(&mut self, command: &[u8]) -> Bytes;
 
-    /// Evaluates a query from `Node::read`. No commands are applied while it runs.
+    /// Evaluates a query from `Node::read`. No commands are applied while it runs. A panic fails only this read.
     ///
     /// `Node::read_key` also calls this method, with the key as the query, and treats an empty response as a missing value.
     fn query(&self, question: &[u8]) -> Bytes;
 
     /// Serializes the whole state for a snapshot. No commands are applied while it runs, but they are while the result is written
-    /// to disk.
+    /// to disk. A panic fails only this snapshot.
     fn save(&self) -> Vec<u8>;
 
     /// Restores a state from the output of [`save`](InMemoryState::save), which may come from an older version of the
@@ -134,7 +140,9 @@ impl<S: InMemoryState> InMemory<S> {
     }
 
     fn replace(&self, Saved { header, state }: &Saved) -> Result<()> {
-        let state = S::restore(state)?;
+        let state = catch_unwind(|| S::restore(state)).map_err(|panic| {
+            Error::backend(format!("the state machine panicked while restoring a snapshot: {}", message(&*panic)))
+        })??;
         let mut replica = self.replica_mut();
         let runs = replica.runs;
         *replica = Replica { state, applied: header.last_included, commands: header.revision, runs, failure: None };
@@ -199,6 +207,10 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
             Poll::Ready(replica.apply(&chunk))
         })
         .await
+    }
+
+    fn machine_name(&self) -> Option<&str> {
+        Some(S::MACHINE_NAME)
     }
 
     fn never_waits(&self) -> bool {

@@ -31,7 +31,9 @@ pub use d_engine_types::{
 pub use in_memory::{InMemory, InMemoryState};
 pub use kv_engine::{KvLog, KvStorageEngine};
 pub use kv_store::{Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};
-pub use state_machine::{ApplyResult, KeyValueCounts, SnapshotView, StateMachine, WatchSink};
+pub use state_machine::{
+    ApplyResult, KEY_VALUE_MACHINE, KeyValueCounts, SnapshotView, StateMachine, UNNAMED_MACHINE, WatchSink,
+};
 pub use storage::{LogStore, LogSummary, MetaStore, StorageEngine};
 
 /// Compiles the example of the README.

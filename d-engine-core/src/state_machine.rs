@@ -11,6 +11,12 @@ use bytes::Bytes;
 use crate::command::AccessControl;
 use crate::{Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata};
 
+/// The [name](StateMachine::machine_name) of the built-in key-value state machine, and of any that accepts its commands and queries.
+pub const KEY_VALUE_MACHINE: &str = "key-value";
+
+/// The name that is recorded for a custom state machine that has no [name](StateMachine::machine_name) of its own.
+pub const UNNAMED_MACHINE: &str = "custom";
+
 /// The application's replicated state. Every replica applies the same entries in the same order and reaches the same state.
 ///
 /// The Raft log serves as the state machine's write-ahead log, so applying does not need to fsync. The same entries must produce
@@ -23,7 +29,8 @@ use crate::{Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotC
 /// `Unsupported` for a command whose version is newer than the code.
 ///
 /// If the state fits in memory, implement [`InMemoryState`](crate::InMemoryState) instead, which needs only a few lines.
-/// Otherwise, implement four methods. This example counts commands and returns the count to each caller:
+/// Otherwise, a node needs four methods, and the test suite also needs [`len`](StateMachine::len). This example counts commands
+/// and returns the count to each caller:
 ///
 /// ```
 /// use std::{fs, path::PathBuf, sync::Mutex};
@@ -107,7 +114,19 @@ pub trait StateMachine: Send + Sync + 'static {
     /// must leave the old state intact.
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error>;
 
-    /// Starts the state machine. Called once, before any other method.
+    /// Returns the name of this kind of state machine, such as `bank`: 1 to 64 bytes that stay the same in every version.
+    ///
+    /// A node refuses data directories, archives and peers of a state machine with a different name. You can give an unnamed
+    /// state machine a name in a rolling upgrade.
+    ///
+    /// The name also declares which API the node serves. Only [`KEY_VALUE_MACHINE`] gets key-value requests, so a wrapper around
+    /// the built-in state machine should forward this call. With `None`, the node finds out by passing a key-value query to
+    /// [`read_at`](StateMachine::read_at) at startup, and again on the first key-value request.
+    fn machine_name(&self) -> Option<&str> {
+        self.is_key_value().then_some(KEY_VALUE_MACHINE)
+    }
+
+    /// Starts the state machine. Called once, before any other method except [`machine_name`](StateMachine::machine_name).
     fn start(&self) -> Result<(), Error> {
         Ok(())
     }
@@ -136,7 +155,7 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
-    /// for one disk read.
+    /// for one disk read. A panic fails only this read, unless it poisons a lock that other methods need.
     fn read_at(&self, _query: Bytes) -> Result<(Bytes, LogId), Error> {
         Err(Error::unsupported("this state machine does not support queries (StateMachine::read_at)"))
     }
@@ -171,7 +190,8 @@ pub trait StateMachine: Send + Sync + 'static {
     fn leadership(&self, _leads: bool, _now: Duration) {}
 
     /// Returns the commands that the leader should propose now, such as lease expiries and checkpoints. Called only on the
-    /// leader.
+    /// leader, about every 100 ms. A command can be lost or still be in flight at the next call, so return it until it has been
+    /// applied, and make it idempotent.
     fn due(&self, _now: Duration) -> Vec<Bytes> {
         Vec::new()
     }
@@ -201,7 +221,8 @@ pub trait StateMachine: Send + Sync + 'static {
         true
     }
 
-    /// Returns the number of items in the state. Only the test suite calls this.
+    /// Returns the number of items in the state, such as the number of applied commands. Only the test suite calls this, to check
+    /// that each command takes effect once.
     fn len(&self) -> usize {
         0
     }

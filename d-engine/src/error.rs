@@ -70,6 +70,34 @@ pub enum StartupError {
         /// The configured engine.
         wanted: Engine,
     },
+    /// The data directory belongs to a different [state machine](crate::StateMachine::machine_name).
+    #[error(
+        "{path} belongs to the state machine {found:?}, but this program runs {wanted:?}; run the program that created \
+         the directory, or choose another data directory. If both are the same state machine, write {wanted} into the \
+         directory's MACHINE_NAME file"
+    )]
+    OtherMachine {
+        /// The data directory.
+        path: String,
+        /// The state machine that the directory belongs to.
+        found: String,
+        /// The state machine of this program.
+        wanted: String,
+    },
+    /// The data directory has no log that the storage engine recognises, but is not unused either.
+    #[error(
+        "{path} has unknown contents ({found}), which may belong to another storage engine or program; choose another \
+         data directory, or run the program that created this one. To use it with the \"{backend}\" storage engine \
+         anyway, write {backend} into the directory's ENGINE file"
+    )]
+    UnknownContents {
+        /// The data directory.
+        path: String,
+        /// One of the unknown files, relative to the directory.
+        found: String,
+        /// The storage engine that was about to use the directory.
+        backend: String,
+    },
     /// The storage engine was not compiled into this program.
     #[error("this program was built without the \"{engine}\" storage engine; {}", how_to_add(*.engine))]
     NoEngine {

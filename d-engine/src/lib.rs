@@ -231,8 +231,8 @@ pub mod trace {
 /// Traits and types for implementing a state machine, and the built-in key-value state machine.
 pub mod state_machine {
     pub use d_engine_core::{
-        ApplyResult, Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, LogId, Result, SnapshotChecksum,
-        SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
+        ApplyResult, Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId, Result,
+        SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
     };
     pub use d_engine_kv::{KvStateMachine, SnapshotContent, app};
     pub use d_engine_types::{ChecksumWriter, Reader};
@@ -251,7 +251,7 @@ pub mod storage {
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
     pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore};
-    pub use d_engine_api::{SnapshotHead, SnapshotSource};
+    pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
 }
 
 // The same items under the paths that they have had before the modules.

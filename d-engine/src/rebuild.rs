@@ -18,6 +18,7 @@ use d_engine_core::{
 use tokio::runtime::Handle;
 
 use crate::lifecycle::marker::{self, RESTORING};
+use crate::lifecycle::names;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
@@ -101,6 +102,19 @@ pub enum RebuildError {
         /// The highest feature level that this build supports.
         known: u32,
     },
+    /// The archive is intact, but a different [state machine](crate::StateMachine::machine_name) wrote it.
+    #[error(
+        "{archive} is intact, but holds the state of the state machine {found:?}, which this program's ({wanted:?}) \
+         cannot restore; restore it with a program that runs the same state machine. Nothing was changed"
+    )]
+    OtherMachine {
+        /// The path of the archive.
+        archive: String,
+        /// The state machine that wrote the archive; `custom` if it has no name.
+        found: String,
+        /// The state machine of this program.
+        wanted: String,
+    },
     /// The directory contains no state from which a cluster can be recovered.
     #[error("cannot recover a cluster from {dir}: {why}. Nothing was changed")]
     NotRecoverable {
@@ -178,7 +192,7 @@ impl Making<'_> {
 
     /// The state machine holds the state of `at`, and the store its snapshot: lets the log begin after it, and says, last,
     /// who the directory is.
-    fn finish(self, at: LogId, term: u64) -> Result<(), Error> {
+    fn finish(self, at: LogId, term: u64, machine_name: &str) -> Result<(), Error> {
         let NodeStores { log, meta, machine, .. } = &self.stores;
         machine.flush()?;
         self.runtime.block_on(log.purge(at))?;
@@ -193,6 +207,7 @@ impl Making<'_> {
         let member = self.membership.member(self.node);
         let incarnation = member.ok_or_else(|| Error::invalid("the node is not a member"))?.incarnation;
         let identity = Identity::unformed(self.node, incarnation).form(self.membership.cluster);
+        names::record(self.dir, machine_name)?;
         meta.save_hard_state(&HardState::new(term.max(at.term), None, Some(identity)))?;
         meta.flush()?;
         machine.stop()
@@ -205,7 +220,7 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
         return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
     }
     make_dir_all(dir).map_err(RebuildError::storage("creating the new data directory"))?;
-    if let Some(found) = content(dir)?.into_iter().next() {
+    if let Some(found) = content(dir)?.into_iter().min() {
         return Err(RebuildError::NotEmpty { dir: dir.display().to_string(), found });
     }
     let why = "A restore or recovery is creating this directory. No node has used the directory yet.\n\

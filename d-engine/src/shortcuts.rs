@@ -32,7 +32,9 @@ pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
 pub async fn open(mut config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<NodeBuilder, StartupError> {
     config.check()?;
     config.fit_to_memory(crate::host::memory::limit());
-    NodeBuilder::new(config, shutdown).open_missing().await
+    let mut builder = NodeBuilder::new(config, shutdown);
+    builder.parts.may_replace_machine = true;
+    builder.open_missing().await
 }
 
 /// Checks whether a node could start with this configuration. This is short for [`NodeBuilder::check`].

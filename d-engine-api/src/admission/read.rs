@@ -84,6 +84,11 @@ impl Caller {
         }
     }
 
+    /// See [`NodeService::check_key_value`](crate::NodeService::check_key_value).
+    pub fn check_key_value(&self) -> Result<()> {
+        self.node().check_key_value()
+    }
+
     /// See [`NodeService::check_leads`](crate::NodeService::check_leads).
     pub fn check_leads(&self) -> Result<()> {
         self.node().check_leads()

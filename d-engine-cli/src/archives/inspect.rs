@@ -22,6 +22,9 @@ pub(super) fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
 
 /// The key-value state; `None` if another state machine has written the snapshot, which only that one can read.
 fn read_content(archive: &mut Archive) -> Result<Option<SnapshotContent>, Failure> {
+    if archive.head().names.is_some() {
+        return Ok(None);
+    }
     let path = archive.path().display().to_string();
     let snapshot = archive.snapshot().map_err(|error| unusable(&error))?;
     match SnapshotContent::read(snapshot) {
@@ -59,9 +62,12 @@ fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format
             row(label("records", "data size"), format!("{} bytes", thousands(content.bytes))),
             row("digest", content.digest.to_string()),
         ]),
-        None => rows
-            .push(row(label("machine", "state machine"), "custom; the snapshot contents cannot be shown".to_owned())),
+        None => {
+            let name = machine_name(archive, content);
+            rows.push(row(label("machine", "state machine"), format!("{name}; the snapshot contents cannot be shown")));
+        }
     }
+    rows.extend(backend_name(archive).map(|name| row(label("engine", "storage engine"), name.to_owned())));
     rows.extend(
         metadata
             .membership
@@ -72,7 +78,17 @@ fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format
     rows
 }
 
+fn machine_name<'a>(archive: &'a Archive, content: Option<&SnapshotContent>) -> &'a str {
+    let recorded = archive.head().names.as_ref().map(|names| names.state_machine.as_str());
+    recorded.unwrap_or(if content.is_some() { "key-value" } else { "custom" })
+}
+
+fn backend_name(archive: &Archive) -> Option<&str> {
+    archive.head().names.as_ref().map(|names| names.backend.as_str()).filter(|name| !name.is_empty())
+}
+
 fn as_json(archive: &Archive, name: &str, content: Option<&SnapshotContent>) -> Value {
+    let machine = machine_name(archive, content);
     let (head, metadata) = (archive.head(), &archive.head().metadata);
     let content = content.map(|content| {
         json!({
@@ -97,6 +113,8 @@ fn as_json(archive: &Archive, name: &str, content: Option<&SnapshotContent>) -> 
         "term": metadata.last_included.term,
         "snapshot_bytes": metadata.size,
         "members": json_members(&metadata.membership),
+        "state_machine": machine,
+        "storage_engine": backend_name(archive),
         "key_value": content,
     })
 }

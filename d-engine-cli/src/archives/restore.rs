@@ -98,6 +98,7 @@ fn refusal(error: &RebuildError) -> Failure {
             Failure::new(error).next("d-engine snapshot restore FILE --dir EMPTY_DIR …")
         }
         RebuildError::Startup(StartupError::Storage { source: source @ Error::Corrupt { .. }, .. }) => unusable(source),
+        RebuildError::OtherMachine { .. } => Failure::new(error).next("d-engine snapshot inspect FILE"),
         RebuildError::TooNew { .. } => Failure::new(error).next("d-engine --version"),
         _ => Failure::new(error).next("d-engine snapshot restore again after you have fixed the error above"),
     }

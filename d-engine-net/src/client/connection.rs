@@ -96,7 +96,8 @@ impl Connection {
     /// # Errors
     /// `Unavailable` if no answer came by `deadline` or before the connection broke.
     pub async fn read(&self, query: Bytes, mode: ReadMode, deadline: Instant) -> Result<Reply> {
-        self.call_for_reply(Op::Read(v1::Read { query, mode: mode_to_wire(mode), at_leader: false }), deadline).await
+        let read = v1::Read { query, mode: mode_to_wire(mode), ..v1::Read::default() };
+        self.call_for_reply(Op::Read(read), deadline).await
     }
 
     /// The status of the node and its cluster.

@@ -8,7 +8,7 @@ use tonic::Streaming;
 
 use super::call_error;
 use super::login::Login;
-use crate::api::{ClientError, Result, SnapshotHead, SnapshotSource};
+use crate::api::{ClientError, PartNames, Result, SnapshotHead, SnapshotSource};
 use crate::wire::channel::dial;
 use crate::wire::convert::{chunk_from_wire, head_from_wire};
 use crate::wire::v1::fetched_snapshot::Part;
@@ -19,6 +19,7 @@ use crate::wire::{FRAME_LEN_MAX, v1};
 pub struct Download {
     address: String,
     head: SnapshotHead,
+    names: PartNames,
     parts: Streaming<v1::FetchedSnapshot>,
     received: u64,
 }
@@ -48,8 +49,9 @@ impl Download {
         let mut parts = answer.into_inner();
         match next_part(address, &mut parts).await? {
             Part::Head(head) => {
+                let names = PartNames::new(&head.backend, &head.state_machine);
                 let head = head_from_wire(head).map_err(|why| ClientError::unavailable(format!("{address}: {why}")))?;
-                Ok(Self { address: address.to_owned(), head, parts, received: 0 })
+                Ok(Self { address: address.to_owned(), head, names, parts, received: 0 })
             }
             _ => Err(ClientError::unavailable(format!("{address}: the snapshot stream does not start with a header"))),
         }
@@ -93,6 +95,10 @@ impl Download {
 impl SnapshotSource for Download {
     fn head(&self) -> SnapshotHead {
         self.head.clone()
+    }
+
+    fn part_names(&self) -> PartNames {
+        self.names.clone()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, String> {

@@ -1,7 +1,12 @@
 //! How a client's connections are secured, and who it says it is.
 
+use std::sync::Arc;
+
 use crate::tls::Security;
 use crate::wire::credentials::Credentials;
+
+/// Returns the address to dial for a member's address, if it is a different one.
+pub(super) type Translate = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 /// How a client's connections are secured, and who it says it is; cheap to clone.
 #[derive(Clone, Default)]
@@ -10,6 +15,7 @@ pub(super) struct Login {
     pub(super) credentials: Credentials,
     /// Plain frames are not tried.
     pub(super) is_grpc_only: bool,
+    pub(super) translate: Option<Arc<Translate>>,
 }
 
 impl Login {
@@ -17,7 +23,7 @@ impl Login {
     pub(super) fn new(security: Security) -> Self {
         // Also said where TLS would prove it: another node may not have TLS yet.
         let credentials = if matches!(security, Security::Node(_)) { Credentials::Node } else { Credentials::None };
-        Self { security, credentials, is_grpc_only: false }
+        Self { security, credentials, ..Self::default() }
     }
 
     /// That of a node without TLS.

@@ -254,6 +254,13 @@ impl Client {
         self.with_login(Login { is_grpc_only: true, ..self.shared.login.clone() })
     }
 
+    /// Returns a client that dials `translate(address)` instead of a member's address, for `d_engine::testing::Cluster`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn translating(&self, translate: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        self.with_login(Login { translate: Some(Arc::new(translate)), ..self.shared.login.clone() })
+    }
+
     fn with_credentials(&self, credentials: Credentials) -> Self {
         self.with_login(self.shared.login.with(credentials))
     }
@@ -314,7 +321,7 @@ impl Client {
 
     /// Sends a query to the state machine with the given consistency, and returns its response.
     pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
-        self.shared.read(query, mode).await
+        self.shared.read(query, mode, false).await
     }
 
     /// Returns the status of the first node that responds.
@@ -397,7 +404,9 @@ impl Client {
     pub async fn digest_of(&self, endpoint: &str) -> Result<Digest> {
         let connection = self.shared.connection(endpoint);
         let deadline = Instant::now() + self.shared.options.timeout;
-        let reply = retry_once(|| connection.read(KvQuery::Digest.encode(), ReadMode::Local, deadline)).await?;
+        let (query, mode) = (KvQuery::Digest.encode(), mode_to_wire(ReadMode::Local));
+        let read = v1::Read { query, mode, at_leader: false, key_value: true };
+        let reply = retry_once(|| connection.call_for_reply(Op::Read(read.clone()), deadline)).await?;
         Digest::from_answer(answer_of(reply)?)
     }
 
@@ -462,11 +471,11 @@ impl ClientInner {
         })
     }
 
-    fn read(&self, query: Bytes, mode: ReadMode) -> impl Future<Output = Result<Reply>> {
+    fn read(&self, query: Bytes, mode: ReadMode, key_value: bool) -> impl Future<Output = Result<Reply>> {
         self.call_until(Instant::now() + self.options.timeout, move |connection, deadline, may_forward| {
             // Only the leader has a lease; another node would have to send it a message.
             let at_leader = mode == ReadMode::Lease && !may_forward;
-            let read = v1::Read { query: query.clone(), mode: mode_to_wire(mode), at_leader };
+            let read = v1::Read { query: query.clone(), mode: mode_to_wire(mode), at_leader, key_value };
             connection.call_for_reply(Op::Read(read), half_way_to(deadline))
         })
     }
@@ -577,7 +586,8 @@ impl ClientInner {
     }
 
     fn connection(&self, address: &str) -> Connection {
-        let address = host_and_port(address);
+        let translated = self.login.translate.as_ref().and_then(|translate| translate(address));
+        let address = host_and_port(translated.as_deref().unwrap_or(address));
         if let Some(endpoint) = self.endpoints.iter().find(|endpoint| endpoint.address() == address) {
             return endpoint.clone();
         }
@@ -598,7 +608,7 @@ impl KvCalls for ClientInner {
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
-        answer_of(self.read(query.encode(), mode).await?)
+        answer_of(self.read(query.encode(), mode, true).await?)
     }
 
     async fn watch(&self, watch: KvWatch) -> Result<WatchStream> {

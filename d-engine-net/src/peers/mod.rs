@@ -16,14 +16,15 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::api::{SnapshotAnswer, SnapshotOffer};
+use crate::api::{PartNames, SnapshotAnswer, SnapshotOffer};
 use crate::metrics::Reporter;
 use crate::sync::{Rejections, lock};
 use crate::tls::{NodeTls, Security};
 use crate::traffic::Traffic;
-use crate::wire::Hello;
 use crate::wire::channel::host_and_port;
+use crate::wire::convert::hello_to_wire;
 use crate::wire::names::Names;
+use crate::wire::{Hello, v1};
 use addresses::Addresses;
 use inbound::Claims;
 use outbound::{Link, Wanted};
@@ -93,6 +94,8 @@ pub(crate) struct PeersInner {
     pub(crate) sink: PeerSink,
     /// See [`Peers::on_progress`].
     on_progress: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
+    /// See [`Peers::set_part_names`].
+    part_names: OnceLock<PartNames>,
     pub(crate) claims: Claims,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) names: &'static Names,
@@ -137,6 +140,7 @@ impl Peers {
             hello,
             sink,
             on_progress: OnceLock::new(),
+            part_names: OnceLock::new(),
             claims: Claims::default(),
             stop: stopped,
             names,
@@ -165,6 +169,13 @@ impl Peers {
     /// Like a [`PeerSink`], `report` must not block. Only the first call of this method has an effect.
     pub fn on_progress(&self, report: impl Fn(u64) + Send + Sync + 'static) {
         self.shared.on_progress.get_or_init(|| Box::new(report));
+    }
+
+    /// Sets the names that this node sends in the handshake. It then refuses peers that run a different state machine.
+    ///
+    /// Call this before the first connection. Only the first call has an effect.
+    pub fn set_part_names(&self, names: PartNames) {
+        self.shared.part_names.get_or_init(|| names);
     }
 
     /// [`set_members`](Peers::set_members) with one address for each, as `host:port`.
@@ -276,6 +287,19 @@ impl PeersInner {
             tasks.spawn_on(link.clone().run(self.clone()), &self.runtime);
             links.insert(node, link);
         }
+    }
+
+    /// Encodes the first Hello of a connection with node `to`.
+    pub(crate) fn first_hello(&self, local: &Hello, to: u64) -> v1::Hello {
+        let PartNames { backend, state_machine, .. } = self.part_names.get().cloned().unwrap_or_default();
+        v1::Hello { backend, state_machine, ..hello_to_wire(local, to) }
+    }
+
+    /// Returns why the names in a peer's first Hello keep it out of the cluster of node `here`.
+    pub(crate) fn objection_to_names(&self, here: u64, remote: &v1::Hello) -> Option<String> {
+        let names = PartNames::new(&remote.backend, &remote.state_machine);
+        tracing::debug!(peer = remote.node, names.backend, names.state_machine, "a peer has sent its Hello");
+        self.part_names.get()?.objection(here, &names, remote.node)
     }
 
     /// Handles a peer's Hello on a connection that the peer has opened.

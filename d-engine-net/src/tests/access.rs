@@ -153,7 +153,7 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
 async fn get_in_one_frame(server: &FakeServer, caller: &Credentials, keys: &[&'static str]) -> Vec<bool> {
     let get = |(id, key): (u64, &&'static str)| {
         let query = KvQuery::Get { key: Bytes::from(*key) }.encode();
-        let read = v1::Read { query, mode: v1::ReadMode::Linearizable.into(), at_leader: false };
+        let read = v1::Read { query, mode: v1::ReadMode::Linearizable.into(), ..Default::default() };
         v1::Request { id, op: Some(Op::Read(read)), ..Default::default() }
     };
     let frames = stream::iter([v1::RequestBatch { requests: (0..).zip(keys).map(get).collect() }]);

@@ -7,9 +7,11 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
-use d_engine_api::ReadMode;
-use d_engine_core::StateMachine;
+use d_engine_api::{ReadMode, revision_query};
 use d_engine_core::sync::{read_lock, write_lock};
+use d_engine_core::{KvAnswer, StateMachine};
+
+use crate::util::threads::catch;
 
 /// A thread more than locks shares one.
 const LOCKS: usize = 16;
@@ -64,6 +66,12 @@ impl MachineHandle {
             write_lock(machine).take();
         }
     }
+}
+
+/// Finds out whether a state machine that declares no name implements the key-value API. An error or a panic means that it does not.
+pub(crate) fn answers_key_value_queries(machine: &dyn StateMachine) -> bool {
+    let Ok(Ok((answer, _))) = catch(|| machine.read_at(revision_query().encode())) else { return false };
+    matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. }))
 }
 
 /// The number of this thread, in the order in which threads have asked.

@@ -19,7 +19,7 @@ use crate::host::memory;
 use crate::metrics::Work;
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::util::clock::milliseconds;
-use crate::util::threads::spawn;
+use crate::util::threads::{catch, spawn};
 
 /// After a build that failed, the policy begins none for this time.
 const RETRY: Duration = Duration::from_secs(10);
@@ -228,11 +228,12 @@ impl Snapshots {
         let label = self.progress.label.clone();
         let waiting = std::mem::take(&mut self.progress.waiting);
         self.progress.served.extend(waiting);
-        let result = self.machine.begin_snapshot().and_then(|view| match view {
+        // Taking a snapshot does not change the state, and every replica would panic in the same way, so the node continues.
+        let result = catch(|| match self.machine.begin_snapshot()? {
             Some(view) => self.write_on_thread(view, label.clone()).map(|()| false),
             None => self.write_now(label.clone()).map(|()| true),
         });
-        match result {
+        match result.unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}")))) {
             Ok(false) => {}
             Ok(true) => {
                 events.report(Input::SnapshotMade { last_included: label.at });

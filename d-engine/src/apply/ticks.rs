@@ -9,10 +9,13 @@ use tokio::sync::watch;
 
 use crate::event_loop::EventLoop;
 use crate::util::clock::Clock;
+use crate::util::threads::catch;
 use crate::view::Leadership;
 
 /// Between two ticks.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after a tick that panicked, which keeps the log readable.
+const INTERVAL_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 /// The machine gets its ticks between two chunks.
 pub(crate) struct Ticks {
@@ -57,15 +60,28 @@ impl Ticks {
         let Leadership { term, leader } = *self.leadership.borrow();
         // Once an entry of this leader's term has applied, every entry of earlier leaders has.
         let leads = leader == Some(self.node) && term == self.applied_term;
-        machine.leadership(leads, now);
-        if leads {
-            for command in machine.due(now) {
-                // No caller waits for the reply.
-                drop(events.propose_unbounded(command));
+        // Neither call changes the replicated state. If a panic stopped this node, it would stop each next leader too.
+        let due = catch(|| {
+            machine.leadership(leads, now);
+            if leads { machine.due(now) } else { Vec::new() }
+        });
+        let interval = match due {
+            Ok(commands) => {
+                // No caller waits for the replies.
+                commands.into_iter().for_each(|command| drop(events.propose_unbounded(command)));
+                INTERVAL
             }
-        }
+            Err(what) => {
+                tracing::error!(
+                    node = self.node,
+                    what,
+                    "the state machine panicked in `leadership` or `due`; will retry"
+                );
+                INTERVAL_AFTER_PANIC
+            }
+        };
         // The interval starts now. Otherwise, after a tick that outlasts it, every chunk would wait for another tick.
-        self.next = self.clock.now().max(now) + INTERVAL;
+        self.next = self.clock.now().max(now) + interval;
         true
     }
 }

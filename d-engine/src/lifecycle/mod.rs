@@ -1,6 +1,8 @@
 //! Start, recovery and shutdown of a node.
 
+pub(crate) mod contents;
 pub(crate) mod marker;
+pub(crate) mod names;
 pub(crate) mod recovery;
 pub(crate) mod renewed;
 pub(crate) mod shutdown;

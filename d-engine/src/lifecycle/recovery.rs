@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use d_engine_api::PartNames;
 use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, StateMachine};
 use d_engine_raft::{Boot, Driver, Restored, Resume};
 use tokio::runtime::Handle;
 
+use super::names;
 use crate::apply::snapshots::Label;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
@@ -18,6 +20,9 @@ pub(crate) struct Recovered {
     pub(crate) snapshots: Arc<SnapshotStore>,
     /// The last entry that the state machine has applied, and the configuration as of it.
     pub(crate) applied: Label,
+    pub(crate) names: PartNames,
+    /// The data directory belongs to this state machine, but does not record its name yet.
+    pub(crate) is_name_missing: bool,
 }
 
 /// What a node keeps its state in.
@@ -39,16 +44,27 @@ pub(crate) fn recover(
     runtime: &Handle,
 ) -> Result<Recovered, StartupError> {
     let hard_state = stores.meta.load_hard_state().map_err(StartupError::storage("reading the hard state"))?;
-    let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, hard_state)?);
     stores.machine.start().map_err(StartupError::storage("starting the state machine"))?;
-    let recovered = restore(stores, hard_state, &snapshots, runtime)
-        .map_err(StartupError::storage("restoring the state from the log and snapshots"))
-        .and_then(|restored| {
-            let applied = label(&restored);
-            let core = Driver::new(config.raft_config(), restored, boot()?, clock.now())?;
-            Ok(Recovered { core, snapshots, applied })
-        });
-    recovered.inspect_err(|_| {
+    let recover = || -> Result<Recovered, StartupError> {
+        let dir = &config.node.data_dir;
+        let mut names = names::of(dir, stores.machine)?;
+        if let Some(engine) = config.storage.engine {
+            names.backend = engine.to_string();
+        }
+        let recorded = if stores.is_volatile { None } else { names::check(dir, &names)? };
+        let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, hard_state)?);
+        let is_name_missing = match recorded {
+            Some(recorded) => recorded != names.state_machine,
+            None if stores.is_volatile => false,
+            None => names::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
+        };
+        let restored = restore(stores, hard_state, &snapshots, runtime)
+            .map_err(StartupError::storage("restoring the state from the log and snapshots"))?;
+        let applied = label(&restored);
+        let core = Driver::new(config.raft_config(), restored, boot()?, clock.now())?;
+        Ok(Recovered { core, snapshots, applied, names, is_name_missing })
+    };
+    recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {
             tracing::warn!(%error, "the state machine did not stop cleanly");
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
-use d_engine_api::Hello;
+use d_engine_api::{Hello, PartNames};
 use d_engine_core::StateMachine;
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, NodeTls};
@@ -73,13 +73,17 @@ async fn run(setup: Setup) -> Started {
         // Reads the log, which may take a while.
         let recover = move || {
             let stores = Stores { log: &*log, meta: &*meta, machine: &*machine, is_volatile };
-            recover(&config, stores, &*clock, &runtime)
+            let recovered = recover(&config, stores, &*clock, &runtime)?;
+            if recovered.is_name_missing {
+                super::names::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
+            }
+            Ok::<_, StartupError>(recovered)
         };
         tokio::task::spawn_blocking(recover)
             .await
             .map_err(|error| StartupError::system("preparing the node")(std::io::Error::other(error)))??
     };
-    let (core, snapshots) = (recovered.core, recovered.snapshots);
+    let (core, snapshots, names) = (recovered.core, recovered.snapshots, recovered.names);
     let applied = Arc::new(AtomicU64::new(recovered.applied.at.index));
     let events = Arc::new(EventLoop::new(Bounds {
         calls: config.limits.max_inflight_proposals,
@@ -91,7 +95,7 @@ async fn run(setup: Setup) -> Started {
     let is_networked = listener.is_some();
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(requests::Parts {
-            transport: connect(node, &events, &view, router, &config, listener),
+            transport: connect(node, &events, &view, router, &config, names.clone(), listener),
             config,
             events: Arc::clone(&events),
             view: Arc::clone(&view),
@@ -100,6 +104,7 @@ async fn run(setup: Setup) -> Started {
             clock: Arc::clone(&clock),
             work: Arc::clone(&work),
             machine: Arc::clone(&machine),
+            names,
         })
     });
 
@@ -237,16 +242,17 @@ fn connect(
     view: &Arc<View>,
     router: Option<LocalRouter>,
     config: &NodeConfig,
+    names: PartNames,
     listener: Option<Listener>,
 ) -> Arc<dyn Transport> {
     if let Some(router) = router {
-        return Arc::new(InProcess { node: config.node.id, router, view: Arc::clone(view) });
+        return Arc::new(InProcess { node: config.node.id, router, view: Arc::clone(view), names });
     }
     #[cfg(feature = "server")]
     if let Some((listener, tls)) = listener {
         let (events, node) = (Arc::clone(events), node.clone());
         let sink = Arc::new(move |event| requests::take_peer_event(&events, &node, event));
-        return Arc::new(Tcp::new(listener, view, config.cluster.peers.clone(), tls, sink));
+        return Arc::new(Tcp::new(listener, view, config.cluster.peers.clone(), names, tls, sink));
     }
     let _ = (node, events, view, listener);
     Arc::new(Alone)

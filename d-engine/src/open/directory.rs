@@ -1,6 +1,6 @@
 //! Records and reads which backend a data directory was created with.
 //!
-//! The file `ENGINE` contains the name. A directory of the `file` backend has no such file.
+//! The file `ENGINE` contains the name. A directory of the `file` backend may lack it.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -51,7 +51,7 @@ pub(super) fn unknown_engine(dir: &Path, name: &str) -> Error {
 /// Durably records the backend of a new directory, before anything is stored in it.
 pub(super) fn label(dir: &Path, engine: &str) -> Result<()> {
     let path = dir.join(ENGINE);
-    if engine == Engine::File.name() || label_of(dir)?.is_some() {
+    if label_of(dir)?.is_some() {
         return Ok(());
     }
     make_dir_all(dir)?;
@@ -70,8 +70,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("n1");
         assert_eq!(engine_of(&data).unwrap(), None);
-        label(&data, "file").unwrap();
-        assert!(!data.exists(), "files are what is there without a label");
         make_dir_all(&data).unwrap();
         fs::write(data.join(ENGINE), "").unwrap();
         assert_eq!(engine_of(&data).unwrap(), None, "a crash has interrupted the first start");

@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{Error, StateMachine};
+use d_engine_api::PartNames;
+use d_engine_core::{Error, KEY_VALUE_MACHINE, StateMachine};
 use d_engine_kv::KvStateMachine;
 
 use super::directory::{engine_of, label, label_of, name_of, unknown_engine};
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
+use crate::lifecycle::contents::check_unused;
+use crate::lifecycle::names;
 use crate::lifecycle::renewed::open_renewed;
 use crate::{NodeConfig, StartupError};
 
@@ -28,6 +31,8 @@ pub(crate) struct Parts {
     pub(crate) machine: Option<Arc<dyn StateMachine>>,
     /// Opens `machine` later.
     pub(crate) open_machine: Option<OpenMachine>,
+    /// The caller may still replace the built-in machine after it has been opened.
+    pub(crate) may_replace_machine: bool,
     /// Adds an application to the built-in machine.
     pub(crate) extend: Option<Extend>,
     built_in: Option<KvStateMachine>,
@@ -107,7 +112,15 @@ impl Parts {
         let mut config = config.clone();
         config.fit_to_memory(memory);
         let (dir, options) = (&config.node.data_dir, config.storage.backend_options());
-        if !backend.is_volatile {
+        if backend.name == Engine::File.name() {
+            // The layout identifies this backend too, so a full disk need not prevent a start. The label would misdescribe the
+            // caller's own log.
+            if self.storage.is_none()
+                && let Err(error) = label(dir, backend.name)
+            {
+                tracing::debug!(%error, "cannot record the storage engine in the data directory");
+            }
+        } else if !backend.is_volatile {
             label(dir, backend.name).map_err(StartupError::storage("creating the data directory"))?;
         }
         if self.storage.is_none() {
@@ -131,7 +144,8 @@ impl Parts {
         Ok(())
     }
 
-    /// Returns the backend for the missing stores, unless the data directory belongs to another one. Writes nothing.
+    /// Returns the backend for the missing stores, unless the data directory belongs to another backend, state machine or program.
+    /// Writes nothing.
     pub(crate) fn admit(&self, config: &NodeConfig) -> Result<AnyBackend, StartupError> {
         let dir = &config.node.data_dir;
         let wanted = self.backend.map(|backend| Engine::named(backend.name)).or(config.storage.engine);
@@ -143,7 +157,9 @@ impl Parts {
         let opening = || StartupError::storage("opening the data directory");
         // A log that the caller has opened says nothing about the backend for the data.
         let found = if self.storage.is_some() && wanted.is_some() { label_of(dir) } else { name_of(dir) };
-        let engine = match (found.map_err(opening())?, wanted) {
+        let found = found.map_err(opening())?;
+        let creates_log = found.is_none() && self.storage.is_none();
+        let engine = match (found, wanted) {
             (None, wanted) => wanted.unwrap_or(Engine::File),
             (Some(found), Some(wanted)) if found == wanted.name() => wanted,
             (Some(found), wanted) => match (found.parse::<Engine>(), wanted) {
@@ -154,6 +170,26 @@ impl Parts {
                 (Err(_), _) => return Err(opening()(unknown_engine(dir, &found))),
             },
         };
-        self.backend.or_else(|| engine.backend()).ok_or(StartupError::NoEngine { engine })
+        let backend = self.backend.or_else(|| engine.backend()).ok_or(StartupError::NoEngine { engine })?;
+        if backend.is_volatile {
+            return Ok(backend);
+        }
+        // A name that is not known yet is checked once the state machine has started.
+        if let Some(machine) = self.machine_name() {
+            names::check(dir, &PartNames::new(backend.name, machine))?;
+        }
+        if creates_log {
+            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
+        }
+        Ok(backend)
+    }
+
+    /// Returns the name of the state machine that the node will run, if it is known before anything is opened.
+    fn machine_name(&self) -> Option<&str> {
+        match &self.machine {
+            _ if self.open_machine.is_some() || self.may_replace_machine => None,
+            Some(machine) => machine.machine_name(),
+            None => Some(KEY_VALUE_MACHINE),
+        }
     }
 }

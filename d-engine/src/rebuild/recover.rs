@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_api::SnapshotSource;
+use d_engine_api::{PartNames, SnapshotSource};
 use d_engine_core::{
     Entry, EntryKind, Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore,
     SnapshotChecksum, SnapshotMetadata, StateMachine,
@@ -37,6 +37,7 @@ pub struct Survivor {
     _meta: Arc<dyn MetaStore>,
     /// `None` once its state has been written out for the new cluster.
     machine: Option<Arc<dyn StateMachine>>,
+    names: PartNames,
     runtime: Handle,
     term: u64,
     identity: Identity,
@@ -105,6 +106,7 @@ impl Survivor {
         let recovered = recover(&NodeConfig::new(identity.node, &dir), parts, &BootClock, runtime)?;
         let membership = recovered.core.status(BootClock.now()).membership;
         let (applied, applied_configuration) = (machine.last_applied(), recovered.applied.configuration.clone());
+        let names = recovered.names.clone();
         drop(recovered);
         let index = log.last_index();
         let last = match runtime.block_on(log.entry(index)) {
@@ -124,6 +126,7 @@ impl Survivor {
             log: stores.log,
             _meta: stores.meta,
             machine: Some(stores.machine),
+            names,
             runtime,
             term,
             identity,
@@ -190,7 +193,7 @@ impl Survivor {
         place.keep_built(self.applied, configuration, sum)?;
         let newest = place.open_newest()?;
         let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
-        Ok(source(self.node(), &record, file, u64::MAX))
+        Ok(source(self.node(), self.names.clone(), &record, file, u64::MAX))
     }
 
     fn write_snapshot(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
@@ -272,7 +275,7 @@ impl Survivor {
         let sum = runtime.block_on(machine.generate_snapshot_data(build, at))?;
         making.keep(&snapshots, at, sum)?;
         drop((snapshots, machine));
-        making.finish(at, self.term.max(self.last.term))?;
+        making.finish(at, self.term.max(self.last.term), &self.names.state_machine)?;
         Ok(at)
     }
 

@@ -2,15 +2,20 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{Error, LogId, Member, MemberKind, Membership, SnapshotChecksum};
+use d_engine_core::{
+    Error, KEY_VALUE_MACHINE, LogId, Member, MemberKind, Membership, SnapshotChecksum, UNNAMED_MACHINE,
+};
 use tokio::runtime::Handle;
 
 use super::{Making, NodeStores, RebuildError, abandon, blocking, claim};
 use crate::NodeId;
 use crate::lifecycle::marker::{self, RESTORING};
+use crate::lifecycle::names::{self, is_in_memory_snapshot, is_key_value_snapshot};
 use crate::snapshots::archive::Archive;
+use crate::snapshots::store::{Record, SnapshotStore};
 use crate::util::fs::{create, io_error};
 
 /// The parameters of a restore: the node to create and the members of its new cluster.
@@ -142,7 +147,8 @@ impl Facts {
 /// other members with a separate call. The directory is durable when this returns.
 ///
 /// # Errors
-/// Fails if the request, the archive or the directory is invalid, or on an I/O error. The directory is then left as it was.
+/// Fails if the request, the archive or the directory is invalid, if a different state machine wrote the archive, or on an I/O error. The
+/// directory is then left as it was.
 ///
 /// A crash or power failure during the restore leaves a file named `RESTORING` in the directory. You must delete such a directory before
 /// you can start a node in it or restore into it again.
@@ -165,28 +171,76 @@ pub async fn restore(
         let has_existed = dir.exists();
         claim(&dir)?;
         let membership = request.membership(&archive);
-        let made = open(&dir).and_then(|stores| {
+        let made = open(&dir).map_err(failed).and_then(|stores| {
             let making = Making { dir: &dir, stores, node: request.node, membership: &membership, runtime: &runtime };
             fill(making, archive, request.access_off)
         });
-        let made = made.and_then(|at| marker::clear(&dir, RESTORING).map(|()| at));
+        let made = made.and_then(|at| marker::clear(&dir, RESTORING).map(|()| at).map_err(failed));
         match made {
             Ok(at) => Ok(NewCluster { cluster: membership.cluster, at }),
             Err(error) => {
                 abandon(&dir, has_existed);
-                Err(RebuildError::storage("restoring the archive")(error))
+                Err(error)
             }
         }
     })
     .await
 }
 
-fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<LogId, Error> {
+fn failed(error: Error) -> RebuildError {
+    RebuildError::storage("restoring the archive")(error)
+}
+
+/// Restores the archive unless a different state machine wrote it.
+fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<LogId, RebuildError> {
     let machine = &making.stores.machine;
     if making.stores.is_volatile {
-        return Err(Error::invalid("cannot restore into a storage engine that is not persistent"));
+        return Err(failed(Error::invalid("cannot restore into a storage engine that is not persistent")));
     }
-    machine.start()?;
+    machine.start().map_err(failed)?;
+    let names = names::of(making.dir, &**machine)?;
+    let found = match archive.head().names.clone() {
+        Some(names) => names.state_machine,
+        // The key-value state machine finds out while it installs the snapshot, which saves a pass over it.
+        None if names.state_machine != KEY_VALUE_MACHINE
+            && is_key_value_snapshot(archive.snapshot().map_err(failed)?) =>
+        {
+            KEY_VALUE_MACHINE.to_owned()
+        }
+        None => UNNAMED_MACHINE.to_owned(),
+    };
+    let is_certain = match found.as_str() {
+        // A state machine that declares nothing may wrap the built-in one.
+        KEY_VALUE_MACHINE => machine.machine_name().is_some(),
+        UNNAMED_MACHINE => false,
+        _ => true,
+    };
+    let (is_readable, is_unnamed) = (names.may_read(&found), found == UNNAMED_MACHINE);
+    let (path, wanted) = (archive.path().display().to_string(), names.state_machine.clone());
+    let other_machine = RebuildError::OtherMachine { archive: path, found, wanted };
+    if is_certain && !is_readable {
+        return Err(other_machine);
+    }
+    let (snapshots, record, path) = copy_snapshot(&making, &mut archive).map_err(failed)?;
+    match making.runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path)) {
+        // The checksums show that these are the bytes that some state machine wrote.
+        Err(Error::Corrupt { place, .. }) if is_unnamed || !is_readable => {
+            tracing::info!(why = place, "the state machine cannot read the archive's snapshot");
+            return Err(other_machine);
+        }
+        // To the key-value state machine, the keys of such a snapshot seem to come from a newer version.
+        Err(Error::Unsupported { .. }) if !is_readable && archive.snapshot().is_ok_and(is_in_memory_snapshot) => {
+            return Err(other_machine);
+        }
+        installed => installed.map_err(failed)?,
+    }
+    let at = if access_off { without_access(&making, &snapshots).map_err(failed)? } else { record.at() };
+    making.finish(at, at.term, &names.state_machine).map_err(failed)?;
+    Ok(at)
+}
+
+/// Copies the archive's snapshot into the new directory's snapshot store.
+fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(SnapshotStore, Arc<Record>, PathBuf), Error> {
     let (at, sum, digest) = {
         let head = archive.head();
         (head.metadata.last_included, head.metadata.checksum, head.digest)
@@ -198,21 +252,19 @@ fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<Lo
         std::io::copy(&mut archive.snapshot()?, &mut file).map_err(io_error("writing", &path))?;
         Ok(())
     };
-    copy(&mut archive)?;
+    copy(archive)?;
     let record = making.keep(&snapshots, at, sum)?;
     if record.digest != digest {
         return Err(Error::corrupt(format!("{}: the file changed after it was verified", archive.path().display())));
     }
     let (record, path) = snapshots.newest_path().unwrap_or((record, path));
-    making.runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
-    let at = if access_off {
-        let at = making.turn_access_off()?;
-        let sum = making.runtime.block_on(machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
-        making.keep(&snapshots, at, sum)?;
-        at
-    } else {
-        at
-    };
-    making.finish(at, at.term)?;
+    Ok((snapshots, record, path))
+}
+
+/// Turns access control off, takes a snapshot of the result, and returns its last entry.
+fn without_access(making: &Making<'_>, snapshots: &SnapshotStore) -> Result<LogId, Error> {
+    let at = making.turn_access_off()?;
+    let sum = making.runtime.block_on(making.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
+    making.keep(snapshots, at, sum)?;
     Ok(at)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::admission::Forward;
-use d_engine_api::{ClientError, MembershipError, Operated, Operation, Reason, Result};
+use d_engine_api::{ClientError, MembershipError, NodeReport, Operated, Operation, Reason, Result};
 use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
@@ -128,17 +128,12 @@ impl NodeCore {
 
     /// Asks the node at an address whether it may become a member; `leaving` is the member that it replaces. Gives the id of its data
     /// directory.
-    async fn probe(
-        &self,
-        node: NodeId,
-        address: &str,
-        status: &Status,
-        leaving: Option<NodeId>,
-    ) -> Result<u128, MembershipError> {
+    async fn probe(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<u128> {
         let unreachable = |why: String| MembershipError::Unreachable { node, address: address.to_owned(), why };
-        let found = self.transport.ask_status(node, address).await.map_err(unreachable)?;
+        let NodeReport { status: found, names, .. } =
+            self.transport.ask_report(node, address).await.map_err(unreachable)?;
         if found.node != node {
-            return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node });
+            return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
         }
         let ours = status.identity.cluster;
         if found.cluster != 0 && found.cluster != ours {
@@ -147,11 +142,17 @@ impl NodeCore {
                 address: address.to_owned(),
                 theirs: format!("{:032x}", found.cluster),
                 ours: format!("{ours:032x}"),
-            });
+            }
+            .into());
+        }
+        if let Some(why) = self.names.objection(self.id(), &names, node) {
+            return Err(Reason::Unsupported { why }.into());
         }
         let member = status.membership.member(node).filter(|_| leaving != Some(node));
         match member {
-            Some(member) if member.incarnation != found.incarnation => Err(MembershipError::OtherDirectory { node }),
+            Some(member) if member.incarnation != found.incarnation => {
+                Err(MembershipError::OtherDirectory { node }.into())
+            }
             // Whether a member is as asked for already, consensus decides: it knows what has committed.
             _ => Ok(found.incarnation),
         }

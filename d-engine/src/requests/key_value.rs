@@ -1,7 +1,6 @@
 //! The key-value calls of a node, and what admission needs to know about the node.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,6 +15,7 @@ use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, L
 use tokio::time::Instant;
 
 use super::{NodeCore, RETRY_INTERVAL};
+use crate::apply::machine::answers_key_value_queries;
 
 #[async_trait]
 impl KvCalls for NodeCore {
@@ -103,7 +103,7 @@ impl NodeCore {
     /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
     pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
         self.check_command(&command)?;
-        if self.speaks_key_value()? {
+        if self.is_known_to_speak_key_value() {
             check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
         }
         self.propose_until(command, forward, self.deadline()).await
@@ -259,7 +259,7 @@ impl NodeCore {
         });
     }
 
-    fn check_serves(&self) -> Result<()> {
+    pub(super) fn check_serves(&self) -> Result<()> {
         self.serving()?;
         match self.view.failure() {
             Some(_) => Err(self.ended()),
@@ -273,44 +273,36 @@ impl NodeCore {
         if self.is_key_value {
             return Ok(());
         }
-        let Some(checked) = self.machine.ask(|machine| machine.check_command(command)) else {
-            return Err(ClientError::ShuttingDown);
-        };
-        checked.map_err(unreadable)
+        self.call_machine(|machine| machine.check_command(command))?.map_err(unreadable)
     }
 
-    /// Refuses typed calls unless the state machine answers key-value queries.
+    /// Refuses key-value requests unless the state machine implements that API. Call it only for such a request: an unnamed state
+    /// machine is asked once.
     ///
     /// # Errors
     /// `Rejected` for a machine with other commands.
     pub(super) fn check_key_value(&self) -> Result<()> {
-        if self.speaks_key_value()? {
+        let speaks = match self.speaks_key_value.get() {
+            Some(speaks) => *speaks,
+            None => {
+                let speaks = self.call_machine(answers_key_value_queries)?;
+                *self.speaks_key_value.get_or_init(|| speaks)
+            }
+        };
+        if speaks {
             return Ok(());
         }
-        let why = "this node's state machine is not the built-in key-value store; use Node::propose and Node::read";
-        Err(Reason::Unsupported { why: why.into() }.into())
+        let why = format!(
+            "this node's state machine ({:?}) is not the built-in key-value store, so it serves no key-value requests; \
+             use `propose` and `read` on a Node or Client",
+            self.names.state_machine
+        );
+        Err(Reason::Unsupported { why }.into())
     }
 
-    /// Whether the state machine is the built-in one, or one that wraps it. The latter is asked once.
-    fn speaks_key_value(&self) -> Result<bool> {
-        if self.is_key_value {
-            return Ok(true);
-        }
-        const YES: u8 = 1;
-        const NO: u8 = 2;
-        match self.speaks_key_value.load(Ordering::Relaxed) {
-            YES => return Ok(true),
-            NO => return Ok(false),
-            _ => {}
-        }
-        let question = KvQuery::Get { key: Bytes::from_static(b"?") }.encode();
-        let Some(answer) = self.machine.ask(|machine| machine.read_at(question)) else {
-            return Err(ClientError::ShuttingDown);
-        };
-        // Any error means no: a machine that knows none of these bytes may call them damaged.
-        let speaks = answer.is_ok_and(|(answer, _)| matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. })));
-        self.speaks_key_value.store(if speaks { YES } else { NO }, Ordering::Relaxed);
-        Ok(speaks)
+    /// Like [`check_key_value`](Self::check_key_value), but never asks the state machine.
+    pub(super) fn is_known_to_speak_key_value(&self) -> bool {
+        self.speaks_key_value.get() == Some(&true)
     }
 }
 

@@ -23,14 +23,14 @@ mod snapshots;
 mod status;
 mod together;
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
-use d_engine_api::{ClientError, LeaderHint, ReadMode, Reason, Reply, Result, Trace, Traced};
-use d_engine_core::{Error, KvCommand, KvRequest, StateMachine};
+use d_engine_api::{ClientError, LeaderHint, PartNames, ReadMode, Reason, Reply, Result, Trace, Traced};
+use d_engine_core::{Error, KEY_VALUE_MACHINE, KvCommand, KvRequest, StateMachine, UNNAMED_MACHINE};
 use d_engine_raft::{NodeId, Rejection};
 use futures_util::TryFutureExt as _;
 use tokio::task::JoinSet;
@@ -44,6 +44,7 @@ use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
 use crate::util::clock::Clock;
 use crate::util::sync::lock;
+use crate::util::threads::catch;
 use crate::util::{spans, trace};
 use crate::view::View;
 pub use admin_recovery::recover_admin;
@@ -92,8 +93,9 @@ pub(crate) struct NodeCore {
     /// Released at the end, so that the machine's directory is free although handles of the node remain.
     machine: MachineHandle,
     is_key_value: bool,
-    /// Whether another machine answers key-value queries, once it was asked.
-    speaks_key_value: AtomicU8,
+    names: PartNames,
+    /// Whether the state machine implements the key-value API. For an unnamed one, the first key-value request finds out.
+    speaks_key_value: OnceLock<bool>,
     /// A linearizable read has succeeded since the start.
     has_caught_up: AtomicBool,
 }
@@ -109,11 +111,12 @@ pub(crate) struct Parts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) work: Arc<Work>,
     pub(crate) machine: Arc<dyn StateMachine>,
+    pub(crate) names: PartNames,
 }
 
 impl NodeCore {
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { config, events, view, transport, snapshots, applied, clock, work, machine } = parts;
+        let Parts { config, events, view, transport, snapshots, applied, clock, work, machine, names } = parts;
         Self {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
@@ -138,7 +141,11 @@ impl NodeCore {
             tasks: Mutex::default(),
             is_key_value: machine.is_key_value(),
             machine: MachineHandle::new(&machine),
-            speaks_key_value: AtomicU8::new(0),
+            speaks_key_value: match names.state_machine.as_str() {
+                UNNAMED_MACHINE => OnceLock::new(),
+                name => OnceLock::from(name == KEY_VALUE_MACHINE),
+            },
+            names,
             has_caught_up: AtomicBool::new(false),
         }
     }
@@ -228,7 +235,7 @@ impl NodeCore {
     /// Whether a command may be proposed again although it may already have been applied.
     fn is_idempotent(&self, command: &Bytes) -> bool {
         let is_keep_alive = |request: KvRequest| matches!(request.command, KvCommand::LeaseKeepAlive { .. });
-        self.check_key_value().is_ok() && KvRequest::decode_bytes(command.clone()).is_ok_and(is_keep_alive)
+        self.is_known_to_speak_key_value() && KvRequest::decode_bytes(command.clone()).is_ok_and(is_keep_alive)
     }
 
     fn admit_write(&self, len: usize) -> Result<Permit<'_>> {
@@ -376,12 +383,26 @@ impl NodeCore {
     }
 
     fn with_machine<T>(&self, ask: impl FnOnce(&dyn StateMachine) -> Result<T, Error>) -> Result<T> {
-        let Some(answer) = self.machine.ask(ask) else { return Err(ClientError::ShuttingDown) };
-        answer.map_err(|error| match error {
+        self.call_machine(ask)?.map_err(|error| match error {
             Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
             Error::Invalid { why } => ClientError::malformed(why),
             other => ClientError::unavailable(format!("cannot read from the state machine: {other}")),
         })
+    }
+
+    /// Calls the state machine for one request. A panic fails only that request.
+    fn call_machine<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> Result<T> {
+        match catch(|| self.machine.ask(call)) {
+            Ok(answer) => answer.ok_or(ClientError::ShuttingDown),
+            Err(what) => Err(self.machine_panicked(&what)),
+        }
+    }
+
+    #[cold]
+    fn machine_panicked(&self, what: &str) -> ClientError {
+        let why = format!("the state machine panicked on this request: {what}");
+        // In the built-in state machine, the cause is this node's storage. A custom one would panic on any other node too.
+        if self.is_key_value { ClientError::unavailable(why) } else { ClientError::malformed(why) }
     }
 
     pub(crate) fn release_machine(&self) {

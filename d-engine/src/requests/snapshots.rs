@@ -41,7 +41,7 @@ impl NodeCore {
         let newest = open_newest(&self.snapshots).await.map_err(ClientError::unavailable)?;
         let (record, file) =
             newest.ok_or_else(|| ClientError::unavailable("the snapshot was deleted before it could be opened"))?;
-        Ok(source(self.id(), &record, file, self.config.snapshot.transfer_bytes_per_s))
+        Ok(source(self.id(), self.names.clone(), &record, file, self.config.snapshot.transfer_bytes_per_s))
     }
 
     async fn has_sound_snapshot(&self) -> Result<bool> {

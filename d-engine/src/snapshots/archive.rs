@@ -3,14 +3,18 @@
 //! An archive has this layout:
 //!
 //! ```text
-//! magic "dengarch" | version u16 = 1 | flags u16 = 0 | length of the body u32 | crc32 of all of this and of the body
+//! magic "dengarch" | version u16 = 1 | flags u16 | length of the body u32 | crc32 of all of this and of the body
 //! body      time u64, Unix milliseconds | node u64 | SHA-256 of the snapshot | length u32 and bytes of SnapshotMetadata
+//!           with flag 1: length u32 and bytes of the backend's name | the same for the state machine's name
 //! snapshot  as the state machine wrote it, as many bytes as the metadata says
 //! trailer   SHA-256 of all bytes before it | magic "dengaend"
 //! ```
 //!
 //! Numbers are little-endian. The offset and size of the magic, version, length and checksum fields never change, so a reader can
 //! distinguish a newer format from corruption. Every byte is either covered by the trailer's checksum or compared with a fixed value.
+//!
+//! Version 0.3.0 refuses any flag and any longer header. To stay readable by it, an archive has names only if a custom state machine
+//! declares one. The key-value state machine is identified by its snapshot instead.
 
 mod writer;
 
@@ -19,8 +23,11 @@ use std::io::{Read, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use d_engine_api::PartNames;
 use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{Error, Reader, Result, SnapshotChecksum, SnapshotMetadata, checksum};
+use d_engine_core::{
+    Error, KEY_VALUE_MACHINE, Reader, Result, SnapshotChecksum, SnapshotMetadata, UNNAMED_MACHINE, checksum,
+};
 
 use crate::util::clock::milliseconds;
 use crate::util::fs::io_error;
@@ -29,6 +36,7 @@ pub use writer::{SaveOptions, save, write_to};
 const MAGIC: [u8; 8] = *b"dengarch";
 const END_MAGIC: [u8; 8] = *b"dengaend";
 const VERSION: u16 = 1;
+const HAS_NAMES: u16 = 1;
 const PREFIX_LEN: usize = 20;
 const TRAILER_LEN: usize = 40;
 /// A header holds a membership and little else; a longer one is damage.
@@ -46,12 +54,15 @@ pub struct ArchiveHead {
     pub digest: SnapshotChecksum,
     /// The snapshot's last entry, cluster, membership and length.
     pub metadata: SnapshotMetadata,
+    /// The backend and the state machine of that node, if it ran a custom state machine with a name.
+    pub names: Option<PartNames>,
 }
 
 impl ArchiveHead {
-    pub(crate) fn now(node: u64, digest: SnapshotChecksum, metadata: SnapshotMetadata) -> Self {
+    pub(crate) fn now(node: u64, digest: SnapshotChecksum, metadata: SnapshotMetadata, names: PartNames) -> Self {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        Self { saved_ms: milliseconds(since), node, digest, metadata }
+        let has_name = !["", KEY_VALUE_MACHINE, UNNAMED_MACHINE].contains(&names.state_machine.as_str());
+        Self { saved_ms: milliseconds(since), node, digest, metadata, names: has_name.then_some(names) }
     }
 
     fn encode(&self) -> Result<Vec<u8>> {
@@ -62,12 +73,17 @@ impl ArchiveHead {
         body.extend_from_slice(self.digest.as_ref());
         body.extend_from_slice(&(metadata.len() as u32).to_le_bytes());
         body.extend_from_slice(&metadata);
+        for name in self.names.iter().flat_map(|names| [&names.backend, &names.state_machine]) {
+            body.extend_from_slice(&(name.len() as u32).to_le_bytes());
+            body.extend_from_slice(name.as_bytes());
+        }
         let len = u32::try_from(body.len()).ok().filter(|len| *len <= BODY_LEN_MAX);
         let len = len.ok_or_else(|| Error::invalid("the membership is too large for an archive header"))?;
         let mut out = Vec::with_capacity(PREFIX_LEN + body.len());
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&0u16.to_le_bytes());
+        let flags = if self.names.is_some() { HAS_NAMES } else { 0 };
+        out.extend_from_slice(&flags.to_le_bytes());
         out.extend_from_slice(&len.to_le_bytes());
         let sum = checksum(&[&out, &body]);
         out.extend_from_slice(&sum.to_le_bytes());
@@ -95,23 +111,25 @@ impl ArchiveHead {
                 "archive header: checksum mismatch (found {found:08x}, expected {sum:08x})"
             )));
         }
-        if version != VERSION || flags != 0 {
+        if version != VERSION || flags & !HAS_NAMES != 0 {
             return Err(Error::unsupported(format!(
                 "archive version {version} with flags {flags:04x}; this build supports only version {VERSION}. \
                  Use the version of d-engine that wrote the archive, or a newer version"
             )));
         }
-        Ok((Self::decode(&body)?, PREFIX_LEN as u64 + u64::from(len)))
+        Ok((Self::decode(&body, flags == HAS_NAMES)?, PREFIX_LEN as u64 + u64::from(len)))
     }
 
-    fn decode(body: &[u8]) -> Result<Self> {
+    fn decode(body: &[u8], has_names: bool) -> Result<Self> {
         let mut reader = Reader::new(body, "archive header");
         let (saved_ms, node) = (reader.u64()?, reader.u64()?);
         let mut digest = [0; 32];
         digest.copy_from_slice(reader.take(32)?);
         let metadata = SnapshotMetadata::decode(reader.bytes()?)?;
+        let mut name = || reader.bytes().map(|name| String::from_utf8_lossy(name).into_owned());
+        let names = if has_names { Some(PartNames::new(name()?, name()?)) } else { None };
         reader.finish()?;
-        Ok(Self { saved_ms, node, digest: SnapshotChecksum::new(digest), metadata })
+        Ok(Self { saved_ms, node, digest: SnapshotChecksum::new(digest), metadata, names })
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::{
-    NodeReport, NodeService, Operated, Operation, ReadMode, Reply, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink,
-    WatchStream, watch_begun, watch_queue,
+    NodeReport, NodeService, Operated, Operation, PartNames, ReadMode, Reply, Result, SnapshotAnswer, SnapshotOffer,
+    SnapshotSink, WatchStream, watch_begun, watch_queue,
 };
 use d_engine_core::command::KvWatch;
 use d_engine_core::{LogId, Member};
@@ -37,6 +37,8 @@ struct Net {
     isolated: BTreeSet<NodeId>,
     /// Pairs of sender and receiver whose messages are lost.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// Pairs of nodes that run different state machines.
+    refused: BTreeSet<(NodeId, NodeId)>,
     #[cfg(feature = "testing")]
     weather: Option<Arc<dyn Weather>>,
 }
@@ -45,6 +47,7 @@ struct Net {
 struct LocalNode {
     events: Weak<EventLoop>,
     service: Arc<dyn NodeService>,
+    names: PartNames,
 }
 
 /// Loses and delays messages, and delays snapshots.
@@ -61,7 +64,20 @@ pub(crate) trait Weather: Send + Sync {
 impl Net {
     fn lets_through(&self, from: NodeId, to: NodeId) -> bool {
         let is_isolated = self.isolated.contains(&from) || self.isolated.contains(&to);
-        !is_isolated && !self.cut.contains(&(from, to))
+        !is_isolated && !self.cut.contains(&(from, to)) && !self.refused.contains(&(from, to))
+    }
+
+    /// Adds a node, and compares it with the others as the handshake on a network does.
+    fn join(&mut self, id: NodeId, node: LocalNode) {
+        self.nodes.remove(&id);
+        self.refused.retain(|(from, to)| *from != id && *to != id);
+        for (other_id, other) in &self.nodes {
+            if let Some(why) = node.names.objection(id, &other.names, *other_id) {
+                tracing::warn!(node = id, why, "refused a peer");
+                self.refused.extend([(id, *other_id), (*other_id, id)]);
+            }
+        }
+        self.nodes.insert(id, node);
     }
 }
 
@@ -151,13 +167,14 @@ pub(crate) struct InProcess {
     pub(crate) node: NodeId,
     pub(crate) router: LocalRouter,
     pub(crate) view: Arc<View>,
+    pub(crate) names: PartNames,
 }
 
 #[async_trait]
 impl Transport for InProcess {
     fn begin(&self, events: &Arc<EventLoop>, service: Arc<dyn NodeService>) {
-        let node = LocalNode { events: Arc::downgrade(events), service };
-        self.router.write().nodes.insert(self.node, node);
+        let node = LocalNode { events: Arc::downgrade(events), service, names: self.names.clone() };
+        self.router.write().join(self.node, node);
     }
 
     fn is_in_process(&self) -> bool {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::{
-    SNAPSHOT_CHUNK_LEN_MAX, SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSource, TransferProgress,
+    PartNames, SNAPSHOT_CHUNK_LEN_MAX, SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSource, TransferProgress,
 };
 use d_engine_core::LogId;
 use d_engine_raft::NodeId;
@@ -177,6 +177,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 /// This node's newest snapshot on its way to a client.
 struct Source {
     head: SnapshotHead,
+    names: PartNames,
     chunks: Chunks,
 }
 
@@ -186,14 +187,24 @@ impl SnapshotSource for Source {
         self.head.clone()
     }
 
+    fn part_names(&self) -> PartNames {
+        self.names.clone()
+    }
+
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         self.chunks.next().await
     }
 }
 
 /// A node's snapshot for a client that keeps it, no faster than `bytes_per_s`.
-pub(crate) fn source(node: NodeId, record: &Record, file: File, bytes_per_s: u64) -> Box<dyn SnapshotSource> {
+pub(crate) fn source(
+    node: NodeId,
+    names: PartNames,
+    record: &Record,
+    file: File,
+    bytes_per_s: u64,
+) -> Box<dyn SnapshotSource> {
     let Record { metadata, digest } = record.clone();
     let chunks = Chunks::new(file, 0, metadata.size, bytes_per_s);
-    Box::new(Source { head: SnapshotHead { node, metadata, digest }, chunks })
+    Box::new(Source { head: SnapshotHead { node, metadata, digest }, names, chunks })
 }

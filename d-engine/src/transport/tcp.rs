@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::metrics::Reporter;
 use d_engine_api::{
-    ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result, SnapshotAnswer,
-    SnapshotOffer, WatchStream,
+    ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, PartNames, ReadMode, Reply, Result,
+    SnapshotAnswer, SnapshotOffer, WatchStream,
 };
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
@@ -61,6 +61,7 @@ impl Tcp {
         listeners: Listeners,
         view: &Arc<View>,
         founders: Vec<(NodeId, String)>,
+        names: PartNames,
         tls: Option<NodeTls>,
         sink: PeerSink,
     ) -> Self {
@@ -68,6 +69,7 @@ impl Tcp {
             Some(tls) => Peers::secured(view.hello(), sink, tls.clone()),
             None => Peers::start(view.hello(), sink),
         };
+        peers.set_part_names(names);
         Self {
             node: view.node(),
             view: Arc::clone(view),

@@ -17,6 +17,7 @@ mod key_value;
 mod large_states;
 mod lease_reads;
 mod leases_and_watches;
+mod machine_names;
 mod membership;
 mod membership_grpc;
 mod overload;

@@ -17,7 +17,7 @@ use super::PeersInner;
 use crate::sync::{Phase, Stop, lock};
 use crate::tls::Encrypted;
 use crate::traffic::Counted;
-use crate::wire::convert::{Malformed, hello_from_wire, hello_to_wire};
+use crate::wire::convert::{Malformed, hello_from_wire};
 use crate::wire::frame::{
     FrameReader, PREAMBLE, ReadError, prepare, put_frame, read_greeting, read_preamble, send_last,
 };
@@ -128,7 +128,7 @@ impl Inbound {
     fn accept(&mut self, wire: &v1::Hello) -> Result<(v1::Hello, Hello, Claim), Refused> {
         let hello = hello_from_wire(wire)?;
         let local = self.hello.borrow_and_update().clone();
-        if let Some(why) = hello.objection(&local) {
+        if let Some(why) = hello.objection(&local).or_else(|| self.peers.objection_to_names(local.node, wire)) {
             return Err(Refused::because(why));
         }
         if wire.to != 0 && wire.to != local.node {
@@ -138,7 +138,7 @@ impl Inbound {
         let claim = Claims::claim(&self.peers, &hello)?;
         self.peers.greeted_by(&hello);
         self.peers.heard_from(hello.node);
-        Ok((hello_to_wire(&local, hello.node), hello, claim))
+        Ok((self.peers.first_hello(&local, hello.node), hello, claim))
     }
 
     fn refusal(&self, Refused { why }: Refused) -> Frame {

@@ -163,7 +163,7 @@ async fn greet(
     let local = hello.borrow_and_update().clone();
     let greeting = async {
         let mut bytes = PREAMBLE.to_vec();
-        put_frame(&mut bytes, Frame::Hello(hello_to_wire(&local, to)));
+        put_frame(&mut bytes, Frame::Hello(peers.first_hello(&local, to)));
         socket.write_all(&bytes).await.map_err(ReadError::from)?;
         read_preamble(&mut answers).await?;
         read_greeting(&mut answers).await

@@ -27,7 +27,7 @@ use crate::traffic::Method;
 use crate::wire::convert::code_of;
 use crate::wire::v1::request::Op;
 use crate::wire::{FRAME_LEN_TARGET, v1};
-use work::{Answered, Done, LINEARIZABLE, Run, Work, answer, method_of, request_len, response};
+use work::{Answered, Done, LINEARIZABLE, Run, Work, answer, is_for_key_value, method_of, request_len, response};
 
 /// Requests in flight on one stream, at most; further ones are answered `Busy`.
 const UNANSWERED_MAX: usize = 1 << 15;
@@ -112,7 +112,10 @@ where
 
     fn begin_all(&mut self, requests: Vec<v1::Request>) {
         let has_several = requests.len() > 1;
-        let short_puts = has_several.then(|| self.caller.short_puts()).flatten();
+        // Only key-value requests may ask for the kind of state machine, because the question can reach an unnamed one.
+        let is_key_value =
+            has_several && requests.iter().any(is_for_key_value) && self.caller.check_key_value().is_ok();
+        let short_puts = is_key_value.then(|| self.caller.short_puts()).flatten();
         let (mut puts, mut reads) = (Run::default(), Run::default());
         for mut request in requests {
             if let Err(why) = self.reserve(&request) {
@@ -129,8 +132,8 @@ where
                 continue;
             }
             match request.op {
-                Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, at_leader: false }))
-                    if trace.is_none() && has_several =>
+                Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, at_leader: false, key_value }))
+                    if trace.is_none() && has_several && (is_key_value || !key_value) =>
                 {
                     let full = reads.push(request.id, query);
                     self.begin(None, full.map(Work::Reads));

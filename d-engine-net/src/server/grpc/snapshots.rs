@@ -175,7 +175,7 @@ async fn serve_fetch(
     request: Request<v1::FetchSnapshot>,
 ) -> Result<Response<Parts>, Status> {
     let source = caller.fetch_snapshot(request.into_inner().local).await.map_err(error_to_status)?;
-    let head = Some(Part::Head(head_to_wire(&source.head())));
+    let head = Some(Part::Head(head_to_wire(&source.head(), source.part_names())));
     let outgoing = Outgoing { source, stop, next: head, sent: 0, is_over: false };
     Ok(Response::new(Box::pin(stream::unfold(outgoing, Outgoing::next))))
 }

@@ -21,6 +21,7 @@ pub(crate) fn hello_to_wire(hello: &Hello, to: u64) -> v1::Hello {
         to,
         address: hello.address.clone(),
         is_advertised: hello.is_advertised,
+        ..v1::Hello::default()
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d_engine_core::{SnapshotChecksum, SnapshotMetadata, checksum};
 
 use super::{Malformed, hello_from_wire, hello_to_wire};
-use crate::api::{SnapshotHead, SnapshotOffer};
+use crate::api::{PartNames, SnapshotHead, SnapshotOffer};
 use crate::wire::{Hello, SNAPSHOT_CHUNK_LEN_MAX, v1};
 
 /// An offer to node `to` by the node with this Hello.
@@ -26,9 +26,10 @@ pub(crate) fn offer_from_wire(offer: v1::SnapshotOffer) -> Result<(SnapshotOffer
     Ok((SnapshotOffer { from: hello.node, term: offer.term, metadata, digest }, hello, wire.to))
 }
 
-pub(crate) fn head_to_wire(head: &SnapshotHead) -> v1::SnapshotHead {
+pub(crate) fn head_to_wire(head: &SnapshotHead, names: PartNames) -> v1::SnapshotHead {
     let digest = Bytes::copy_from_slice(head.digest.as_ref());
-    v1::SnapshotHead { node: head.node, metadata: head.metadata.encode(), digest }
+    let PartNames { backend, state_machine, .. } = names;
+    v1::SnapshotHead { node: head.node, metadata: head.metadata.encode(), digest, backend, state_machine }
 }
 
 pub(crate) fn head_from_wire(head: v1::SnapshotHead) -> Result<SnapshotHead, String> {

@@ -2,7 +2,7 @@
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire};
 use crate::api::{
-    AppReport, CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota,
+    AppReport, CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, PartNames, Quota,
     TransferProgress,
 };
 use crate::wire::{filled, v1};
@@ -30,6 +30,8 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         purged: status.purged,
         snapshot: status.snapshot,
         receiving: status.receiving.map(progress_to_wire),
+        backend: report.names.backend,
+        state_machine: report.names.state_machine,
         certificate_expires_at: report.certificate_expires_at,
         writes_total: report.writes_total,
         reads_total: report.reads_total,
@@ -46,6 +48,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
 pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport, Malformed> {
     let (events, listeners) = (std::mem::take(&mut report.events), std::mem::take(&mut report.listeners));
     Ok(filled!(NodeReport {
+        names: PartNames::new(&report.backend, &report.state_machine),
         certificate_expires_at: report.certificate_expires_at,
         writes_total: report.writes_total,
         reads_total: report.reads_total,

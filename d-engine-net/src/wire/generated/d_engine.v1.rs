@@ -3435,6 +3435,11 @@ pub struct NodeStatus {
     /// How much has arrived of a snapshot that is on its way to this node.
     #[prost(message, optional, tag = "20")]
     pub receiving: ::core::option::Option<TransferProgress>,
+    /// The names of the node's backend and state machine; empty: unknown.
+    #[prost(string, tag = "31")]
+    pub backend: ::prost::alloc::string::String,
+    #[prost(string, tag = "32")]
+    pub state_machine: ::prost::alloc::string::String,
     /// When the first certificate on any port expires, CAs included, in seconds since 1970; absent without TLS.
     #[prost(uint64, optional, tag = "21")]
     pub certificate_expires_at: ::core::option::Option<u64>,
@@ -5395,6 +5400,12 @@ pub struct Hello {
     /// The operator has set the address for others to use: it counts more than the one in the membership.
     #[prost(bool, tag = "12")]
     pub is_advertised: bool,
+    /// The name of the sender's backend, which may differ between members; empty: unknown. Only in a connection's first Hello.
+    #[prost(string, tag = "13")]
+    pub backend: ::prost::alloc::string::String,
+    /// The name of the sender's state machine, which must match; empty: unknown. Only in a connection's first Hello.
+    #[prost(string, tag = "14")]
+    pub state_machine: ::prost::alloc::string::String,
 }
 /// Why a Hello was not accepted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5682,6 +5693,9 @@ pub struct Read {
     /// lease.
     #[prost(bool, tag = "3")]
     pub at_leader: bool,
+    /// The query is for the built-in key-value store. A node with another state machine rejects it as unsupported.
+    #[prost(bool, tag = "4")]
+    pub key_value: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResponseBatch {
@@ -6126,6 +6140,11 @@ pub struct SnapshotHead {
     /// SHA-256 of the file.
     #[prost(bytes = "bytes", tag = "3")]
     pub digest: ::prost::bytes::Bytes,
+    /// The names of the node's backend and state machine; empty: unknown.
+    #[prost(string, tag = "4")]
+    pub backend: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub state_machine: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod snapshots_client {

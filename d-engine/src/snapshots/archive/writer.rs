@@ -111,7 +111,7 @@ pub async fn write_to(
 
 fn head_of(source: &dyn SnapshotSource) -> ArchiveHead {
     let said = source.head();
-    ArchiveHead::now(said.node, said.digest, said.metadata)
+    ArchiveHead::now(said.node, said.digest, said.metadata, source.part_names())
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

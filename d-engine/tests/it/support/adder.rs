@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ pub struct Adder {
     state: Mutex<State>,
     /// Answers queries, if not with the sum.
     answer: Option<fn() -> Result<Bytes, Error>>,
+    due: Option<fn() -> Vec<Bytes>>,
 }
 
 #[derive(Default)]
@@ -26,6 +28,11 @@ impl Adder {
     /// One that answers queries like this.
     pub fn answering(answer: fn() -> Result<Bytes, Error>) -> Self {
         Self { answer: Some(answer), ..Self::default() }
+    }
+
+    /// One that proposes these commands while it leads.
+    pub fn proposing(due: fn() -> Vec<Bytes>) -> Self {
+        Self { due: Some(due), ..Self::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -67,6 +74,9 @@ impl StateMachine for Adder {
         let state = self.state();
         let answer = self.answer.map_or_else(|| Ok(state.sum.to_string().into()), |answer| answer())?;
         Ok((answer, state.last_applied))
+    }
+    fn due(&self, _: Duration) -> Vec<Bytes> {
+        self.due.map_or_else(Vec::new, |due| due())
     }
     fn len(&self) -> usize {
         self.state().commands

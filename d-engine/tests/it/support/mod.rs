@@ -4,6 +4,7 @@
 #![allow(dead_code, unreachable_pub, reason = "every test program uses its own part")]
 
 pub mod adder;
+pub mod counter;
 pub mod faulty;
 
 use std::path::PathBuf;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d_engine_core::command::EncodedPut;
 use prost::Message as _;
 use tonic::Code;
 
@@ -69,7 +70,7 @@ impl<T> Run<T> {
 
 impl Run<Bytes> {
     pub(super) fn into_reads(self) -> impl Iterator<Item = v1::Request> {
-        let read = |query| Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, at_leader: false }));
+        let read = |query| Some(Op::Read(v1::Read { query, mode: LINEARIZABLE, ..v1::Read::default() }));
         let request = move |(id, query)| v1::Request { id, op: read(query), traceparent: String::new() };
         self.ids.into_iter().zip(self.items).map(request)
     }
@@ -157,6 +158,9 @@ fn applied(reply: Reply) -> Result<Outcome> {
 
 async fn read(caller: &Caller, request: v1::Read) -> Result<Outcome> {
     let mode = mode_from_wire(request.mode)?;
+    if request.key_value {
+        caller.check_key_value()?;
+    }
     if request.at_leader {
         caller.check_leads()?;
     }
@@ -169,6 +173,15 @@ fn found(reply: Reply) -> Result<Outcome> {
         return Err(Reason::ResultTooLarge { limit: PIPELINED_LEN_MAX as u64 }.into());
     }
     Ok(Outcome::Reply(reply_to_wire(reply)))
+}
+
+/// Returns whether a request is meant for the key-value store. A put that a follower forwards does not say so.
+pub(super) fn is_for_key_value(request: &v1::Request) -> bool {
+    match &request.op {
+        Some(Op::Propose(propose)) => propose.key_value || EncodedPut::of(&propose.command).is_some(),
+        Some(Op::Read(read)) => read.key_value,
+        _ => false,
+    }
 }
 
 pub(super) fn method_of(request: &v1::Request) -> Method {
