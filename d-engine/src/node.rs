@@ -205,6 +205,35 @@ impl Node {
         self.core.view.leadership()
     }
 
+    /// Runs a task only while this node is the leader, and returns the task's output.
+    ///
+    /// Each time this node becomes the leader, it applies all earlier entries and then calls `task` with the term. When the node loses
+    /// leadership, the future is dropped. It runs on the caller's task, so spawn this call to run it in the background.
+    ///
+    /// A leader that is cut off may notice only after its successor was elected, so two nodes can briefly run the task at once. If that
+    /// matters, use the term as a fencing token: it is higher for each new leader.
+    ///
+    /// ```no_run
+    /// # async fn doc(node: d_engine::Node) -> Result<(), d_engine::ClientError> {
+    /// node.while_leader(|_term| async {
+    ///     loop {
+    ///         let _ = node.put("heartbeat", node.id().to_string()).await;
+    ///         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///     }
+    /// })
+    /// .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`ClientError::ShuttingDown`] when the node shuts down, and [`ClientError::Unavailable`] when it fails or is removed.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the task.
+    pub async fn while_leader<F: Future>(&self, task: impl FnMut(u64) -> F) -> Result<F::Output> {
+        self.core.while_leader(task).await
+    }
+
     /// Returns a receiver that is false while the node has failed, was removed or has not joined its cluster.
     #[doc(hidden)]
     pub fn watch_availability(&self) -> watch::Receiver<bool> {

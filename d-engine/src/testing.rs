@@ -29,6 +29,7 @@ mod error;
 mod fault;
 mod narrow;
 mod network;
+mod ports;
 mod suffering;
 
 use std::collections::BTreeMap;
@@ -93,6 +94,7 @@ pub struct Cluster {
     seats: Mutex<BTreeMap<NodeId, Seat>>,
     router: LocalRouter,
     links: Arc<Links>,
+    ports: ports::Ports,
     options: Options,
     directory: tempfile::TempDir,
 }
@@ -319,7 +321,9 @@ impl Cluster {
 
     fn stand_up(&self, id: NodeId) -> Result<Node, TestError> {
         let node = self.seats().get_mut(&id).and_then(|seat| seat.node.take());
-        node.ok_or(TestError::NotRunning { node: id })
+        let node = node.ok_or(TestError::NotRunning { node: id })?;
+        self.update_port(id)?;
+        Ok(node)
     }
 
     /// Starts a stopped node from its data directory, without waiting for it to become ready.
@@ -343,6 +347,7 @@ impl Cluster {
         };
         self.router.heal(id);
         self.seats().entry(id).or_default().node = Some(node.clone());
+        self.update_port(id)?;
         Ok(node)
     }
 

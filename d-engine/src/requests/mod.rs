@@ -12,6 +12,7 @@ mod health;
 #[cfg(feature = "server")]
 mod inspection;
 mod key_value;
+mod leader_task;
 mod listeners;
 mod metrics;
 mod observing;

@@ -49,12 +49,11 @@ impl Options {
             false => config.peers((1..=self.founders).map(|id| (id, address(id)))),
         };
         let config = (self.configure)(config);
-        let (_, shutdown) = tokio::sync::watch::channel(());
         let mut builder = match self.stores.clone() {
-            None => crate::open(config, shutdown).await?,
+            None => Node::builder(config),
             Some(open) => {
                 const DOING: &str = "opening the node's stores";
-                let builder = NodeBuilder::new(config, shutdown);
+                let builder = Node::builder(config);
                 let open = move || open(builder, &directory).map_err(StartupError::storage(DOING));
                 let opened = tokio::task::spawn_blocking(open).await;
                 opened.map_err(|error| StartupError::system(DOING)(std::io::Error::other(error)))??
@@ -142,8 +141,14 @@ impl ClusterBuilder {
         let directory = tempfile::Builder::new().prefix("d-engine-testing-").tempdir();
         let directory = directory.map_err(|source| TestError::Directory { path: std::env::temp_dir(), source })?;
         let seats = (1..=options.founders).map(|id| (id, Seat::default())).collect();
-        let cluster =
-            Cluster { seats: Mutex::new(seats), router: LocalRouter::new(), links: Arc::default(), options, directory };
+        let cluster = Cluster {
+            seats: Mutex::new(seats),
+            router: LocalRouter::new(),
+            links: Arc::default(),
+            ports: Arc::default(),
+            options,
+            directory,
+        };
         for id in cluster.ids() {
             cluster.restart(id).await?;
         }

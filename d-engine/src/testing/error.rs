@@ -60,6 +60,14 @@ pub enum TestError {
         /// The operating system error.
         source: std::io::Error,
     },
+    /// A node's port for clients could not be opened.
+    #[error("cannot open a loopback port for node {node}: {source}")]
+    Port {
+        /// The node.
+        node: NodeId,
+        /// The operating system error.
+        source: std::io::Error,
+    },
     /// A request to a node failed.
     #[error("{doing}: {source}")]
     Call {
