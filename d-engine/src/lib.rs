@@ -54,6 +54,10 @@
 //! # Ok::<(), d_engine::ConfigErrors>(())
 //! ```
 //!
+//! # Your own logic
+//!
+//! The `app` module replicates your own logic with serde commands, typed tables, events and timers, and applies each command once.
+//!
 //! # Custom state machines
 //!
 //! A [`StateMachine`] defines the effect of committed commands. If the state fits in memory, implementing
@@ -126,11 +130,12 @@
 //! |---|---|---|
 //! | `embedded` | file storage and [`start`](fn@start), for one or more nodes in a single process | |
 //! | `client` | [`Client`], which connects to a cluster with the framed protocol and falls back to gRPC | |
+//! | `app` (default) | typed applications | |
 //! | `file` (default) | | `embedded`, `client` |
 //! | `server` (default) | networking between nodes and for clients | `client` |
 //! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |
 //! | `prometheus` | `metrics::install`, which makes nodes serve `/metrics` | `server` |
-//! | `testing` | in-process clusters for application tests | `file` |
+//! | `testing` | in-process clusters and laws for application tests | `app`, `file` |
 //! | `test-suite` | conformance tests for storage adaptors | `client` |
 //!
 //! gRPC accounts for half of the crates in a default build. If your nodes do not need a network, you can leave it out:
@@ -140,6 +145,8 @@
 //! ```
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(feature = "app")]
+pub mod app;
 mod apply;
 mod backend;
 mod builder;

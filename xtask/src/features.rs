@@ -3,8 +3,14 @@
 use crate::{Failed, cargo};
 
 /// A package and its features, separated by commas.
-const CHOICES: &[(&str, &str)] =
-    &[("d-engine", ""), ("d-engine", "embedded"), ("d-engine", "file"), ("d-engine-net", ""), ("d-engine-cli", "otel")];
+const CHOICES: &[(&str, &str)] = &[
+    ("d-engine", ""),
+    ("d-engine", "embedded"),
+    ("d-engine", "embedded,app"),
+    ("d-engine", "file"),
+    ("d-engine-net", ""),
+    ("d-engine-cli", "otel"),
+];
 
 pub(crate) fn check() -> Result<(), Failed> {
     for (package, features) in CHOICES {

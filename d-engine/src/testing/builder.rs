@@ -23,6 +23,7 @@ pub(super) struct Options {
     configure: Configure,
     /// None: file storage and the built-in key-value machine.
     stores: Option<OpenStores>,
+    add_app: fn(NodeBuilder) -> NodeBuilder,
 }
 
 pub(super) fn address(id: NodeId) -> String {
@@ -60,7 +61,7 @@ impl Options {
             }
         };
         builder.disk_delay = disk_delay;
-        builder.in_process(router).start().await
+        (self.add_app)(builder).in_process(router).start().await
     }
 }
 
@@ -77,6 +78,7 @@ impl ClusterBuilder {
             founders: size.max(1),
             configure: Arc::new(|config| config),
             stores: None,
+            add_app: |node| node,
         };
         Self { options }
     }
@@ -101,6 +103,13 @@ impl ClusterBuilder {
     #[must_use]
     pub fn configure(mut self, configure: impl Fn(NodeConfig) -> NodeConfig + Send + Sync + 'static) -> Self {
         self.options.configure = Arc::new(configure);
+        self
+    }
+
+    /// Runs the [application](crate::app) `A` on every node.
+    #[must_use]
+    pub fn app<A: crate::app::App>(mut self) -> Self {
+        self.options.add_app = NodeBuilder::app::<A>;
         self
     }
 

@@ -4,6 +4,7 @@
 
 mod access;
 mod app_handlers;
+mod app_laws;
 mod availability;
 mod backends;
 mod backends_agree;
@@ -33,4 +34,5 @@ mod support;
 mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
+mod typed_apps;
 mod watches;
