@@ -63,6 +63,8 @@ jobs:
         uses: actions/setup-node@v4
         with:
           node-version: 20
+      - if: matrix.lane == 'clients'
+        uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: .ci/install ${{ matrix.lane }}

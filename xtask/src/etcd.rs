@@ -141,11 +141,11 @@ fn has_programs() -> bool {
     succeeds(Command::new("sh").args(["-ec", probe]).env("PATH", path()))
 }
 
-fn has_namespaces() -> bool {
+pub(crate) fn has_namespaces() -> bool {
     succeeds(in_namespaces().arg("true"))
 }
 
-fn in_namespaces() -> Command {
+pub(crate) fn in_namespaces() -> Command {
     let mut command = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");
@@ -155,7 +155,7 @@ fn in_namespaces() -> Command {
 }
 
 /// With the directory of `ip`, which the path of most users lacks.
-fn path() -> String {
+pub(crate) fn path() -> String {
     format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default())
 }
 

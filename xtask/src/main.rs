@@ -18,6 +18,7 @@ mod dist;
 mod etcd;
 mod features;
 mod fuzz;
+mod interop;
 mod libclang;
 mod macos;
 mod package;
@@ -81,6 +82,10 @@ enum Task {
     Go(Client),
     /// Runs the test suites of etcd's clients against the debug build of the binary and against etcd
     Etcd(etcd::Arguments),
+    /// Runs two Kubernetes API servers and a controller manager on the debug build of the binary, and kills its leader
+    Kubernetes(interop::Arguments),
+    /// Runs PostgreSQL under Patroni on the debug build of the binary, and kills its leader and the primary
+    Patroni(interop::Arguments),
     /// Checks the pages of docs/: their links, and that the debug build of the binary prints what they show
     Book {
         /// Writes what it prints now into the pages
@@ -143,6 +148,8 @@ fn main() -> ExitCode {
         Task::Node(Client { install }) => clients::NODE.check(install),
         Task::Go(Client { install }) => clients::GO.check(install),
         Task::Etcd(arguments) => etcd::check(&arguments),
+        Task::Kubernetes(arguments) => interop::kubernetes(&arguments),
+        Task::Patroni(arguments) => interop::patroni(&arguments),
         Task::Book { html: true, .. } => book::build(),
         Task::Book { update, .. } => book::check(update),
         Task::Explore(Forwarded { arguments }) => raft_example("explore", &["--release"], &arguments),
@@ -181,6 +188,7 @@ impl From<String> for Failed {
 
 fn install_clients() -> Result<(), Failed> {
     [clients::PYTHON, clients::NODE, clients::GO].iter().try_for_each(clients::Client::install)?;
+    interop::install()?;
     Ok(etcd::install()?)
 }
 

@@ -8,7 +8,7 @@ use super::step::Lane::{Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soa
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
-use crate::{cargo_command, clients, dist, etcd, installed, libclang, macos, upgrade};
+use crate::{cargo_command, clients, dist, etcd, installed, interop, libclang, macos, upgrade};
 
 /// Arguments of cargo that select the members outside the product, apart from those with a step of their own.
 macro_rules! tools {
@@ -157,6 +157,15 @@ pub(super) const STEPS: &[Step] = &[
     .with(BALANCERS),
     built(Clients, "etcd", "etcdctl and the test suites of three etcd clients, compared with etcd", Xtask("etcd"))
         .with(ETCD),
+    built(
+        Clients,
+        "kubernetes",
+        "Kubernetes API servers and controllers, while leaders are killed",
+        Xtask("kubernetes"),
+    )
+    .with(KUBERNETES),
+    built(Clients, "patroni", "PostgreSQL under Patroni, while leaders and the primary are killed", Xtask("patroni"))
+        .with(PATRONI),
     step(
         Clients,
         "otel",
@@ -300,6 +309,8 @@ const PYTHON: Tool = Tool { name: "Python and the client's packages", is_present
 const NODE: Tool = Tool { name: "Node.js and the client's packages", is_present: || clients::NODE.is_installed() };
 const GO: Tool = Tool { name: "Debian's packages of Go and gRPC", is_present: || clients::GO.is_installed() };
 const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_present: etcd::is_ready };
+const KUBERNETES: Tool = Tool { name: "Kubernetes' control plane", is_present: interop::has_kubernetes };
+const PATRONI: Tool = Tool { name: "Patroni and PostgreSQL", is_present: interop::has_patroni };
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
 const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
