@@ -130,7 +130,7 @@ impl NodeCore {
     /// directory.
     async fn probe(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<u128> {
         let unreachable = |why: String| MembershipError::Unreachable { node, address: address.to_owned(), why };
-        let NodeReport { status: found, names, .. } =
+        let NodeReport { status: found, names, app, .. } =
             self.transport.ask_report(node, address).await.map_err(unreachable)?;
         if found.node != node {
             return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
@@ -148,6 +148,7 @@ impl NodeCore {
         if let Some(why) = self.names.objection(self.id(), &names, node) {
             return Err(Reason::Unsupported { why }.into());
         }
+        self.check_newcomer_app(node, app)?;
         let member = status.membership.member(node).filter(|_| leaving != Some(node));
         match member {
             Some(member) if member.incarnation != found.incarnation => {

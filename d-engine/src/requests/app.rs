@@ -51,6 +51,11 @@ impl App {
         Some(Self { name, version, is_installed, installing, clocks, seeds })
     }
 
+    /// The version of this application that another node reports, or 0.
+    fn version_in(&self, theirs: Option<AppReport>) -> u32 {
+        theirs.filter(|theirs| theirs.name == self.name).map_or(0, |theirs| theirs.version)
+    }
+
     /// Once it is installed, every member has proved that it can apply the application's commands.
     pub(super) fn is_installed(&self) -> bool {
         self.is_installed.load(Ordering::Relaxed)
@@ -70,6 +75,21 @@ impl NodeCore {
         let (app, mut report) = (self.app.as_ref()?, AppReport::default());
         (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, self.wall_ms());
         Some(report)
+    }
+
+    /// Rejects a new member that lacks the active version. It could catch up from a snapshot, become a voter, and stop at the next call.
+    pub(super) fn check_newcomer_app(&self, node: NodeId, theirs: Option<AppReport>) -> Result<()> {
+        let Some(app) = &self.app else { return Ok(()) };
+        let active = self.local_status(app)?.active_version;
+        if app.version_in(theirs) >= active {
+            return Ok(());
+        }
+        let why = format!(
+            "cannot add node {node}: the cluster runs version {active} of the application '{}'; start node {node} with \
+             that version or a later one",
+            app.name
+        );
+        Err(AppError::MemberBehind { why }.into())
     }
 
     /// Whether a command must pass through [`prepare_for_app`](NodeCore::prepare_for_app) before it enters the log.
@@ -184,7 +204,7 @@ impl NodeCore {
                 return Ok((node, app.version));
             }
             let report = self.poll(node).await.filter(|report| report.status.node == node).ok_or(node)?;
-            Ok((node, report.app.filter(|theirs| theirs.name == app.name).map_or(0, |theirs| theirs.version)))
+            Ok((node, app.version_in(report.app)))
         };
         let members = self.view.status().membership.members;
         join_all(members.iter().map(|member| version_of(member.node))).await.into_iter().collect()

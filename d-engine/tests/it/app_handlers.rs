@@ -6,23 +6,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
+use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::command::{KvCommand, Stamp};
 use d_engine::key_value::{AppError, AppEvents};
 use d_engine::mem::{MemKvStore, MemStorageEngine};
 use d_engine::state_machine::app::{Context, Failure, View};
 use d_engine::{
     BootClock, Client, ClientError, ClientOptions, Clock, Handler, KeyValue, KvStateMachine, LocalRouter, Node,
-    NodeBuilder, NodeConfig, ReadMode, Reason,
+    NodeBuilder, NodeConfig, ReadMode, Reason, Restore, file_stores, restore,
 };
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::support::{
-    OverTcp, WITHIN, builder, client_of, digests_are_equal, eventually, founder_in_process, in_memory, make_leader,
-    on_files, ready, shut_down, stable_leader,
+    OverTcp, WITHIN, builder, client_of, digests_are_equal, eventually, founder_in_process, in_memory, in_process,
+    make_leader, purge_beyond, ready, shut_down, stable_leader, until_voter,
 };
 
-/// Counts, and publishes each count. `timers N MS STEP` sets N timers, the first after MS ms; each records how late it ran.
+/// Counts, and publishes each count. `timers N MS RATE` sets N timers, the first after MS ms and then RATE per ms.
 struct Counter(u32);
 
 impl Handler for Counter {
@@ -93,6 +94,10 @@ fn counting(config: NodeConfig, version: u32) -> NodeBuilder {
     builder(config.request_timeout_ms(30_000))
         .storage_engine(Arc::new(MemStorageEngine::new()))
         .state_machine(Arc::new(machine))
+}
+
+fn with_counter(node: NodeBuilder, version: u32) -> NodeBuilder {
+    node.extend_machine(move |machine| Ok(machine.with_handler(Arc::new(Counter(version)))))
 }
 
 async fn alone(configure: impl FnOnce(&mut NodeConfig)) -> Node {
@@ -202,6 +207,48 @@ async fn a_subscriber_that_is_too_far_behind_gets_an_error_instead_of_a_gap() {
     shut_down([node]).await;
 }
 
+#[tokio::test]
+async fn only_a_node_with_the_active_version_can_join() {
+    let router = LocalRouter::new();
+    let config = |id| NodeConfig::new(id, "unused").advertise(in_process(id)).allow_unsafe_voters(true);
+    let first = ready(counting(config(1), 2).in_process(&router)).await;
+    call(&first, "add").await;
+    let joining = |id| config(id).join(in_process(1));
+    for (id, node) in [(2, in_memory(builder(joining(2)))), (3, counting(joining(3), 1))] {
+        let node = node.in_process(&router).start().await.unwrap();
+        let why = app_error(first.add_learner(id, in_process(id)).await).to_string();
+        assert!(why.contains("the cluster runs version 2 of the application 'counter'"), "{why}");
+        shut_down([node]).await;
+    }
+    purge_beyond(&first, first.status().last).await;
+    let second = counting(joining(4), 3).in_process(&router).start().await.unwrap();
+    first.add_learner(4, in_process(4)).await.unwrap();
+    until_voter(&first, 4).await;
+    make_leader(&first, 4).await;
+    assert_eq!(call(&second, "add").await, "2", "it continues from the snapshot");
+    digests_are_equal([&first, &second]).await;
+    shut_down([first, second]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_keeps_rows_events_and_timers_even_if_a_program_without_the_application_restores_it() {
+    let (node, dir) = (alone(|_| ()).await, tempfile::tempdir().unwrap());
+    call(&node, "timers 1 3600000 1").await;
+    let (path, data) = (dir.path().join("archive"), dir.path().join("restored"));
+    save(node.fetch_snapshot(false).await.unwrap(), &path, SaveOptions::default(), |_, _| {}).await.unwrap();
+    shut_down([node]).await;
+    restore(Archive::open(&path).unwrap(), &data, Restore::new(1, [(1, "127.0.0.1:9081")]), file_stores).await.unwrap();
+
+    let Err(error) = builder(NodeConfig::new(1, &data)).start().await else { panic!("it has started without it") };
+    assert!(error.to_string().contains("but this program runs no application"), "{error}");
+    let node = builder(NodeConfig::new(1, &data).request_timeout_ms(30_000)).clock(Arc::new(Ahead(3600.into())));
+    let node = ready(with_counter(node, 1)).await;
+    let mut events = node.app_events("counter", 1).await.unwrap();
+    assert_eq!([next(&mut events).await.0, next(&mut events).await.0], [1, 2], "the timer has fired");
+    assert_eq!(call(&node, "add").await, "3");
+    shut_down([node]).await;
+}
+
 /// A wall clock that is ahead by a number of seconds.
 #[derive(Default)]
 struct Ahead(AtomicU64);
@@ -236,16 +283,11 @@ async fn a_leader_whose_clock_jumps_refuses_calls_and_fires_no_timer() {
     shut_down(nodes).await;
 }
 
+/// Version 0 is a build without the application.
 async fn on_disk(tcp: &OverTcp, id: u64, version: u32) -> Result<Node, d_engine::StartupError> {
-    use d_engine::file::{FileKvStore, FileStorageEngine};
-
-    let (config, directory) = (tcp.founder(id).request_timeout_ms(30_000), tcp.directory(id));
-    if version == 0 {
-        return on_files(config).await.start().await;
-    }
-    let machine = KvStateMachine::new(FileKvStore::open(directory.join("kv")).unwrap()).unwrap();
-    let node = builder(config).storage_engine(Arc::new(FileStorageEngine::open(directory.join("log")).unwrap()));
-    node.state_machine(Arc::new(machine.with_handler(Arc::new(Counter(version))))).start().await
+    let node = builder(tcp.founder(id).request_timeout_ms(30_000));
+    let node = if version == 0 { node } else { with_counter(node, version) };
+    node.start().await
 }
 
 #[tokio::test]
@@ -312,6 +354,6 @@ async fn performance_100_000_waiting_timers_fire_within_200_ms() {
         }
     }
     println!("the latest of 100,000 timers, due at 5,000 per second, reached its subscriber after {latest_ms} ms");
-    assert!(latest_ms <= 200);
+    assert!(latest_ms <= 200, "a timer was {latest_ms} ms late");
     shut_down(nodes).await;
 }
