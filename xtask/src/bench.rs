@@ -155,6 +155,8 @@ impl Program {
         };
         let mut command = Command::new(target.join("release").join(program));
         command.args([subcommand, "--dir"]).arg(scratch);
+        // The comparisons find etcd in the path.
+        command.env("PATH", crate::etcd::path());
         command
     }
 }

@@ -47,9 +47,7 @@ pub(crate) fn install() -> Result<(), String> {
 
 /// `cargo xtask etcd`.
 pub(crate) fn check(arguments: &Arguments) -> Result<(), Failed> {
-    let binary = arguments.binary.clone().unwrap_or(target()?.join("debug/d-engine"));
-    let binary = fs::canonicalize(&binary)
-        .map_err(|error| format!("finding {}: {error}; to build it: cargo build", binary.display()))?;
+    let binary = find_binary(arguments.binary.clone())?;
     check_machine()?;
     let is_chosen = |suite: &&Suite| arguments.only.is_empty() || arguments.only.iter().any(|name| name == suite.name);
     let suites: Vec<_> = SUITES.iter().filter(is_chosen).collect();
@@ -82,6 +80,12 @@ pub(crate) fn check(arguments: &Arguments) -> Result<(), Failed> {
         return Ok(());
     }
     Err(format!("{} failed; the logs are in {}/SUITE/logs", failures.len(), cache()?.display()).into())
+}
+
+fn find_binary(chosen: Option<PathBuf>) -> Result<PathBuf, String> {
+    let binary = chosen.unwrap_or(target()?.join("debug/d-engine"));
+    fs::canonicalize(&binary)
+        .map_err(|error| format!("finding {}: {error}; to build it: cargo build", binary.display()))
 }
 
 struct Server {
@@ -131,13 +135,14 @@ fn check_machine() -> Result<(), String> {
         return Err("the suites need Linux, and root or the right to make user namespaces".to_owned());
     }
     if !has_programs() {
-        return Err("the suites require etcd, etcdctl, protoc, ip and pgrep; run .ci/install clients".to_owned());
+        return Err("the suites require etcd 3.5, etcdctl, protoc, ip and pgrep; run .ci/install clients".to_owned());
     }
     Ok(())
 }
 
 fn has_programs() -> bool {
-    let probe = "for program in etcd etcdctl protoc ip pgrep; do command -v $program; done";
+    let probe =
+        "etcd --version | grep -F 'Version: 3.5.'; for tool in etcdctl protoc ip pgrep; do command -v $tool; done";
     succeeds(Command::new("sh").args(["-ec", probe]).env("PATH", path()))
 }
 
@@ -154,9 +159,10 @@ pub(crate) fn in_namespaces() -> Command {
     command
 }
 
-/// With the directory of `ip`, which the path of most users lacks.
+/// Adds the directory of the etcd that `.ci/install` unpacks, and that of `ip`, which the path of most users lacks.
 pub(crate) fn path() -> String {
-    format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default())
+    let etcd = target().unwrap_or_default().join("etcd/bin");
+    format!("{}:{}:/usr/sbin", etcd.display(), std::env::var("PATH").unwrap_or_default())
 }
 
 fn maybe_install(suite: &Suite) -> Result<(), String> {

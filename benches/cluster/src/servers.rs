@@ -67,9 +67,9 @@ impl Servers {
             }
             command
         });
-        Ok(started
-            .await
-            .map_err(|why| format!("could not start {}: {why}; on Debian, install etcd-server", program.display()))?)
+        Ok(started.await.map_err(|why| {
+            format!("could not start {}: {why}; run .ci/install etcd, and then cargo xtask bench", program.display())
+        })?)
     }
 
     /// Waits until all nodes serve. `command` gets the id of a node and the address for its etcd API.

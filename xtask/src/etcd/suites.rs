@@ -38,7 +38,7 @@ const ETCDCTL: Suite = Suite {
     left: &[],
 };
 
-const AETCD: Suite = Suite {
+pub(super) const AETCD: Suite = Suite {
     name: "aetcd",
     title: "aetcd 1.0.0 (Python)",
     source: "PyPI",
@@ -78,7 +78,7 @@ settings.register_profile("default", max_examples=10, derandomize=True, suppress
 settings.load_profile("default")
 END"#,
     // The classes that use a server.
-    run: r#"TEST_ETCD_VERSION=v3.4 .venv/bin/python -m pytest -v --tb=short --timeout=60 -p no:cacheprovider \
+    run: r#"TEST_ETCD_VERSION=v3.5 .venv/bin/python -m pytest -v --tb=short --timeout=60 -p no:cacheprovider \
     tests/test_etcd3.py::TestEtcd3 tests/test_etcd3.py::TestAlarms -k "$1""#,
     parts: &[&["watch"], &["test_lock"], &["not (watch or test_lock)"]],
     token_ttl_seconds: 300,
