@@ -429,6 +429,9 @@ fn holds(test: &KvTest, record: Option<&Record>) -> Result<bool> {
         }
         KvTest::ModRevision(relation, revision) => relation.holds(&number(|record| record.mod_revision), revision),
         KvTest::Lease(relation, lease) => relation.holds(&number(|record| record.lease), lease),
+        KvTest::SignedLease(relation, lease) => {
+            relation.holds(&number(|record| record.lease).cast_signed(), &lease.cast_signed())
+        }
         KvTest::Exists(exists) => record.is_some() == *exists,
         _ => {
             let what = "this state machine does not implement the requested comparison";

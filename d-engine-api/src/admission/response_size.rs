@@ -211,6 +211,9 @@ fn holds(test: &KvTest, record: Option<&KvRecord>) -> bool {
         KvTest::CreateRevision(relation, created) => relation.holds(&number(|record| record.create_revision), created),
         KvTest::ModRevision(relation, changed) => relation.holds(&number(|record| record.mod_revision), changed),
         KvTest::Lease(relation, lease) => relation.holds(&number(|record| record.lease), lease),
+        KvTest::SignedLease(relation, lease) => {
+            relation.holds(&number(|record| record.lease).cast_signed(), &lease.cast_signed())
+        }
         KvTest::Exists(exists) => record.is_some() == *exists,
         _ => true,
     }

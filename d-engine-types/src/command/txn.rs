@@ -51,6 +51,9 @@ pub enum KvTest {
     Lease(Relation, u64),
     /// Whether it exists.
     Exists(bool),
+    /// Its lease, with both ids read as two's complement numbers, as etcd orders them. Requires
+    /// [feature level](super::KvCommand::feature_level) 3.
+    SignedLease(Relation, u64),
 }
 
 /// The required relation between a record's field and the constant.
@@ -158,6 +161,8 @@ codec! { enum KvTest "comparison of a transaction of kind" {
     4 = ModRevision(relation, number),
     5 = Lease(relation, number),
     6 = Exists(exists),
+    // 7 and 8 are in `EACH` and `LARGE`.
+    9 = SignedLease(relation, number),
 } }
 
 impl KvTxn {
@@ -178,7 +183,9 @@ impl KvTxn {
     /// Whether a part of it is unknown at feature level 2.
     pub(super) fn is_of_level_3(&self) -> bool {
         let is_new = |operation: &KvOp| matches!(operation, KvOp::Txn(txn) if txn.is_of_level_3());
-        self.is_large() || self.then.iter().chain(&self.otherwise).any(is_new)
+        self.is_large()
+            || self.compares.iter().any(|compare| matches!(compare.test, KvTest::SignedLease(..)))
+            || self.then.iter().chain(&self.otherwise).any(is_new)
     }
 
     /// Whether a part of it is unknown at feature level 1.

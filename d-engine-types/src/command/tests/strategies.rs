@@ -59,6 +59,7 @@ fn txn() -> impl Strategy<Value = KvTxn> {
         number().prop_map(|(relation, number)| KvTest::ModRevision(relation, number)),
         number().prop_map(|(relation, number)| KvTest::Lease(relation, number)),
         any::<bool>().prop_map(KvTest::Exists),
+        number().prop_map(|(relation, number)| KvTest::SignedLease(relation, number)),
     ];
     let compare = (option::of(span()), bytes(), test).prop_map(|(range, key, test)| match range {
         Some(span) => KvCompare::each(span, test),
