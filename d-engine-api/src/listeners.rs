@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ListenerStatus {
-    /// [`NODE`](Self::NODE), [`HTTP`](Self::HTTP) or [`ETCD`](Self::ETCD).
+    /// [`NODE`](Self::NODE), [`HTTP`](Self::HTTP), [`ETCD`](Self::ETCD) or [`METRICS`](Self::METRICS).
     pub name: String,
     /// The listen address, as `ip:port`.
     pub address: String,
@@ -49,6 +49,8 @@ impl ListenerStatus {
     pub const HTTP: &str = "http";
     /// The port for etcd's clients (`etcd.listen`).
     pub const ETCD: &str = "etcd";
+    /// The port for etcd's probes and scrapers (`etcd.metrics_listen`).
+    pub const METRICS: &str = "metrics";
 
     /// Describes a port without TLS.
     pub fn new(name: impl Into<String>, address: impl Into<String>) -> Self {
@@ -60,10 +62,15 @@ impl ListenerStatus {
         self.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_loopback())
     }
 
-    /// Returns how the port exposes the data, or `None` if it is protected or local. The HTTP port serves no data.
+    /// Whether the port is only for probes and scrapers. It then serves no data, and requires no login.
+    pub fn is_for_monitoring(&self) -> bool {
+        matches!(&*self.name, Self::HTTP | Self::METRICS)
+    }
+
+    /// Returns how the port exposes the data, or `None` if it is protected, local or only for monitoring.
     pub fn exposure(&self, access_control: bool) -> Option<Exposure> {
         match () {
-            () if self.name == Self::HTTP || self.is_local() => None,
+            () if self.is_for_monitoring() || self.is_local() => None,
             () if !access_control && !self.client_certificates => Some(Exposure::Open),
             () if !self.tls_required => Some(Exposure::Unencrypted),
             () => None,
@@ -100,6 +107,7 @@ mod tests {
             ("node", "127.0.0.2:1", false, false, [None, None]),
             ("node", "[::ffff:127.0.0.1]:1", false, false, [None, None]),
             ("http", "0.0.0.0:1", false, false, [None, None]),
+            ("metrics", "0.0.0.0:1", false, false, [None, None]),
         ] {
             let port = ListenerStatus { tls_required, client_certificates, ..ListenerStatus::new(name, address) };
             assert_eq!([false, true].map(|access_control| port.exposure(access_control)), expected, "{port:?}");

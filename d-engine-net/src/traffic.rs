@@ -23,6 +23,10 @@ static TO_CLIENTS: Metric = Metric::bytes("d_engine_net_client_sent_bytes_total"
 static FROM_PEER: Metric =
     Metric::bytes("d_engine_net_peer_received_bytes_total", "bytes of Raft messages received from a peer");
 static TO_PEER: Metric = Metric::bytes("d_engine_net_peer_sent_bytes_total", "bytes of Raft messages sent to a peer");
+static PEER_FAILURES: Metric = Metric::count(
+    "d_engine_net_peer_send_failures_total",
+    "times that a connection to a peer failed or broke, or its send queue overflowed",
+);
 
 /// Where the methods of this package are served.
 const PACKAGE: &str = "/d_engine.v1.";
@@ -153,11 +157,12 @@ impl Default for Traffic {
     }
 }
 
-/// Bytes on the connections from and to one member.
+/// The traffic from and to one member.
 #[derive(Debug, Default)]
 pub(crate) struct PeerTraffic {
     received: Total,
     pub(crate) sent: Total,
+    pub(crate) send_failures: Total,
 }
 
 impl Traffic {
@@ -191,6 +196,7 @@ impl Traffic {
             let label = [("peer", &*node.to_string())];
             reporter.total(&FROM_PEER, &label, &peer.received);
             reporter.total(&TO_PEER, &label, &peer.sent);
+            reporter.total(&PEER_FAILURES, &label, &peer.send_failures);
         }
     }
 }

@@ -89,11 +89,11 @@ fn warning(name: &str, place: &str, exposure: Exposure, condition: &str) -> Find
 /// Describes a port that is not exposed.
 fn protection(port: &ListenerStatus, access_control: bool) -> String {
     let how = match (port.client_certificates, access_control) {
-        _ if port.name == ListenerStatus::HTTP && !port.is_local() => "serves status and metrics to anyone",
+        _ if port.is_for_monitoring() && !port.is_local() => "serves status and metrics to anyone",
         (true, true) => "requires a client certificate and a user",
         (true, false) => "requires a client certificate",
         (false, true) if port.tls_required => "requires TLS and a token",
-        (false, true) if port.name != ListenerStatus::HTTP => "listens on loopback only and requires a token",
+        (false, true) if !port.is_for_monitoring() => "listens on loopback only and requires a token",
         (false, _) => "listens on loopback only",
     };
     format!("the {} port {how}", port.name)

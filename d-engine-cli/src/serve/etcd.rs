@@ -39,7 +39,12 @@ pub(super) async fn bind(config: &NodeConfig) -> Result<Option<EtcdPort>, Failur
 
 pub(super) fn serve(port: Option<EtcdPort>, node: &Node) -> Result<Option<EtcdServer>, Failure> {
     let server = port.map(|port| port.serve(node)).transpose().map_err(failure)?;
-    Ok(server.inspect(|server| info(format_args!("node {} serves the etcd v3 API on {}", node.id(), server.address()))))
+    Ok(server.inspect(|server| {
+        info(format_args!("node {} serves the etcd v3 API on {}", node.id(), server.address()));
+        if let Some(address) = server.metrics_address() {
+            info(format_args!("node {} serves etcd's metrics and health checks on {address}", node.id()));
+        }
+    }))
 }
 
 pub(super) async fn stop(server: Option<EtcdServer>) {
@@ -51,6 +56,7 @@ pub(super) async fn stop(server: Option<EtcdServer>) {
 fn failure(error: ServeError) -> Failure {
     let next = match error {
         ServeError::Listen { .. } => "d-engine serve --etcd-listen 127.0.0.1:PORT …",
+        ServeError::MetricsListen { .. } => "d-engine serve --etcd-metrics-listen 127.0.0.1:PORT …",
         ServeError::Tls(_) => super::NEW_CERTIFICATES,
         _ => "d-engine serve --help",
     };

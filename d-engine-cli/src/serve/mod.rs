@@ -7,6 +7,7 @@ pub(crate) mod config;
 pub(crate) mod descriptors;
 #[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
 mod etcd;
+mod etcd_variables;
 mod events;
 mod exposure;
 mod log;
@@ -60,6 +61,7 @@ pub(crate) const FLAGS: &[(&str, &str)] = &[
     ("etcd-trusted-ca-file", "etcd.trusted_ca_file"),
     ("etcd-client-crl-file", "etcd.client_crl_file"),
     ("etcd-client-cert-auth", "etcd.client_cert_auth"),
+    ("etcd-metrics-listen", "etcd.metrics_listen"),
     ("engine", "storage.engine"),
     ("allow-unsafe-voters", "cluster.allow_unsafe_voters"),
 ];
@@ -113,6 +115,8 @@ pub(crate) struct Serve {
     etcd_client_crl_file: Option<PathBuf>,
     #[arg(long, help = about("etcd-client-cert-auth"))]
     etcd_client_cert_auth: bool,
+    #[arg(long, value_name = "IP:PORT", help = about("etcd-metrics-listen"))]
+    etcd_metrics_listen: Option<String>,
     #[arg(long, value_parser = engine(), help = about("engine"))]
     engine: Option<Engine>,
     #[arg(long, help = about("allow-unsafe-voters"))]
@@ -140,6 +144,7 @@ pub(crate) struct Serve {
 pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let _log = log::begin(&arguments.log, arguments.log_json)?;
     ineffective_variables(environment().map(|(name, _)| name)).iter().for_each(warn);
+    etcd_variables::warnings(environment().map(|(name, _)| name)).iter().for_each(warn);
     descriptors::raise_limit();
     d_engine::metrics::install().unwrap_or_else(warn);
     let (config, is_id_given) = arguments.load()?;
@@ -207,6 +212,7 @@ impl Serve {
         flags.extend(text("etcd.trusted_ca_file", path_text(&self.etcd_trusted_ca_file)));
         flags.extend(text("etcd.client_crl_file", path_text(&self.etcd_client_crl_file)));
         flags.extend(text("etcd.client_cert_auth", self.etcd_client_cert_auth.then(|| "true".to_owned())));
+        flags.extend(text("etcd.metrics_listen", self.etcd_metrics_listen.clone()));
         flags.extend(text("storage.engine", self.engine.map(|engine| engine.to_string())));
         // Without --peers, a node would found a cluster of one.
         if let Some((key, _)) = flags[self.settings.len()..].iter().find(|(_, value)| value.is_empty()) {
@@ -244,6 +250,9 @@ fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {
         }
         StartupError::Listen { address, .. } if config.etcd.listen.as_ref() == Some(address) => {
             "d-engine serve --etcd-listen 127.0.0.1:PORT …"
+        }
+        StartupError::Listen { address, .. } if config.etcd.metrics_listen.as_ref() == Some(address) => {
+            "d-engine serve --etcd-metrics-listen 127.0.0.1:PORT …"
         }
         StartupError::Listen { address, .. } if config.http.listen.as_ref() == Some(address) => {
             "d-engine serve --set http.listen=127.0.0.1:PORT …"

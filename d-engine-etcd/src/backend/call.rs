@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine::command::{AccessNeed, KeySpan, KvRange};
-use d_engine::{ClientError, KvAnswer, KvCommand, KvOutcome, KvQuery, ReadMode};
+use d_engine::{ClientError, KvAnswer, KvCommand, KvOutcome, KvQuery, Leadership, ReadMode};
 use d_engine_net::admission::{Caller, Forward, Write};
 use d_engine_net::outcome_of;
 use d_engine_net::port::PortClient;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
-use super::{Backend, Result, Revisions};
+use super::{Backend, Result, Revisions, errors};
 use crate::proto::etcdserverpb::ResponseHeader;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -25,9 +26,17 @@ pub(crate) struct Call {
     pub(crate) caller: Arc<Caller>,
     /// The client wants an error instead of waiting for a leader.
     pub(crate) needs_leader: bool,
+    /// The term and leader when the call arrived.
+    pub(crate) first_leadership: Leadership,
 }
 
 impl Call {
+    /// Like [`Backend::status_of`], but also reports a change of leader during this call.
+    pub(crate) fn status_of(&self, error: ClientError) -> Status {
+        let now = self.leadership();
+        errors::status_of(error, now.leader.is_some(), now != self.first_leadership)
+    }
+
     pub(crate) async fn propose(&self, command: KvCommand) -> Result<KvOutcome> {
         self.wait_until_prepared().await?;
         self.try_propose(command).await.map_err(|error| self.status_of(error))

@@ -84,6 +84,8 @@ known! {
     Unavailable {
         NO_LEADER = "no leader",
         TIMED_OUT = "request timed out",
+        TIMED_OUT_WITH_LEADER = "request timed out, possibly due to previous leader failure",
+        LEADER_CHANGED = "leader changed",
         STOPPED = "server stopped",
         UNHEALTHY = "unhealthy cluster",
     }
@@ -116,14 +118,17 @@ pub(crate) fn is_about_space(why: &str) -> bool {
     why.contains("No space left") || why.contains("quota exceeded")
 }
 
-pub(super) fn status_of(error: ClientError, has_leader: bool) -> Status {
+/// Clients retry after `no leader` and `leader changed`, so a write whose outcome is unknown must time out instead.
+pub(super) fn status_of(error: ClientError, has_leader: bool, has_leader_changed: bool) -> Status {
     Status::from(match error {
         ClientError::Rejected { why } => return rejection(&why),
         ClientError::Busy => BUSY,
         ClientError::ShuttingDown => STOPPED,
         ClientError::Unavailable { why } if is_about_space(&why) => NO_SPACE,
         ClientError::NotLeader { .. } | ClientError::Unavailable { .. } if !has_leader => NO_LEADER,
-        // Clients take this one for an unknown outcome.
+        ClientError::NotLeader { .. } => LEADER_CHANGED,
+        ClientError::Unavailable { .. } if has_leader_changed => LEADER_CHANGED,
+        ClientError::Unknown if has_leader_changed => TIMED_OUT_WITH_LEADER,
         _ => TIMED_OUT,
     })
 }
@@ -158,4 +163,24 @@ fn rejection(why: &Reason) -> Status {
         Reason::Membership(_) | Reason::Unsupported { .. } => return own(Code::FailedPrecondition, why),
         _ => return own(Code::InvalidArgument, why),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_without_effect_reports_that_the_leader_changed() {
+        let no_effect = || ClientError::Unavailable { why: String::new() };
+        for (error, has_leader, has_changed, expected) in [
+            (no_effect(), true, true, LEADER_CHANGED),
+            (no_effect(), false, true, NO_LEADER),
+            (no_effect(), true, false, TIMED_OUT),
+            (ClientError::Unknown, true, true, TIMED_OUT_WITH_LEADER),
+            (ClientError::Unknown, false, true, TIMED_OUT_WITH_LEADER),
+            (ClientError::Unknown, true, false, TIMED_OUT),
+        ] {
+            assert_eq!(status_of(error, has_leader, has_changed).message(), expected.1);
+        }
+    }
 }

@@ -29,8 +29,11 @@ pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 /// The requests or the responses of a streaming call.
 pub(crate) type Messages<T> = BoxStream<'static, Result<T>>;
 
-/// The version of etcd that clients see. Plain numbers, because Patroni parses them; from this one on Kubernetes sends progress requests.
-pub(crate) const VERSION: &str = "3.5.13";
+/// The version of etcd that clients see. Patroni parses it, and kubeadm requires 3.5.24. Before you raise it, read etcd's changelog
+/// for changes that clients can observe.
+pub(crate) const VERSION: &str = "3.5.30";
+/// The version of the cluster, and of the format of snapshots.
+pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 /// Bytes of one request that etcd accepts by default. A node's `limits.max_value_bytes` should be as large.
 pub const REQUEST_BYTES: usize = 3 << 19;
 /// How long revisions are kept unless an operator has chosen a time. Kubernetes itself compacts after 5 to 10 minutes.
@@ -175,7 +178,11 @@ impl Backend {
     }
 
     pub(crate) fn has_leader(&self) -> bool {
-        self.leadership.borrow().leader.is_some()
+        self.leadership().leader.is_some()
+    }
+
+    pub(crate) fn leadership(&self) -> Leadership {
+        *self.leadership.borrow()
     }
 
     /// Completes after three election timeouts without a leader.
@@ -214,7 +221,7 @@ impl Backend {
     }
 
     pub(crate) fn status_of(&self, error: ClientError) -> Status {
-        errors::status_of(error, self.has_leader())
+        errors::status_of(error, self.has_leader(), false)
     }
 
     /// Runs work of bounded time that must not end with its call.

@@ -2,16 +2,17 @@
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_net::port::deadline_exceeded;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use prost::Message as _;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
@@ -20,7 +21,7 @@ use super::grpc::OVERHEAD_BYTES;
 use super::large::{self, Encode, Part, Piece, Reply};
 use super::methods::{Handler, METHODS, Method, streaming, unary};
 use super::metrics::Counted;
-use crate::backend::{Call, Result, errors};
+use crate::backend::{Call, Messages, Result, errors};
 use crate::proto::DESCRIPTORS;
 
 pub(super) const JSON: &str = "application/json";
@@ -42,29 +43,37 @@ pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
         .expect("every method has a descriptor")
 }
 
-pub(super) async fn answer(method: &Method, call: Call, body: Body, counted: Counted) -> Result<Response<Body>> {
-    // Base64 makes bytes a third longer.
-    let body = Limited::new(body, (call.request_bytes() + OVERHEAD_BYTES) / 3 * 4).collect().await;
-    let body = body
-        .map_err(|error| error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status))?
-        .to_bytes();
-    let descriptor = descriptor(method);
-    let mut requests = from_json(&descriptor.input(), &body)?.into_iter();
+pub(super) async fn answer(
+    method: &Method,
+    call: Call,
+    body: Body,
+    timeout: Option<Duration>,
+    mut counted: Counted,
+) -> Result<Response<Body>> {
+    let (descriptor, deadline) = (descriptor(method), timeout.map(|timeout| Instant::now() + timeout));
+    let requests = until(deadline, read_requests(&descriptor.input(), body, call.request_bytes())).await;
+    let mut requests = requests.inspect_err(|status| counted.ends_with(status.code()))?.into_iter();
     let output = descriptor.output();
     match method.handler {
-        Handler::Unary(handler) => match unary(handler, call, requests.next().unwrap_or_default(), counted).await? {
-            Reply::Small(message) => Ok(whole(StatusCode::OK, JSON, to_json(&output, message)?)),
-            Reply::Large(parts, reserved) => {
-                let mut pieces = VecDeque::new();
-                add_object(&output, parts, &mut pieces)?;
-                // An error aborts the response, which leaves the JSON incomplete.
-                let frames = large::frames(pieces, reserved).map_ok(Frame::data);
-                Ok(response(StatusCode::OK, JSON, Body::new(StreamBody::new(frames))))
+        Handler::Unary(handler) => {
+            match until(deadline, unary(handler, call, requests.next().unwrap_or_default(), counted)).await? {
+                Reply::Small(message) => Ok(whole(StatusCode::OK, JSON, to_json(&output, message)?)),
+                Reply::Large(parts, reserved) => {
+                    let mut pieces = VecDeque::new();
+                    add_object(&output, parts, &mut pieces)?;
+                    // An error aborts the response, which leaves the JSON incomplete.
+                    let frames = large::frames(pieces, reserved).map_ok(Frame::data);
+                    Ok(response(StatusCode::OK, JSON, Body::new(StreamBody::new(frames))))
+                }
             }
-        },
+        }
         Handler::Streaming(handler) => {
             let place = call.client.count_watch().map_err(|why| errors::own(Code::ResourceExhausted, why))?;
-            let mut answers = streaming(handler, call, stream::iter(requests.map(Ok)).boxed(), counted);
+            let answers = streaming(handler, call, stream::iter(requests.map(Ok)).boxed(), counted);
+            let next = move |mut answers: Messages<Bytes>| async move {
+                Result::Ok(until(deadline, answers.try_next()).await?.map(|answer| (answer, answers)))
+            };
+            let mut answers = stream::try_unfold(answers, next).fuse().boxed();
             // Clients look for an error of the first message in the status.
             let first = answers.next().await;
             let status = first.as_ref().and_then(|first| first.as_ref().err()).map_or(StatusCode::OK, http_status);
@@ -77,21 +86,20 @@ pub(super) async fn answer(method: &Method, call: Call, body: Body, counted: Cou
     }
 }
 
-/// The encoded messages of a body.
-fn from_json(kind: &MessageDescriptor, body: &[u8]) -> Result<Vec<Bytes>> {
-    /// Each takes more memory than its two bytes `{}`.
-    const MESSAGES_MAX: usize = 4_096;
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut json = serde_json::Deserializer::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
-    let mut messages = Vec::new();
-    while json.end().is_err() {
-        if messages.len() == MESSAGES_MAX {
-            return Err(errors::TOO_LARGE.into());
-        }
-        let message = DynamicMessage::deserialize_with_options(kind.clone(), &mut json, &options);
-        messages.push(message.map_err(|error| Status::invalid_argument(error.to_string()))?.encode_to_vec().into());
+async fn read_requests(kind: &MessageDescriptor, body: Body, request_bytes: usize) -> Result<Vec<Bytes>> {
+    // Base64 makes bytes a third longer.
+    let body = Limited::new(body, (request_bytes + OVERHEAD_BYTES) / 3 * 4).collect().await;
+    let body =
+        body.map_err(|error| error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status))?;
+    super::json::parse(kind, &body.to_bytes())
+}
+
+/// Fails with `DeadlineExceeded` if `work` has not completed by the deadline.
+async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_exceeded())),
+        None => work.await,
     }
-    Ok(messages)
 }
 
 fn to_json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
@@ -185,6 +193,7 @@ fn http_status(status: &Status) -> StatusCode {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::large::Reply;
 use super::metrics::Counted;
 use crate::backend::{Backend, Call, Messages, Result, errors};
-use crate::services::{auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
+use crate::services::{Extended, auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
 
 pub(super) struct Method {
     pub(super) service: &'static str,
@@ -191,6 +191,25 @@ fn decode<T: Message + Default>(request: Bytes) -> Result<T> {
     T::decode(request).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
 
-fn encode(response: impl Message) -> Bytes {
-    response.encode_to_vec().into()
+fn encode(response: impl Response) -> Bytes {
+    response.encoded().into()
+}
+
+/// What a method returns.
+trait Response {
+    fn encoded(&self) -> Vec<u8>;
+}
+
+impl<T: Message> Response for T {
+    fn encoded(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+}
+
+impl<T: Message, A: Message> Response for Extended<T, A> {
+    fn encoded(&self) -> Vec<u8> {
+        let mut encoded = self.0.encode_to_vec();
+        encoded.extend(self.1.encode_to_vec());
+        encoded
+    }
 }

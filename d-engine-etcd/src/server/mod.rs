@@ -2,10 +2,12 @@
 
 mod gateway;
 mod grpc;
+mod json;
 mod large;
 mod methods;
 mod metrics;
 mod opening;
+mod pages;
 mod routes;
 
 use std::net::SocketAddr;
@@ -13,11 +15,14 @@ use std::sync::Arc;
 
 use d_engine::config::EtcdSection;
 use d_engine::{ClientError, Node};
-use d_engine_net::{NodeTls, TlsError};
+use d_engine_net::{NodeTls, TlsError, port};
+use futures_util::future::OptionFuture;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::backend::{Backend, KeepAlives};
+use metrics::Counts;
+use pages::Pages;
 use routes::Routes;
 
 /// Serves the etcd v3 API of `node` at `listen` (ip:port), without TLS. [`EtcdPort`] has every setting.
@@ -37,10 +42,11 @@ pub struct EtcdPort {
     listener: TcpListener,
     address: SocketAddr,
     tls: Option<NodeTls>,
+    metrics: Option<(TcpListener, SocketAddr)>,
 }
 
 impl EtcdPort {
-    /// Checks the settings, reads the certificates and binds the address.
+    /// Checks the settings, reads the certificates and binds the addresses.
     ///
     /// # Errors
     /// The first of these that fails.
@@ -51,14 +57,20 @@ impl EtcdPort {
         let unset = || ServeError::Setting { key: "etcd.listen".to_owned(), why: "is not set".to_owned() };
         let listen = settings.listen.as_ref().ok_or_else(unset)?;
         let tls = settings.load_tls()?;
-        let failed = |source| ServeError::Listen { address: listen.clone(), source };
-        let listener = TcpListener::bind(listen).await.map_err(failed)?;
-        Ok(Self { settings: settings.clone(), address: listener.local_addr().map_err(failed)?, listener, tls })
+        let (listener, address) =
+            bind(listen).await.map_err(|source| ServeError::Listen { address: listen.clone(), source })?;
+        let metrics = match &settings.metrics_listen {
+            Some(listen) => Some(
+                bind(listen).await.map_err(|source| ServeError::MetricsListen { address: listen.clone(), source })?,
+            ),
+            None => None,
+        };
+        Ok(Self { settings: settings.clone(), listener, address, tls, metrics })
     }
 
     /// Serves `node` on the present tokio runtime. Once the cluster has a leader, history is turned on if it is off.
     ///
-    /// The port is closed while the node has failed, was removed or has not joined its cluster.
+    /// The port is closed while the node has failed, was removed or has not joined its cluster. The port for metrics stays open.
     ///
     /// # Errors
     /// The node has stopped or does not use the key-value state machine, or the port's clients could impersonate nodes.
@@ -70,18 +82,24 @@ impl EtcdPort {
         let urls = self.settings.advertise.clone().unwrap_or_else(|| self.url(node));
         let (keep_alives, renewer) = KeepAlives::new();
         let backend = Arc::new(Backend::new(node, keep_alives));
-        let routes = Routes::new(Arc::clone(&backend), self.settings.client_cert_auth);
+        let pages = Pages { backend: Arc::clone(&backend), counts: Counts::new() };
+        let routes = Routes { pages: pages.clone(), client_cert_auth: self.settings.client_cert_auth };
+        let (metrics, metrics_address) = self.metrics.unzip();
+        let monitoring = OptionFuture::from(metrics.map(|socket| {
+            let backend = Arc::clone(&backend);
+            port::serve(socket, None, node.service(), Box::new(pages), Box::pin(async move { backend.stopped().await }))
+        }));
         let running = Arc::clone(&backend);
         let serving =
             opening::serve_while_available(self.listener, self.address, self.tls, Arc::clone(&backend), routes);
         let mut task = JoinSet::new();
         task.spawn(async move {
             tokio::select! {
-                () = serving => {}
+                _ = async { tokio::join!(serving, monitoring) } => {}
                 _ = async { tokio::join!(running.prepare(urls), renewer.run(&running)) } => {}
             }
         });
-        Ok(EtcdServer { address: self.address, backend, task })
+        Ok(EtcdServer { address: self.address, metrics_address, backend, task })
     }
 
     fn url(&self, node: &Node) -> String {
@@ -97,10 +115,17 @@ impl EtcdPort {
     }
 }
 
+async fn bind(address: &str) -> std::io::Result<(TcpListener, SocketAddr)> {
+    let listener = TcpListener::bind(address).await?;
+    let address = listener.local_addr()?;
+    Ok((listener, address))
+}
+
 /// The running etcd port. It holds a handle of its node. Dropping it closes every connection at once.
 #[must_use = "dropping this value closes the port"]
 pub struct EtcdServer {
     address: SocketAddr,
+    metrics_address: Option<SocketAddr>,
     backend: Arc<Backend>,
     task: JoinSet<()>,
 }
@@ -109,6 +134,11 @@ impl EtcdServer {
     /// The address that it listens on, with the port that the system chose for port 0.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The address of the port for metrics and health checks, if `etcd.metrics_listen` is set.
+    pub fn metrics_address(&self) -> Option<SocketAddr> {
+        self.metrics_address
     }
 
     /// Ends all streams, gives other calls half a second, and closes the port. The node runs on.
@@ -145,6 +175,14 @@ pub enum ServeError {
         /// `etcd.listen`.
         address: String,
         /// What the system says.
+        source: std::io::Error,
+    },
+    /// The address for metrics cannot be bound.
+    #[error("cannot listen on {address} for etcd's metrics: {source}")]
+    MetricsListen {
+        /// `etcd.metrics_listen`.
+        address: String,
+        /// The system's error.
         source: std::io::Error,
     },
     /// The node has no key-value machine.

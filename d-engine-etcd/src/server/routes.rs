@@ -1,41 +1,47 @@
 //! Takes each request to gRPC, the gateway, or a page such as `/health`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use d_engine::ReadMode;
 use d_engine_net::admission::Proof;
-use d_engine_net::port::{PortClient, Protocol};
+use d_engine_net::port::{PortClient, PortTraffic, Protocol, grpc_timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
-use serde_json::json;
-use tokio::time::timeout;
 use tonic::Code;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use tonic::codegen::http::{HeaderMap, Method, Request, Response, StatusCode};
 
-use super::gateway::{self, JSON, whole};
+use super::gateway::{self, whole};
 use super::grpc;
 use super::methods::{Handler, METHODS};
-use super::metrics::{self, Calls, Counted};
-use crate::backend::{Backend, Call, Result, VERSION, errors};
-
-const TEXT: &str = "text/plain; charset=utf-8";
-/// Time for the read by which a health check finds a quorum.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+use super::pages::{Pages, TEXT};
+use crate::backend::{Call, Result, errors};
 
 #[derive(Clone)]
 pub(super) struct Routes {
-    backend: Arc<Backend>,
+    pub(super) pages: Pages,
     /// Whether the common name of a client's certificate is its user.
-    client_cert_auth: bool,
-    /// In the order of [`METHODS`].
-    calls: Arc<[Arc<Calls>]>,
+    pub(super) client_cert_auth: bool,
 }
 
 impl Routes {
-    pub(super) fn new(backend: Arc<Backend>, client_cert_auth: bool) -> Self {
-        Self { backend, client_cert_auth, calls: METHODS.iter().map(|_| Arc::default()).collect() }
+    async fn answer_http(&self, client: Arc<PortClient>, request: Request<Body>) -> Result<Response<Body>> {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        if let Some(place) = gateway::find(path) {
+            if head.method != Method::POST {
+                return Ok(whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n"));
+            }
+            let (method, timeout) = (&METHODS[place], grpc_timeout(&head.headers)?);
+            let call = self.call(client, &head.headers, method.name);
+            return gateway::answer(method, call, body, timeout, self.pages.counts.start(place, timeout)).await;
+        }
+        if path == "/metrics" {
+            self.call(client, &head.headers, "http").check_locally(&[]).await?;
+        }
+        self.pages.get(&head.uri).await?.ok_or_else(|| match path.starts_with("/v2/") {
+            true => errors::own(Code::NotFound, "the etcd v2 API is not supported; use /v3/"),
+            false => errors::own(Code::NotFound, format!("{path} was not found on the etcd port")),
+        })
     }
 
     fn call(&self, client: Arc<PortClient>, headers: &HeaderMap, method: &'static str) -> Call {
@@ -47,15 +53,20 @@ impl Routes {
         };
         let needs_leader = first(["hasleader", "grpc-metadata-hasleader"]) == Some("true");
         Call {
-            backend: Arc::clone(&self.backend),
+            backend: Arc::clone(&self.pages.backend),
             caller: Arc::new(client.caller(proof).calling(method)),
             client,
             needs_leader,
+            first_leadership: self.pages.backend.leadership(),
         }
     }
 }
 
 impl Protocol for Routes {
+    fn traffic(&self) -> PortTraffic {
+        self.pages.counts.traffic.clone()
+    }
+
     fn is_lasting(&self, path: &str) -> bool {
         grpc_method(path).is_some_and(|place| matches!(METHODS[place].handler, Handler::Streaming(_)))
     }
@@ -74,63 +85,19 @@ impl Protocol for Routes {
             .boxed();
         };
         let call = self.call(client, request.headers(), METHODS[place].name);
-        grpc::answer(METHODS[place].handler, call, request, Counted::new(&self.calls[place])).boxed()
+        // The listener enforces the timeout.
+        let counted = self.pages.counts.start(place, grpc_timeout(request.headers()).unwrap_or_default());
+        grpc::answer(METHODS[place].handler, call, request, counted).boxed()
     }
 
     fn http(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-        let (head, body) = request.into_parts();
-        let found = gateway::find(head.uri.path());
-        let method = found.map_or("http", |place| METHODS[place].name);
-        let (call, calls) = (self.call(client, &head.headers, method), Arc::clone(&self.calls));
-        Box::pin(async move {
-            let answered = match found {
-                Some(place) if head.method == Method::POST => {
-                    gateway::answer(&METHODS[place], call, body, Counted::new(&calls[place])).await
-                }
-                Some(_) => Ok(whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")),
-                None => page(&call, &head.uri, &calls).await,
-            };
-            answered.unwrap_or_else(|status| gateway::error(&status))
-        })
+        let routes = self.clone();
+        Box::pin(
+            async move { routes.answer_http(client, request).await.unwrap_or_else(|status| gateway::error(&status)) },
+        )
     }
 }
 
 fn grpc_method(path: &str) -> Option<usize> {
     METHODS.iter().position(|method| method.grpc_path == path)
-}
-
-async fn page(call: &Call, uri: &Uri, calls: &[Arc<Calls>]) -> Result<Response<Body>> {
-    let (well, unwell) = (StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE);
-    Ok(match uri.path() {
-        "/version" => whole(well, JSON, format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#)),
-        "/metrics" => whole(well, "text/plain; version=0.0.4; charset=utf-8", metrics::text(call, calls).await?),
-        "/health" => match health(call, uri.query().is_some_and(|query| query.contains("serializable=true"))).await {
-            Ok(()) => whole(well, JSON, r#"{"health":"true","reason":""}"#),
-            Err(why) => whole(unwell, JSON, json!({ "health": "false", "reason": why }).to_string()),
-        },
-        path @ ("/livez" | "/readyz") => match health(call, path == "/livez").await {
-            Ok(()) => whole(well, TEXT, "ok\n"),
-            Err(why) => whole(unwell, TEXT, why + "\n"),
-        },
-        path if path.starts_with("/v2/") => {
-            return Err(errors::own(Code::NotFound, "the etcd v2 API is not supported; use /v3/"));
-        }
-        path => return Err(errors::own(Code::NotFound, format!("{path} was not found on the etcd port"))),
-    })
-}
-
-/// Whether the node can read its own copy; unless `is_local`, also whether it is ready and has a quorum.
-async fn health(call: &Call, is_local: bool) -> Result<(), String> {
-    if !is_local {
-        call.node.readiness()?;
-    }
-    let read = async {
-        if is_local {
-            return call.revisions(ReadMode::Local).await;
-        }
-        call.wait_until_prepared().await?;
-        call.revisions(ReadMode::Linearizable).await
-    };
-    let read = timeout(HEALTH_TIMEOUT, read).await.unwrap_or_else(|_| Err(errors::TIMED_OUT.into()));
-    read.map(drop).map_err(|status| status.message().to_owned())
 }

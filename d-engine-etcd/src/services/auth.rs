@@ -55,6 +55,7 @@ pub(crate) async fn user_change_password(
     call: &Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
+    check_named(call, &request.name).await?;
     let secrets = secrets(call, &request.name, request.password, &request.hashed_password).await?;
     Ok(pb::AuthUserChangePasswordResponse {
         header: change(call, AccessChange::SetSecrets { user: request.name, secrets }).await?,
@@ -62,6 +63,7 @@ pub(crate) async fn user_change_password(
 }
 
 pub(crate) async fn user_delete(call: &Call, request: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse> {
+    check_named(call, &request.name).await?;
     Ok(pb::AuthUserDeleteResponse { header: change(call, AccessChange::Remove { user: request.name }).await? })
 }
 
@@ -181,11 +183,31 @@ async fn secrets(call: &Call, user: &str, password: String, hashed: &str) -> Res
     Ok(vec![password::secret(call, user, password).await?])
 }
 
+/// Nothing has an empty name, so only adding one reports it as invalid.
 async fn change_role(call: &Call, role: String, of_role: RoleChange) -> Result<Header> {
-    if role.is_empty() {
-        return Err(errors::EMPTY_ROLE.into());
+    let user = match &of_role {
+        RoleChange::Assign(user) | RoleChange::Unassign(user) => Some(user),
+        _ => None,
+    };
+    if !role.is_empty() && user.is_none_or(|user| !user.is_empty()) {
+        return change(call, AccessChange::Role { role, change: of_role }).await;
     }
-    change(call, AccessChange::Role { role, change: of_role }).await
+    call.check_admin().await?;
+    let (_, users, _) = settings(call).await?;
+    Err(Status::from(match &of_role {
+        _ if user.is_some_and(|name| users.iter().all(|user| user.name != *name)) => errors::USER_NOT_FOUND,
+        RoleChange::Add => errors::EMPTY_ROLE,
+        RoleChange::Unassign(_) => errors::ROLE_NOT_GRANTED,
+        _ => errors::ROLE_NOT_FOUND,
+    }))
+}
+
+async fn check_named(call: &Call, user: &str) -> Result<()> {
+    if user.is_empty() {
+        call.check_admin().await?;
+        return Err(errors::USER_NOT_FOUND.into());
+    }
+    Ok(())
 }
 
 /// The header waits until this node has applied the change, so the caller's next request obeys it.

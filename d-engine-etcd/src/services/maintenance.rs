@@ -11,9 +11,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Code, Status};
 
+use super::additions::{Extended, HashKvAdditions, SnapshotAdditions, StatusAdditions};
 use super::{cluster, lease};
 use crate::backend::convert::{etcd_revision, key_value, machine_revision};
-use crate::backend::{Call, Messages, Result, VERSION, blocking, errors};
+use crate::backend::{Backend, CLUSTER_VERSION, Call, Messages, Result, VERSION, blocking, errors};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::mvccpb::KeyValue;
@@ -22,29 +23,50 @@ use crate::snapshot_file::Writer;
 /// Bytes of a snapshot in one response.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
+pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<Extended<pb::StatusResponse, StatusAdditions>> {
     call.check_locally(&[]).await?;
-    let (db_size, header, status) = (size(call).await?, call.local_header().await?, call.node.status());
+    let (space, header, status) = (space(call).await?, call.local_header().await?, call.node.status());
     let no_leader = status.leader.is_none().then(|| Status::from(errors::NO_LEADER).message().to_owned());
     let alarm = member_without_space(call).map(|member| format!("memberID:{member} alarm:NOSPACE"));
-    Ok(pb::StatusResponse {
+    let response = pb::StatusResponse {
         header,
         version: VERSION.to_owned(),
-        db_size,
-        db_size_in_use: db_size,
+        db_size: space.used,
+        db_size_in_use: space.used,
         leader: status.leader.unwrap_or(0),
         raft_index: status.commit,
         raft_term: status.term,
         raft_applied_index: status.applied,
         is_learner: cluster::find(&status.members, status.node).is_ok_and(cluster::is_learner),
         errors: no_leader.into_iter().chain(alarm).chain(status.failure).collect(),
-    })
+    };
+    let additions = StatusAdditions {
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: space.quota,
+        downgrade_info: Some(pb::DowngradeInfo::default()),
+    };
+    Ok(Extended(response, additions))
 }
 
-/// Bytes of the node's directory.
-pub(crate) async fn size(call: &Call) -> Result<i64> {
-    let node = call.node.clone();
-    blocking(&call.sizes, move || node.size_on_disk().cast_signed()).await
+/// The size of the database, and the size at which writes fail with `NOSPACE`, in bytes.
+pub(crate) struct Space {
+    pub(crate) used: i64,
+    pub(crate) quota: i64,
+}
+
+/// Measures memory if the node has a quota, and the data directory otherwise.
+pub(crate) async fn space(backend: &Backend) -> Result<Space> {
+    let node = backend.node.clone();
+    let measure = move || match node.quota() {
+        Some(quota) => (quota.data_bytes, quota.max_bytes),
+        None => {
+            let (used, disk) = (node.size_on_disk(), rustix::fs::statvfs(&node.config().node.data_dir));
+            (used, disk.map_or(u64::MAX, |disk| used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize))))
+        }
+    };
+    let (used, quota) = blocking(&backend.sizes, measure).await?;
+    // etcd's size is never 0, which its JSON would omit.
+    Ok(Space { used: used.max(1).cast_signed(), quota: quota.try_into().unwrap_or(i64::MAX) })
 }
 
 /// The only alarm is `NOSPACE`, which ends with its cause.
@@ -95,12 +117,15 @@ pub(crate) async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> 
 }
 
 pub(crate) async fn hash(call: &Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
-    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?;
+    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?.0;
     Ok(pb::HashResponse { header, hash })
 }
 
 /// CRC-32 of this node's records at a revision.
-pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
+pub(crate) async fn hash_kv(
+    call: &Call,
+    request: pb::HashKvRequest,
+) -> Result<Extended<pb::HashKvResponse, HashKvAdditions>> {
     call.check_admin().await?;
     call.maybe_catch_up().await;
     let revisions = call.revisions(ReadMode::Local).await?;
@@ -112,11 +137,16 @@ pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<p
         page.iter().for_each(|kv| hasher.update(&kv.encode_length_delimited_to_vec()));
     }
     let compact_revision = if revisions.first > 0 { etcd_revision(revisions.first) } else { -1 };
-    Ok(pb::HashKvResponse { header: call.header(current), hash: hasher.finalize(), compact_revision })
+    let hash_revision = if request.revision > 0 { request.revision } else { etcd_revision(current) };
+    let response = pb::HashKvResponse { header: call.header(current), hash: hasher.finalize(), compact_revision };
+    Ok(Extended(response, HashKvAdditions { hash_revision }))
 }
 
 /// Keys and leases in etcd's file format.
-pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages<pb::SnapshotResponse> {
+pub(crate) fn snapshot(
+    call: Call,
+    _: Messages<pb::SnapshotRequest>,
+) -> Messages<Extended<pb::SnapshotResponse, SnapshotAdditions>> {
     let chunks = async move {
         let (file, revision) = write_snapshot(&call).await?;
         let (header, len) = (call.header(revision), file.metadata().map_err(failed)?.len());
@@ -134,7 +164,8 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
         };
         Ok::<_, Status>(stream::try_unfold((call, file, len), next))
     };
-    stream::once(chunks).try_flatten().boxed()
+    let with_version = |chunk| Extended(chunk, SnapshotAdditions { version: CLUSTER_VERSION.to_owned() });
+    stream::once(chunks).try_flatten().map_ok(with_version).boxed()
 }
 
 async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
@@ -184,7 +215,8 @@ impl Pages {
         let mut pages = Self { first: None, next: None };
         if revision == Some(0) {
             // The empty store.
-            return Ok((pages, call.revisions(ReadMode::Local).await?.current));
+            let revisions = call.revisions(ReadMode::Local).await?;
+            return if revisions.first > 0 { Err(errors::COMPACTED.into()) } else { Ok((pages, revisions.current)) };
         }
         let mut range = KvRange::new(KeySpan::ALL);
         range.revision = revision.unwrap_or(0);

@@ -1,5 +1,6 @@
 //! etcd's methods, as functions from request to response. None of them knows gRPC or JSON.
 
+mod additions;
 pub(crate) mod auth;
 mod claim;
 pub(crate) mod cluster;
@@ -15,6 +16,7 @@ mod selection;
 pub(crate) mod txn;
 pub(crate) mod watch;
 
+pub(crate) use additions::Extended;
 pub(crate) use selection::{Measured, RESPONSE_BYTES_MAX, Records};
 
 /// A response whose long lists of records are read while it is sent.

@@ -278,14 +278,14 @@ async fn open(
 ) -> Result<Cursor, String> {
     let mut watch = KvWatch::new(span(&request.key, &request.range_end));
     (watch.from_revision, watch.prev) = (from_revision.max(1), request.prev_kv);
+    if request.start_revision < 0 {
+        return Err(Status::from(errors::COMPACTED).message().to_owned());
+    }
     if watch.span.is_empty() {
         return Err("mvcc: watcher range is empty".to_owned());
     }
     if request.watch_id != 0 && is_id_taken {
         return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
-    }
-    if request.start_revision < 0 {
-        return Err(Status::from(errors::COMPACTED).message().to_owned());
     }
     Cursor::open(call, watch).await.map_err(|status| reason(&status))
 }

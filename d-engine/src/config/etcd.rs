@@ -1,4 +1,4 @@
-//! The section `etcd`.
+//! Validates the `etcd` section.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,13 @@ impl EtcdSection {
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();
         let mut add = |key: &str, why: String| problems.push((format!("etcd.{key}"), why));
-        if let Some(listen) = self.listen.as_ref().filter(|listen| listen.parse::<SocketAddr>().is_err()) {
-            add("listen", format!("\"{listen}\" is not a valid listen address; use ip:port, such as 127.0.0.1:2379"));
+        for (key, listen, port) in [("listen", &self.listen, 2379), ("metrics_listen", &self.metrics_listen, 2381)] {
+            if let Some(listen) = listen.as_ref().filter(|listen| listen.parse::<SocketAddr>().is_err()) {
+                add(key, format!("\"{listen}\" is not a valid listen address; use ip:port, such as 127.0.0.1:{port}"));
+            }
+        }
+        if self.metrics_listen.is_some() && self.listen.is_none() {
+            add("listen", "is required because etcd.metrics_listen is set".to_owned());
         }
         for url in self.advertise.iter().flat_map(|urls| urls.split(',')).map(str::trim) {
             if !url

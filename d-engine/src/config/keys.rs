@@ -268,5 +268,9 @@ sections! {
         client_crl_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/crl.pem").with(&["etcd.trusted_ca_file"]);
         /// Use the common name in the client certificate as the user name if an etcd client sends no token.
         client_cert_auth: bool = false, PLAIN.with(&["etcd.trusted_ca_file"]);
+        /// Address of a second port that serves only etcd's metrics and health checks, without TLS or a login, as ip:port.
+        ///
+        /// Expose it only to a trusted network.
+        metrics_listen: Option<String> = None, PLAIN.like("127.0.0.1:2381").with(&["etcd.listen"]);
     }
 }

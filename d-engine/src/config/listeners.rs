@@ -14,6 +14,7 @@ impl NodeConfig {
             (ListenerStatus::NODE, &self.node.listen, tls.effective_mode() == TlsMode::Required, &tls.client_ca),
             (ListenerStatus::HTTP, &self.http.listen, false, &None),
             (ListenerStatus::ETCD, &etcd.listen, etcd.cert_file.is_some(), &etcd.trusted_ca_file),
+            (ListenerStatus::METRICS, &etcd.metrics_listen, false, &None),
         ];
         let listeners = ports.into_iter().filter_map(|(name, address, tls_required, client_ca)| {
             let mut port = ListenerStatus::new(name, address.as_ref()?);

@@ -51,6 +51,114 @@ async fn the_gateway_speaks_etcds_json() {
 }
 
 #[tokio::test]
+async fn the_gateway_rejects_an_unknown_enum_name_and_skips_line_breaks_in_base64() {
+    let etcd = Etcd::start(1).await;
+    let put = r#"{"success": [{"requestPut": {"key": "YQ==\n", "value": "YWJj\r\nZGVm\n"}}]}"#;
+    assert_eq!(etcd.post("", "kv/txn", put).await["succeeded"], true);
+    for others in ["", r#""unknown": 1,"#] {
+        let delete = r#""success": [{"request_delete_range": {"key": "YQ=="}}]"#;
+        let txn = format!(r#"{{{others} "compare": [{{"key": "Yg==", "result": "not_equal"}}], {delete}}}"#);
+        let refused = etcd.post("", "kv/txn", &txn).await;
+        assert!(refused["code"] == 3 && refused["message"].to_string().contains("not_equal"), "{refused}");
+    }
+    assert_eq!(etcd.range(all()).await.kvs[0].value, "abcdef");
+}
+
+#[tokio::test]
+async fn empty_names_and_a_compacted_hash_have_etcds_errors() {
+    let etcd = Etcd::start(1).await;
+    etcd.put("a", "").await;
+    etcd.post("", "kv/compaction", r#"{"revision": 2}"#).await;
+    etcd.post("", "auth/user/add", r#"{"name": "app", "options": {"no_password": true}}"#).await;
+    for (path, body, expected) in [
+        ("maintenance/hashkv", r#"{"revision": 1}"#, "mvcc: required revision has been compacted"),
+        ("auth/role/add", "", "role name is empty"),
+        ("auth/role/delete", "", "role name not found"),
+        ("auth/user/delete", "", "user name not found"),
+        ("auth/user/grant", r#"{"role": "any"}"#, "user name not found"),
+        ("auth/user/grant", r#"{"user": "app"}"#, "role name not found"),
+        ("auth/user/revoke", r#"{"name": "app"}"#, "role is not granted to the user"),
+    ] {
+        assert_eq!(etcd.post("", path, body).await["message"], format!("etcdserver: {expected}"), "{path} {body}");
+    }
+}
+
+#[tokio::test]
+async fn lease_ids_are_ordered_as_signed_numbers() {
+    let etcd = Etcd::start(1).await;
+    for lease in [i64::MIN, -3, 0, 5, i64::MAX] {
+        if lease != 0 {
+            etcd.post("", "lease/grant", &json!({"ID": lease, "TTL": 600}).to_string()).await;
+        }
+        etcd.kv().put(PutRequest { lease, ..put("a", "") }).await.unwrap();
+        for constant in [i64::MIN, -3, 0, 5, i64::MAX] {
+            for (result, holds) in [("LESS", lease < constant), ("GREATER", lease > constant)] {
+                let txn = json!({"compare": [{"key": "YQ==", "target": "LEASE", "result": result, "lease": constant}]});
+                let done = etcd.post("", "kv/txn", &txn.to_string()).await;
+                assert!(done["header"].is_object(), "{done}");
+                assert_eq!(done["succeeded"] == true, holds, "{lease} {result} {constant}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lock_or_watch_on_the_gateway_ends_at_its_timeout() {
+    let etcd = Etcd::start(1).await;
+    let post = async |path: &str, timeout: &str, body: &str| {
+        let mut socket = TcpStream::connect(etcd.server.address()).await.unwrap();
+        let head = format!("POST /v3/{path} HTTP/1.0\r\nGrpc-Timeout: {timeout}\r\nContent-Length: {}", body.len());
+        socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        let mut response = String::new();
+        tokio::time::timeout(PATIENCE, socket.read_to_string(&mut response)).await.unwrap().unwrap();
+        response
+    };
+    let lock = r#"{"name": "bA=="}"#;
+    assert!(post("lock/lock", "1H", lock).await.starts_with("HTTP/1.0 200"));
+    assert!(post("lock/lock", "50m", lock).await.starts_with("HTTP/1.0 504"));
+    assert!(post("lock/lock", "soon", lock).await.starts_with("HTTP/1.0 400"));
+    assert!(post("watch", "50m", r#"{"create_request": {}}"#).await.contains("context deadline exceeded"));
+    let metrics = etcd.http("GET /metrics", "", "").await;
+    assert!(metrics.contains(r#"{grpc_code="DeadlineExceeded",grpc_method="Lock""#), "{metrics}");
+}
+
+#[tokio::test]
+async fn responses_have_the_fields_of_etcd_3_6() {
+    let limited = |mut config: d_engine::NodeConfig| {
+        config.limits.max_data_bytes = Some(64 << 20);
+        config
+    };
+    let etcd = Etcd::of(Cluster::builder(1).configure(limited).start().await.unwrap()).await;
+    etcd.put("a", &"v".repeat(100_000)).await;
+    let status = etcd.post("", "maintenance/status", "").await;
+    let fields = ["storageVersion", "dbSizeQuota", "downgradeInfo"].map(|name| status[name].clone());
+    assert_eq!(fields, [json!("3.5.0"), json!("67108864"), json!({})]);
+    let size: u64 = status["dbSize"].as_str().unwrap().parse().unwrap();
+    assert!((100_000..300_000).contains(&size), "{size}");
+    assert_eq!(etcd.post("", "maintenance/hashkv", "").await["hash_revision"], "2");
+    assert_eq!(etcd.post("", "maintenance/hashkv", r#"{"revision": 1}"#).await["hash_revision"], "1");
+    assert!(etcd.http("POST /v3/maintenance/snapshot", "", "").await.contains(r#""version":"3.5.0""#));
+}
+
+#[tokio::test]
+async fn the_metrics_port_needs_no_login_and_serves_no_data() {
+    let etcd = Etcd::start(1).await;
+    auth::enable(&etcd).await;
+    let mut settings = d_engine::config::EtcdSection::default();
+    (settings.listen, settings.metrics_listen) = (Some("127.0.0.1:0".into()), Some("127.0.0.1:0".into()));
+    let server = d_engine_etcd::EtcdPort::bind(&settings).await.unwrap().serve(&etcd.node).unwrap();
+    let ask = async |address, line| exchange(TcpStream::connect(address).await.unwrap(), line, "", "").await;
+    let (main, metrics) = (server.address(), server.metrics_address().unwrap());
+    assert!(ask(main, "GET /metrics").await.contains("user name is empty"));
+    let page = ask(metrics, "GET /metrics").await;
+    let request_len = "GET /metrics HTTP/1.0\r\nContent-Length: 0\r\n\r\n".len();
+    assert!(page.contains(&format!("\netcd_network_client_grpc_received_bytes_total {request_len}\n")), "{page}");
+    assert_eq!(ask(metrics, "GET /livez?verbose").await, "[+]serializable_read ok\nok\n");
+    assert!(ask(metrics, "POST /v3/kv/range").await.contains("serves only /metrics"));
+    server.shutdown().await;
+}
+
+#[tokio::test]
 async fn closing_the_connection_cancels_a_waiting_lock_but_not_a_put() {
     let etcd = Etcd::start(1).await;
     let send = async |path: &str, body: &str| {
@@ -78,11 +186,13 @@ async fn probes_and_scrapers_find_etcds_pages() {
     d_engine::metrics::install().unwrap();
     let etcd = Etcd::start(1).await;
     etcd.put("a", "").await;
-    assert_eq!(etcd.http("GET /version", "", "").await, r#"{"etcdserver":"3.5.13","etcdcluster":"3.5.0"}"#);
+    assert_eq!(etcd.http("GET /version", "", "").await, r#"{"etcdserver":"3.5.30","etcdcluster":"3.5.0"}"#);
     assert_eq!(etcd.http("GET /health", "", "").await, r#"{"health":"true","reason":""}"#);
     let metrics = etcd.http("GET /metrics", "", "").await;
     for line in [
         "\netcd_server_has_leader ",
+        "\netcd_server_quota_backend_bytes ",
+        r#"grpc_server_handling_seconds_bucket{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary",le="+Inf"} 1"#,
         "\netcd_disk_wal_fsync_duration_seconds_bucket{le=",
         r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#,
     ] {

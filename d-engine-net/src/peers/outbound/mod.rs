@@ -108,6 +108,7 @@ impl Link {
         let first = !std::mem::replace(&mut queue.overflowed, true);
         drop(queue);
         if first {
+            self.traffic.send_failures.add(1);
             let why = "the send queue for this peer is full, so some messages were dropped".to_owned();
             (peers.sink)(PeerEvent::Unreachable { to: self.to, why });
         }
@@ -216,6 +217,7 @@ impl Link {
     /// Empties the queue, since Raft sends again what still matters, and reports the failure.
     fn report(&self, peers: &PeersInner, target: &Wanted, why: String, logged: &mut Vec<String>) {
         *lock(&self.queue) = Queue::default();
+        self.traffic.send_failures.add(1);
         if logged.len() < LOGGED_MAX && !logged.contains(&why) {
             tracing::warn!(peer = self.to, address = target.addresses.join(","), "peer unreachable: {why}");
             logged.push(why.clone());

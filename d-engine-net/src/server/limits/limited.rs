@@ -1,5 +1,5 @@
-//! Applies the limits to every call before its service sees it: size and time of a request, and requests in a second;
-//! afterwards, how much of the answers stays unread.
+//! Applies the limits to every gRPC call: the size, arrival time and rate of requests, the client's deadline, and the bytes of
+//! unread responses.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body::{Body as _, Frame, SizeHint};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
+use super::deadline::{Deadline, grpc_timeout};
 use super::partial::{CALL_BYTES, Partials, Refused};
 use super::quota::{Full, Place, Quota};
 use super::rate::Rates;
@@ -110,20 +111,21 @@ where
         let rate = self.limits.rates.take(from.map(|from| from.ip())).map_err(ClientError::unavailable);
         let has_place = matches!(self.lasting, Lasting::Answers | Lasting::Both);
         let place = rate.and_then(|()| from.filter(|_| has_place).map(|from| self.limits.enter(from)).transpose());
-        let (answer, place) = match place {
-            Ok(place) => {
+        let admitted = place.map_err(error_to_status).and_then(|place| Ok((place, grpc_timeout(request.headers())?)));
+        let (answer, place, timeout) = match admitted {
+            Ok((place, timeout)) => {
                 let is_stream = matches!(self.lasting, Lasting::Both | Lasting::Snapshots);
                 let limits = Arc::clone(&self.limits);
                 let incoming = |body| Incoming::new(body, limits, is_stream);
                 // Requests on a pipeline belong to a trace each.
                 let trace = if is_stream { None } else { traced::call(&request, from.map(|from| from.ip())) };
-                (Answer::Asked(Traced::new(trace, self.service.call(request.map(incoming)))), place)
+                (Answer::Asked(Traced::new(trace, self.service.call(request.map(incoming)))), place, timeout)
             }
-            Err(why) => (Answer::Refused(error_to_status(why)), None),
+            Err(status) => (Answer::Refused(status), None, None),
         };
         // A lasting answer has a place among the watches.
         let more = if self.lasting == Lasting::Neither { CALL_BYTES } else { 0 };
-        Answering { answer, asked: Some(asked), reader, more, place }
+        Answering { answer, asked: Some(asked), reader, more, place, deadline: Deadline::after(timeout) }
     }
 }
 
@@ -135,6 +137,7 @@ pub(crate) struct Answering<F> {
     /// Bytes that its answer takes besides its length.
     more: usize,
     place: Option<Place<SocketAddr>>,
+    deadline: Deadline,
 }
 
 enum Answer<F> {
@@ -149,7 +152,10 @@ impl<F: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Futur
         let this = self.get_mut();
         let Ok(response) = match &mut this.answer {
             Answer::Asked(answer) => {
-                let answered = ready!(Pin::new(&mut *answer).poll(context));
+                let answered = match Pin::new(&mut *answer).poll(context) {
+                    Poll::Ready(answered) => answered,
+                    Poll::Pending => Ok(ready!(this.deadline.poll_passed(context)).into_http()),
+                };
                 if let (Some(trace), Ok(response)) = (answer.trace(), &answered)
                     && let Some(status) = Status::from_header_map(response.headers())
                     && status.code() != Code::Ok
@@ -162,7 +168,8 @@ impl<F: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Futur
         };
         let (reader, more, place) = (this.reader.take(), this.more, this.place.take());
         let asked = this.asked.take().and_then(|asked| asked.answered(response.headers()));
-        Poll::Ready(Ok(response.map(|body| Outgoing { body, asked, reader, more, _place: place })))
+        let deadline = std::mem::take(&mut this.deadline);
+        Poll::Ready(Ok(response.map(|body| Outgoing { body, asked, reader, more, deadline, _place: place })))
     }
 }
 
@@ -173,13 +180,24 @@ pub(crate) struct Outgoing {
     asked: Option<Asked>,
     reader: Option<Arc<Reader>>,
     more: usize,
+    deadline: Deadline,
     _place: Option<Place<SocketAddr>>,
 }
 
 impl Outgoing {
     /// The body of an HTTP response that is no gRPC.
     pub(crate) fn unframed(body: Body, reader: Arc<Reader>) -> Self {
-        Self { body, asked: None, reader: Some(reader), more: 0, _place: None }
+        Self { body, asked: None, reader: Some(reader), more: 0, deadline: Deadline::Never, _place: None }
+    }
+
+    /// Returns the next frame of the body. If the deadline passes while the body waits, the error status ends the response.
+    fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
+            return Poll::Ready(frame);
+        }
+        let (status, mut trailers) = (ready!(self.deadline.poll_passed(context)), http::HeaderMap::new());
+        self.body = Body::empty();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     }
 }
 
@@ -192,7 +210,7 @@ impl http_body::Body for Outgoing {
         if this.reader.as_ref().is_some_and(|reader| reader.is_closed()) {
             return Poll::Ready(Some(Err(Status::unavailable("the connection is being closed"))));
         }
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        let frame = ready!(this.poll_body(context));
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
         {

@@ -1,5 +1,6 @@
 //! Limits on what clients may send and hold.
 
+pub(super) mod deadline;
 pub(super) mod limited;
 pub(super) mod partial;
 pub(super) mod quota;

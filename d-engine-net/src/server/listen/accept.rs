@@ -29,7 +29,9 @@ pub(super) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
             accepted = socket.accept() => accepted,
         };
         match accepted {
-            Ok((socket, from)) => {
+            Ok((socket, mut from)) => {
+                // On a dual-stack socket, an IPv4 client has an address such as ::ffff:10.0.0.1.
+                from.set_ip(from.ip().to_canonical());
                 has_failed = false;
                 let (room, held) = (room_for(&socket), listener.shared.connections.enter(from.ip()));
                 let place = if room == Room::Ample && held.is_ok() { None } else { Some(undecided.admit().await) };

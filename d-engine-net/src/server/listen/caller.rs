@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Listener, Serves};
+use crate::api::ListenerStatus;
 use crate::peers::inbound;
 use crate::server::identity::PeerIdentity;
 use crate::tls::{self, Encrypted, NodeTls, Purpose, Secured, Stream, Unsecured};
@@ -91,9 +92,12 @@ pub(super) async fn identify(listener: &Listener, socket: TcpStream, from: IpAdd
 async fn handshake(listener: &Listener, socket: TcpStream, from: IpAddr) -> Option<Caller> {
     let is_for_nodes = listener.peers().is_some();
     let Some(tls) = &listener.tls else {
-        let why = match listener.serves {
+        let why = match &listener.serves {
             Serves::Node { .. } => "this node has no certificate (--tls-cert)",
             Serves::Http => "http.listen serves only plain HTTP",
+            Serves::Protocol(port) if port.name() == ListenerStatus::METRICS => {
+                "etcd.metrics_listen serves only plain HTTP"
+            }
             Serves::Protocol(_) => "the etcd port has no certificate (--etcd-cert-file)",
         };
         listener.rejections.warn(&format!("{from} attempted a TLS connection, but {why}"));

@@ -17,14 +17,16 @@ use tonic::codegen::Service;
 
 use super::{Server, Serves, Shared};
 use crate::api::admission::{Caller, Proof};
-use crate::api::{NodeService, Result};
+use crate::api::{ListenerStatus, NodeService, Result};
 use crate::server::grpc::health::is_for_health;
 use crate::server::http::is_grpc;
 use crate::server::identity::PeerInfo;
+pub use crate::server::limits::deadline::{deadline_exceeded, grpc_timeout};
 use crate::server::limits::limited::{Incoming, Lasting, Outgoing};
 use crate::tls::NodeTls;
 pub use crate::tls::{read_certificates, read_identity, read_key, read_server_verifier};
 pub use crate::traffic::CODES;
+use crate::traffic::Traffic;
 
 /// What a response that is encoded as it is sent counts towards `limits.max_unread_bytes`, in addition to its buffered frames.
 const RESERVED_BYTES: usize = 256 << 10;
@@ -39,7 +41,7 @@ pub fn serve(
     protocol: Box<dyn Protocol>,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let mut server = Server::new(node, &Arc::default());
+    let mut server = Server::new(node, &protocol.traffic().0);
     server.listen(socket, tls.clone(), Serves::Protocol(protocol.into()));
     Box::pin(async move {
         tokio::select! {
@@ -51,6 +53,16 @@ pub fn serve(
 
 /// Answers the requests of a port.
 pub trait Protocol: Send + Sync + 'static {
+    /// The port's [name](ListenerStatus::name).
+    fn name(&self) -> &'static str {
+        ListenerStatus::ETCD
+    }
+
+    /// Where to count the port's traffic.
+    fn traffic(&self) -> PortTraffic {
+        PortTraffic::default()
+    }
+
     /// Whether calls of this gRPC method last as long as the client likes. They count as watches.
     fn is_lasting(&self, path: &str) -> bool;
 
@@ -64,6 +76,17 @@ pub trait Protocol: Send + Sync + 'static {
 
     /// Answers any other HTTP request.
     fn http(&self, client: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+}
+
+/// The byte counts of a port. Clones share them.
+#[derive(Clone, Default)]
+pub struct PortTraffic(Arc<Traffic>);
+
+impl PortTraffic {
+    /// Returns the bytes received from all clients, and sent to them.
+    pub fn bytes(&self) -> (u64, u64) {
+        (self.0.from_clients.get(), self.0.to_clients.get())
+    }
 }
 
 /// The other end of one connection.
@@ -106,12 +129,6 @@ impl PortClient {
     /// Like [`reserve_response`](Self::reserve_response), but returns `None` if too many responses are unread already.
     pub fn try_reserve_response(&self) -> Option<Reserved> {
         self.info.reader.has_room().then(|| self.reserve_response())
-    }
-
-    /// Bytes that the port has received from all clients, and sent to them.
-    pub fn port_bytes(&self) -> (u64, u64) {
-        let traffic = &self.shared.limits.traffic;
-        (traffic.from_clients.get(), traffic.to_clients.get())
     }
 
     /// Applies the limits to a request, and passes it to the protocol.

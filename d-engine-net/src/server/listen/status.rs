@@ -10,10 +10,10 @@ use crate::wire::filled;
 
 impl Listening for Listener {
     fn status(&self) -> ListenerStatus {
-        let name = match self.serves {
+        let name = match &self.serves {
             Serves::Node { .. } => ListenerStatus::NODE,
             Serves::Http => ListenerStatus::HTTP,
-            Serves::Protocol(_) => ListenerStatus::ETCD,
+            Serves::Protocol(protocol) => protocol.name(),
         };
         let mut status = ListenerStatus::new(name, &self.address);
         status.connections = Arc::strong_count(&self.clients) as u64 - 1;

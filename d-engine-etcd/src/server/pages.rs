@@ -1,0 +1,115 @@
+//! The version, metrics and health checks, on the etcd port and on the port that serves nothing else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine::ReadMode;
+use d_engine_net::ListenerStatus;
+use d_engine_net::port::{PortClient, Protocol};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use serde_json::json;
+use tokio::time::timeout;
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response, StatusCode, Uri};
+
+use super::gateway::{self, JSON, whole};
+use super::metrics::{self, Counts};
+use crate::backend::{Backend, CLUSTER_VERSION, Result, VERSION, errors};
+
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
+/// The time limit of the read by which a health check finds a quorum.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+const LINEARIZABLE: &str = "linearizable_read";
+const SERIALIZABLE: &str = "serializable_read";
+const METRICS_ONLY: &str =
+    "this port (etcd.metrics_listen) serves only /metrics, /health, /livez, /readyz and /version; use etcd.listen";
+
+/// Serves the pages without checking who asks.
+#[derive(Clone)]
+pub(super) struct Pages {
+    pub(super) backend: Arc<Backend>,
+    pub(super) counts: Counts,
+}
+
+impl Pages {
+    /// Returns `None` if there is no such page.
+    pub(super) async fn get(&self, uri: &Uri) -> Result<Option<Response<Body>>> {
+        let has = |wanted: &str| uri.query().unwrap_or_default().split('&').any(|parameter| parameter == wanted);
+        Ok(Some(match uri.path() {
+            "/version" => whole(
+                StatusCode::OK,
+                JSON,
+                format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#),
+            ),
+            "/metrics" => {
+                let text = metrics::text(&self.backend, &self.counts).await?;
+                whole(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
+            }
+            "/health" => match self.health(has("serializable=true")).await {
+                Ok(()) => whole(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#),
+                Err(why) => whole(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    JSON,
+                    json!({ "health": "false", "reason": why }).to_string(),
+                ),
+            },
+            "/readyz" if !has("exclude=linearizable_read") => self.probe(LINEARIZABLE, has("verbose")).await,
+            "/readyz/linearizable_read" => self.probe(LINEARIZABLE, has("verbose")).await,
+            "/livez" | "/livez/serializable_read" | "/readyz" | "/readyz/serializable_read" => {
+                self.probe(SERIALIZABLE, has("verbose")).await
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Runs the check that has this name in etcd.
+    async fn probe(&self, check: &str, is_verbose: bool) -> Response<Body> {
+        match self.health(check == SERIALIZABLE).await {
+            Ok(()) if is_verbose => whole(StatusCode::OK, TEXT, format!("[+]{check} ok\nok\n")),
+            Ok(()) => whole(StatusCode::OK, TEXT, "ok\n"),
+            Err(why) => whole(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("[-]{check} failed: {why}\n")),
+        }
+    }
+
+    /// Checks that the node can read its own copy. Unless `is_local`, it must also be ready and reach a quorum.
+    async fn health(&self, is_local: bool) -> Result<(), String> {
+        let backend = &self.backend;
+        if !is_local {
+            backend.node.readiness()?;
+        }
+        let read = async {
+            if is_local {
+                return backend.revisions(ReadMode::Local).await;
+            }
+            backend.wait_until_prepared().await?;
+            backend.revisions(ReadMode::Linearizable).await
+        };
+        let read = timeout(HEALTH_TIMEOUT, read).await.unwrap_or_else(|_| Err(errors::TIMED_OUT.into()));
+        read.map(drop).map_err(|status| status.message().to_owned())
+    }
+}
+
+impl Protocol for Pages {
+    fn name(&self) -> &'static str {
+        ListenerStatus::METRICS
+    }
+
+    fn is_lasting(&self, _: &str) -> bool {
+        false
+    }
+
+    fn grpc(&self, _: Arc<PortClient>, _: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        ready(errors::own(Code::Unimplemented, METRICS_ONLY).into_http()).boxed()
+    }
+
+    fn http(&self, _: Arc<PortClient>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let (pages, uri) = (self.clone(), request.uri().clone());
+        Box::pin(async move {
+            let page = pages.get(&uri).await;
+            page.and_then(|page| page.ok_or_else(|| errors::own(Code::NotFound, METRICS_ONLY)))
+                .unwrap_or_else(|status| gateway::error(&status))
+        })
+    }
+}
