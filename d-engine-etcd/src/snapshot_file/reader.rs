@@ -56,9 +56,10 @@ impl Reader {
         let len = file.metadata()?.len();
         let database = TreeReader::open(&file, len)?;
         let has_hash = check_hash(&file, len)?;
-        let (keys, last_change) = replay(&database)?;
+        let compacted = compacted(&database)?;
+        let (keys, last_change) = replay(&database, compacted)?;
         // A compaction removes tombstones, also that of the last change.
-        let revision = last_change.max(compacted(&database)?);
+        let revision = last_change.max(compacted);
         let mut leases = BTreeMap::new();
         database.bucket(LEASE_BUCKET, &mut |element| {
             let Lease { id, ttl_seconds } = decode(element.value, element.offset)?;
@@ -126,11 +127,15 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
 }
 
 /// The keys that are left after all changes, and the revision of the last change.
-fn replay(database: &TreeReader<'_>) -> Result<(BTreeMap<Bytes, KeyEntry>, i64), ReadError> {
+fn replay(database: &TreeReader<'_>, compacted: i64) -> Result<(BTreeMap<Bytes, KeyEntry>, i64), ReadError> {
     let (mut keys, mut last) = (BTreeMap::new(), FIRST_REVISION);
     database.bucket(KEY_BUCKET, &mut |element| {
         let (offset, len) = (element.offset, element.value.len());
         let revision = decode_revision(&element.key, offset)?;
+        // A restore with `--bump-revision` stores an empty record under the new revision and marks that revision as compacted.
+        if len == 0 && !revision.is_tombstone && revision.main <= compacted {
+            return Ok(());
+        }
         let KeyValue { key, value, create_revision, mod_revision, lease, .. } = decode(element.value, offset)?;
         if revision.is_tombstone {
             keys.remove(&key);

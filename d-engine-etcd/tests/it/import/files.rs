@@ -69,6 +69,19 @@ fn what_is_written_is_read() {
 }
 
 #[test]
+fn the_empty_record_of_a_bumped_revision_is_skipped_only_if_that_revision_is_compacted() {
+    let bumped = 1_000_000_002;
+    let file = write(&[key("old", vec![7; 3000], 2, 0), key("x", vec![7; 3000], bumped, 0)], &[], bumped);
+    // Sets the value length of the second leaf's only element to zero.
+    let file = patched(&without_hash(&file), 3 * PAGE_LEN + 28, &[0; 4]);
+    let reader = open(&file).unwrap();
+    assert_eq!((reader.revision(), records(&reader)), (bumped, vec![key("old", vec![7; 3000], 2, 0)]));
+
+    let revision = 3 * PAGE_LEN + 32;
+    assert_refused(&patched(&file, revision, &(bumped + 1).to_be_bytes()), "is stored under the wrong revision");
+}
+
+#[test]
 fn no_branch_has_a_single_child() {
     let file = with_leaves(121);
     let branches = file.chunks(PAGE_LEN).filter(|page| page[8] == 1);
