@@ -43,7 +43,9 @@ fn consul_reads_what_is_exported_for_it_and_the_other_way_round() {
     let server = Server::temporary();
     // As consul writes it.
     let consul = b"[\n\t{\n\t\t\"key\": \"app/a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"Ymx1ZQ==\"\n\t},\n\t{\n\t\t\"key\": \"app/b/\",\n\t\t\"flags\": 42,\n\t\t\"value\": \"\"\n\t}\n]\n";
-    assert!(server.run_with_input(&["kv", "import", "-"], consul).ok().starts_with("2 keys"));
+    let imported = server.run_with_input(&["kv", "import", "-"], consul);
+    assert!(imported.err.contains("note: dropped the Consul flags of 1 key (app/b/)"), "{imported:?}");
+    assert!(imported.ok().starts_with("2 keys"));
     assert_eq!(server.run(&["get", "app/a"]).ok(), "blue");
     let exported = server.run(&["export", "app/", "--consul"]).out;
     assert_eq!(
@@ -53,6 +55,40 @@ fn consul_reads_what_is_exported_for_it_and_the_other_way_round() {
     assert_eq!(server.run(&["export", "none/", "--consul"]).out, "[]\n");
     server.run(&["put", "--hex", "ff", "00"]).ok();
     server.run(&["export", "--consul"]).failed(1, "the key \\xff is not valid UTF-8");
+
+    server.run(&["put", "/etcd/k", "12345"]).ok();
+    let export = |options: &[&str]| server.run(&[&["export", "/", "--consul"], options].concat());
+    export(&[]).failed(1, "the key /etcd/k starts with a slash");
+    assert!(export(&["--strip-prefix", "/"]).ok().contains(r#"{"key":"etcd/k","#));
+    export(&["--strip-prefix", "/", "--consul-max-value-size", "4"]).failed(1, "has a value of 5 bytes");
+    export(&["--strip-prefix", "/other"]).failed(1, "does not start with /other");
+
+    let two = br#"[{"key":"a/x","flags":0,"value":"MQ==","namespace":"one"},{"key":"a/x","flags":7,"value":"Mg=="}]"#;
+    server.run_with_input(&["import"], two).failed(2, "--namespaces");
+    let options = ["import", "--namespaces", "--strip-prefix", "a/", "--prefix", "ns/", "-o", "json"];
+    let imported = common::json(&server.run_with_input(&options, two).ok());
+    assert_eq!(imported["notes"].as_array().unwrap().len(), 1, "{imported}");
+    assert_eq!(server.run(&["range", "ns/", "-o", "plain"]).ok(), "ns/default/x\t2\nns/one/x\t1");
+}
+
+#[test]
+fn an_import_respects_a_low_value_limit_and_reports_a_partial_write_with_exit_code_4() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), 1, &common::free_address(), &["--set", "limits.max_value_bytes=4096"]);
+    server.wait_for_line("leads");
+    let line = |key: &str, len: usize| format!("{{\"key\":\"{key}\",\"value\":\"{}\"}}\n", "x".repeat(len));
+    let lines: String = (0..128).map(|number| line(&format!("app/{number}"), 2000)).collect();
+    assert!(server.run_with_input(&["import"], lines.as_bytes()).ok().starts_with("128 keys"));
+
+    let token = |ran: common::Ran| common::json(&ran.ok())["token"].as_str().unwrap().to_owned();
+    let token_file = directory.path().join("token");
+    let with_token = |arguments: &[&str], input: &str| {
+        server.run_with_input(&[arguments, &["--token-file", token_file.to_str().unwrap()]].concat(), input.as_bytes())
+    };
+    write(&token_file, token(server.run(&["access", "on", "-o", "json"]))).unwrap();
+    write(&token_file, token(with_token(&["access", "grant", "app", "--write", "app/", "-o", "json"], ""))).unwrap();
+    with_token(&["import"], &line("other", 1)).failed(1, "Nothing was imported");
+    with_token(&["import"], &(lines + &line("other", 1))).failed(4, "it is safe to run the import again");
 }
 
 #[test]
@@ -70,9 +106,9 @@ fn a_file_with_a_mistake_changes_nothing_and_the_line_is_named() {
     import(good, &["--strip-prefix", "b/"]).failed(2, "the key a does not start with b/");
     import("[{\"key\":\"a\",\"value\":\"1\"},", &[]).failed(2, "the file is truncated");
     run(&["import", "@values.json"]).failed(2, "try: d-engine import values.json");
-    assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "0");
     let large = format!("{good}{{\"key\":\"b\",\"value\":\"{}\"}}", "x".repeat(3 << 20));
     import(&large, &[]).failed(2, "the key b: the value is 3145728 bytes long");
+    assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "0");
     assert!(import(good, &[]).ok().starts_with("1 key "));
 }
 

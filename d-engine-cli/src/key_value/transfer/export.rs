@@ -10,7 +10,8 @@ use d_engine_net::{Client, Range};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::format::{consul_object, line};
+use super::consul;
+use super::format::line;
 use crate::common::client::ClientArguments;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::Spelling;
@@ -29,6 +30,9 @@ Examples:
 The output has one line per key: {\"key\":\"colour\",\"value\":\"blue\"}. Data that is not valid UTF-8 is base64-encoded in a field
 with the suffix _base64.
 
+With --consul, the export fails at the first key or value that Consul would reject or rename. Consul's keys cannot start with a slash;
+use --strip-prefix / to remove it.
+
 Keys attached to a lease, such as locks and service registrations, are skipped because they belong to running processes. With
 --leased, they are exported too, and become permanent keys when imported.
 
@@ -43,6 +47,12 @@ pub(crate) struct Export {
     /// Writes the output in the format that `consul kv import` reads
     #[arg(long)]
     consul: bool,
+    /// Largest value that --consul exports; set this to your Consul cluster's kv_max_value_size
+    #[arg(long, value_name = "BYTES", default_value_t = consul::VALUE_LEN_MAX, requires = "consul")]
+    consul_max_value_size: u64,
+    /// Removes this prefix from every key; all keys must start with it
+    #[arg(long, value_name = "PREFIX")]
+    strip_prefix: Option<OsString>,
     /// Includes keys that are attached to a lease, but not the leases themselves
     #[arg(long)]
     leased: bool,
@@ -58,12 +68,25 @@ pub(crate) struct Export {
 }
 
 pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
-    let Export { prefix, file, consul, leased, revision: at, spelling, freshness, client } = arguments;
-    let prefix = prefix.map(|prefix| spelling.bytes(prefix)).transpose()?.unwrap_or_default();
+    let Export {
+        prefix,
+        file,
+        consul,
+        consul_max_value_size,
+        strip_prefix,
+        leased,
+        revision: at,
+        spelling,
+        freshness,
+        client,
+    } = arguments;
+    let bytes = |prefix: Option<OsString>| spelling.bytes(prefix.unwrap_or_default());
+    let (prefix, strip_prefix) = (bytes(prefix)?, bytes(strip_prefix)?);
     let range = Range::prefix(prefix).mode(freshness.mode());
     let file = file.filter(|file| file != Path::new("-"));
     let connection = client.connect()?;
-    let mut written = Written { consul, leased, at: at.unwrap_or(0), ..Written::default() };
+    let mut written =
+        Written { consul, consul_max_value_size, strip_prefix, leased, at: at.unwrap_or(0), ..Written::default() };
     match &file {
         None => {
             streams::keep_output_for_data();
@@ -74,6 +97,7 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
             let mut whole = BufWriter::new(beside(path).map_err(failed)?);
             written.write_all(&connection, range, &mut whole).await?;
             let whole = whole.into_inner().map_err(|error| failed(error.into_error()))?;
+            whole.as_file().sync_all().map_err(failed)?;
             whole.persist(path).map_err(|error| failed(error.error))?;
         }
     }
@@ -117,6 +141,8 @@ impl Write for StandardOutput {
 #[derive(Default)]
 struct Written {
     consul: bool,
+    consul_max_value_size: u64,
+    strip_prefix: Bytes,
     leased: bool,
     /// The revision to read; 0: the present.
     at: u64,
@@ -154,17 +180,28 @@ impl Written {
 
     /// False: nobody reads any more.
     fn written(&mut self, to: &mut impl Write, key: &Bytes, value: &Bytes) -> Result<bool, Failure> {
+        let unfit = |why: &str| Failure::new(format!("the key {} {why}", shown(key))).next("d-engine help export");
+        let rest = key
+            .strip_prefix(&self.strip_prefix[..])
+            .ok_or_else(|| unfit(&format!("does not start with {} (--strip-prefix)", shown(&self.strip_prefix))))?;
+        if rest.is_empty() {
+            return Err(unfit("would be empty without its prefix (--strip-prefix)"));
+        }
         let text = if self.consul {
-            let object = consul_object(key, value).ok_or_else(|| {
-                let why = format!("the key {} is not valid UTF-8, and Consul supports only UTF-8 keys", shown(key));
-                Failure::new(why).next("d-engine export")
-            })?;
-            object.map(|object| format!("{}\t{object}", if self.keys == 0 { "[\n" } else { ",\n" }))
+            let (len, limit) = (value.len() as u64, self.consul_max_value_size);
+            if len > limit {
+                return Err(unfit(&format!(
+                    "has a value of {len} bytes, but Consul accepts {limit} (--consul-max-value-size)"
+                )));
+            }
+            let entry =
+                consul::entry(rest, value).map_err(|why| unfit(&format!("{why}, which Consul does not support")))?;
+            format!("{}\t{entry}", if self.keys == 0 { "[\n" } else { ",\n" })
         } else {
-            line(key, value).map(|line| line + "\n")
+            line(rest, value).map_err(|error| unfit(&format!("cannot be encoded: {error}")))? + "\n"
         };
         self.keys += 1;
-        put(to, &text.map_err(|error| Failure::new(format!("cannot write the key {}: {error}", shown(key))))?)
+        put(to, &text)
     }
 }
 
