@@ -3,8 +3,8 @@
 use super::failure::Failure;
 
 /// Prefixes of the flags and environment variables that name TLS files.
-const SETTINGS: [&str; 8] =
-    ["--tls-", "--etcd-", "--key", "--cert", "--cacert", "--set", "D_ENGINE_TLS_", "D_ENGINE__"];
+const SETTINGS: [&str; 9] =
+    ["--tls-", "--etcd-", "--key", "--cert", "--cacert", "--set", "D_ENGINE_TLS_", "D_ENGINE__", "OTEL_EXPORTER_OTLP_"];
 
 /// The start of a PEM block, plain and in base64.
 const MARKERS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJ"];

@@ -169,8 +169,8 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Clients,
         "otel",
-        "spans are exported to OpenTelemetry",
-        Tests("--locked -p unify-features -p d-engine-cli --features=d-engine-cli/otel --lib -- otel"),
+        "the OpenTelemetry exporter reads its settings and connects over TLS",
+        Tests("--locked -p unify-features -p d-engine-cli --features=d-engine-cli/otel --lib --test=it -- otel"),
     ),
     built(
         Soak,
@@ -315,7 +315,7 @@ const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command:
 const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
 const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
-const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux and dpkg", is_present: dist::check::can_run };
+const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux, curl and dpkg", is_present: dist::check::can_run };
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
 
