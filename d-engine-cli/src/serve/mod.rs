@@ -10,6 +10,7 @@ mod etcd;
 mod etcd_variables;
 mod events;
 mod exposure;
+mod ipv6;
 mod log;
 #[cfg(feature = "otel")]
 mod otel;
@@ -147,7 +148,8 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     etcd_variables::warnings(environment().map(|(name, _)| name)).iter().for_each(warn);
     descriptors::raise_limit();
     d_engine::metrics::install().unwrap_or_else(warn);
-    let (config, is_id_given) = arguments.load()?;
+    let (mut config, is_id_given) = arguments.load()?;
+    ipv6::fall_back_if_unsupported(&mut config);
     let id = config.node.id;
     let listen = config.node.listen.clone().unwrap_or_default();
     let is_default = arguments.data.is_none() && config.node.data_dir == NodeConfig::default().node.data_dir;
@@ -162,8 +164,19 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let parent_gone = parent_gone(arguments.exit_with_parent);
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     let etcd_port = etcd::bind(&config).await?;
-    supervisor::report_start();
-    let node = program::builder(config.clone()).start().await.map_err(|error| start_failure(&error, &config))?;
+    // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
+    let mut interrupted = std::pin::pin!(interrupted());
+    let node = tokio::select! {
+        biased;
+        () = &mut interrupted => {
+            info(format_args!("node {id} received a signal while it was starting and has stopped"));
+            return Ok(());
+        }
+        started = async {
+            supervisor::report_start();
+            program::builder(config.clone()).start().await
+        } => started.map_err(|error| start_failure(&error, &config))?,
+    };
     // With port 0 the system has chosen one.
     let listen = node.listen_address().unwrap_or(&listen);
     let warnings = Warnings::new(&config.listen(listen), is_id_given);
@@ -171,7 +184,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
     let etcd_server = etcd::serve(etcd_port, &node)?;
     tokio::select! {
-        () = interrupted() => info(format_args!("node {id} received a signal and is shutting down")),
+        () = interrupted => info(format_args!("node {id} received a signal and is shutting down")),
         () = parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
         () = events::log_until_end(&node, &warnings) => {}
         () = warnings.if_join_has_no_effect(&node) => {}

@@ -2,6 +2,9 @@
 //!
 //! It asks for this by the variable `NOTIFY_SOCKET`; without that, nothing is sent.
 
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use d_engine::{Node, NodeStatus};
@@ -112,12 +115,24 @@ fn in_words(status: &NodeStatus) -> String {
 }
 
 fn tell(news: &[NotifyState<'_>]) {
-    if news.is_empty() {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty() && !news.is_empty()) else {
         return;
-    }
-    if let Err(error) = sd_notify::notify(news) {
+    };
+    let message: String = news.iter().map(|state| state.to_string() + "\n").collect();
+    let sent = address(&socket).and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
+    if let Err(error) = sent {
         warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
     }
+}
+
+/// A leading `@` denotes Linux's abstract namespace, which `sd_notify::notify` does not support.
+fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt as _;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
 }
 
 #[cfg(test)]

@@ -65,6 +65,33 @@ fn the_service_manager_learns_that_a_node_is_ready_lives_and_ends() {
     manager.wait_for("STOPPING=1");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn an_abstract_socket_is_notified() {
+    use std::os::linux::net::SocketAddrExt as _;
+
+    let mut manager = Manager::new();
+    let name = manager.directory.path().display().to_string();
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
+    manager.socket = UnixDatagram::bind_addr(&address).unwrap();
+    manager.socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut command = d_engine(&[]);
+    command.env("NOTIFY_SOCKET", format!("@{name}"));
+    let _node = Server::start_as(command, &manager.directory.path().join("n1"), &free_address(), &[]);
+    manager.wait_for("READY=1");
+}
+
+#[test]
+fn a_node_that_is_stopped_while_it_starts_exits_with_code_0() {
+    let mut manager = Manager::new();
+    let mut command = d_engine(&["serve", "--exit-with-parent", "--listen", &free_address(), "--data"]);
+    command.arg(manager.directory.path().join("n1")).env("NOTIFY_SOCKET", manager.directory.path().join("notify"));
+    let mut node = crate::common::Program::start(command);
+    manager.wait_for("STATUS=loading data");
+    assert_eq!(node.end_by("TERM"), 0);
+    Server::alone(&manager.directory.path().join("n1")).run(&["put", "k", "v"]).ok();
+}
+
 #[test]
 fn a_founder_is_ready_before_the_others_are_started() {
     let mut manager = Manager::new();

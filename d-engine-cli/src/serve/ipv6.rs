@@ -1,0 +1,39 @@
+//! Lets one configuration, such as the container image's, listen on every address whether or not the kernel supports IPv6.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use d_engine::NodeConfig;
+use rustix::io::Errno;
+
+use super::log::warn;
+
+/// Replaces `[::]`, which accepts both IPv6 and IPv4 connections, with `0.0.0.0` if the kernel has no IPv6.
+pub(super) fn fall_back_if_unsupported(config: &mut NodeConfig) {
+    for listen in [&mut config.node.listen, &mut config.http.listen, &mut config.etcd.listen].into_iter().flatten() {
+        if let Some(ipv4) = ipv4_wildcard(listen).filter(|_| is_unsupported()) {
+            warn(format_args!("note: this system does not support IPv6; using {ipv4} instead of {listen}"));
+            *listen = ipv4.to_string();
+        }
+    }
+}
+
+fn ipv4_wildcard(listen: &str) -> Option<SocketAddr> {
+    let address: SocketAddr = listen.parse().ok()?;
+    (address.ip() == Ipv6Addr::UNSPECIFIED).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into())
+}
+
+fn is_unsupported() -> bool {
+    UdpSocket::bind((Ipv6Addr::LOCALHOST, 0))
+        .is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_ipv6_wildcard_has_a_fallback() {
+        assert_eq!(ipv4_wildcard("[::]:9081").unwrap().to_string(), "0.0.0.0:9081");
+        assert_eq!(["[::1]:9081", "0.0.0.0:9081", "host:9081"].map(ipv4_wildcard), [None; 3]);
+    }
+}
