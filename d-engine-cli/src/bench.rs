@@ -14,7 +14,7 @@ use d_engine_net::{Client, ClientError, ClientOptions, Delete, ReadMode};
 use serde_json::json;
 
 use crate::common::client::ClientArguments;
-use crate::common::failure::{Failure, OrFail as _};
+use crate::common::failure::{Exit, Failure, OrFail as _};
 use crate::common::input::{quoted, seconds};
 use crate::common::output::{Format, make_room_for, print, print_error, write_report};
 use crate::common::signals::interrupted;
@@ -139,7 +139,10 @@ pub(crate) async fn bench(arguments: Bench) -> Result<(), Failure> {
     show(&arguments, &found?)?;
     removed.map(drop).map_err(|error| {
         let check = format!("d-engine delete --prefix {}", quoted(&arguments.prefix));
-        Failure::new(format!("cannot delete the benchmark's keys: {error}")).next(check)
+        Failure {
+            exit: Exit::Unknown,
+            ..Failure::new(format!("cannot delete the benchmark's keys: {error}")).next(check)
+        }
     })
 }
 

@@ -57,12 +57,16 @@ Start a three-node cluster manually (in production, run each node on its own mac
 Exit codes:
   0  success
   1  the command failed and had no effect; for `demo`: a check failed; for `status`: the cluster cannot accept writes, or the nodes
-     belong to different clusters; for `doctor`: a problem was found; for `log check`: the log is corrupt
-  2  invalid flags or configuration
+     belong to different clusters; for `doctor`: a problem was found; for `log check`: the log is corrupt; for `serve`: the node
+     could not start, or has failed
+  2  invalid flags, configuration or input
   3  the key or lease does not exist, or does not have the expected value; for `txn`: the `else` branch ran
-  4  the write may or may not have been applied; read the key before retrying
+  4  the write may or may not have been applied; read the key before retrying. For `import`, `member` and `bench`: the command may
+     have made only some of its changes
   5  the command succeeded, but writing to standard output failed, for example because the disk is full
-`lock` and `elect` exit with the exit code of the command that they run; see `d-engine help lock`";
+  101  an internal error; the outcome is unknown
+`lock` and `elect` exit with the exit code of the command that they run; see `d-engine help lock`. `watch` exits with 126 or 127 if it
+cannot start its command. If a signal terminates a command, the outcome of its write is unknown";
 
 /// Server and command-line client for a replicated, durable key-value store built on Raft
 #[derive(Debug, Parser)]
@@ -142,9 +146,11 @@ fn execute() -> ExitCode {
         failure.report(Format::Table);
         return failure.exit.into();
     }
-    let matches = command_line()
-        .try_get_matches()
-        .unwrap_or_else(|error| mistyped::with_suggestion(error, std::env::args_os(), &command_line()).exit());
+    let matches = match command_line().try_get_matches() {
+        Ok(matches) => matches,
+        Err(help) if !help.use_stderr() => return output::print_help(&help),
+        Err(error) => mistyped::with_suggestion(error, std::env::args_os(), &command_line()).exit(),
+    };
     let (format, client) = reporting(&matches);
     let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let runtime = match tokio::runtime::Runtime::new() {

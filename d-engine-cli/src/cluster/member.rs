@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{change, print_done, status_of_leader};
 use crate::common::client::ClientArguments;
-use crate::common::failure::{Failure, OrFail as _};
+use crate::common::failure::{Exit, Failure, OrFail as _};
 use crate::common::output::print_error;
 
 /// What to try when a change has failed.
@@ -108,7 +108,8 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
             if old != new && has_joined_next_to(&connection, old, new, &address).await {
                 connection.operate(Operation::Remove { node: old }).await.or_check(CHECK)?;
                 print_error(format_args!("node {new} has already joined the cluster; removed node {old}"));
-                return add(&client, new, Operation::AddLearner { node: new, address, promote: true }, true).await;
+                let added = add(&client, new, Operation::AddLearner { node: new, address, promote: true }, true).await;
+                return added.map_err(|failure| Failure { exit: Exit::Unknown, ..failure });
             }
             add(&client, new, Operation::Replace { old, node: new, address, promote: true }, true).await
         }
@@ -162,7 +163,7 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
                 "node {node} is not making progress, so it is still a learner. Check that the node is running and that \
                  the leader can reach it. The node will be promoted automatically if it catches up"
             );
-            return Err(Failure::new(why).next("d-engine status"));
+            return Err(Failure { exit: Exit::Unknown, ..Failure::new(why).next("d-engine status") });
         }
         tokio::time::sleep(POLL).await;
     }

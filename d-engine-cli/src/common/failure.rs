@@ -19,7 +19,7 @@ pub(crate) enum Exit {
     Usage,
     /// The key does not exist, or does not hold what was expected.
     NoMatch,
-    /// It is not known whether the write was applied.
+    /// The write may or may not have been applied, or only some of the command's writes were.
     Unknown,
     /// It was done, and the answer could not be written.
     Unwritten,
@@ -100,6 +100,11 @@ impl Failure {
             ClientError::Rejected { why: Reason::Access(why) } => Self { next: why.remedy(), ..Self::new(why.cause()) },
             ClientError::Rejected { why: Reason::Unsupported { .. } } => failure.next("d-engine status"),
             ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => failure.next("d-engine doctor"),
+            ClientError::Rejected { why: Reason::KeyNotFound { .. } } => Self::no_match(error).next(check),
+            ClientError::Rejected { why: Reason::LeaseNotFound { .. } | Reason::LeaseExists { .. } } => {
+                Self::no_match(error).next("d-engine lease list")
+            }
+            ClientError::Rejected { why: Reason::SessionExpired { .. } } => failure.next("d-engine status"),
             ClientError::Rejected { .. } => Self { exit: Exit::Usage, ..failure.next("d-engine help") },
             _ => failure.next(after_refused_connection(error).unwrap_or("d-engine status")),
         }
@@ -185,5 +190,8 @@ mod tests {
         let failure = Failure::of_request(&ClientError::unavailable("no leader"), "d-engine get k");
         assert_eq!((failure.exit, failure.next.as_deref()), (Exit::Failed, Some("d-engine status")));
         assert_eq!(Failure::of_request(&Reason::EmptyKey.into(), "").exit, Exit::Usage);
+        for missing in [Reason::LeaseNotFound { id: 7 }, Reason::KeyNotFound { key: "k".into() }] {
+            assert_eq!(Failure::of_request(&missing.into(), "").exit, Exit::NoMatch);
+        }
     }
 }

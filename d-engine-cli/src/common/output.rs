@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
+use std::process::ExitCode;
 
 use clap::ValueEnum;
 use d_engine::Membership;
@@ -78,9 +79,22 @@ pub(crate) fn progress_bar(total: u64, template: &str) -> Option<ProgressBar> {
 /// The result of a command that has done its work: a failure if its answer could not be written. A reader that has closed the
 /// pipe, as `head` does, has what it wanted.
 pub(crate) fn written() -> Result<(), Failure> {
-    let Some(why) = streams::failure() else { return Ok(()) };
+    streams::failure().map_or(Ok(()), |why| Err(unwritten(why)))
+}
+
+/// Prints the output of `--help` or `--version`. clap's own `exit` reports success even if the output is lost.
+pub(crate) fn print_help(help: &clap::Error) -> ExitCode {
+    let Some(error) = help.print().err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) else {
+        return ExitCode::SUCCESS;
+    };
+    let failure = unwritten(error);
+    failure.report(Format::Table);
+    failure.exit.into()
+}
+
+fn unwritten(why: impl Display) -> Failure {
     let why = format!("cannot write to standard output: {why}. The command succeeded; only its output was lost");
-    Err(Failure { exit: Exit::Unwritten, ..Failure::new(why) })
+    Failure { exit: Exit::Unwritten, ..Failure::new(why) }
 }
 
 /// Standard output is for the report if that goes there: everything else then goes to standard error.

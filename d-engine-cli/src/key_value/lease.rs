@@ -170,10 +170,5 @@ fn ms(time: Duration) -> u64 {
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: ClientError) -> Failure {
-    match error {
-        ClientError::Rejected { why: Reason::LeaseNotFound { .. } | Reason::LeaseExists { .. } } => {
-            Failure::no_match(error).next("d-engine lease list")
-        }
-        error => Failure::of_request(&error, "d-engine lease list"),
-    }
+    Failure::of_request(&error, "d-engine lease list")
 }

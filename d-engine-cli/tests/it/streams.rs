@@ -140,9 +140,15 @@ fn a_lost_answer_is_a_failure_with_an_exit_code_of_its_own() {
     };
     if full_disk().is_some() {
         let full = || full_disk().unwrap();
-        for arguments in
-            [&["get", "k"][..], &["put", "l", "v"], &["range", "-o", "json"], &["status"], &["member", "list"]]
-        {
+        for arguments in [
+            &["get", "k"][..],
+            &["put", "l", "v"],
+            &["range", "-o", "json"],
+            &["status"],
+            &["member", "list"],
+            &["--help"],
+            &["--version"],
+        ] {
             let ran = to(full(), arguments);
             assert!(ran.code == 5 && ran.err.contains("No space left on device"), "{arguments:?}: {ran:?}");
         }
