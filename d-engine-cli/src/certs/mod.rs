@@ -34,6 +34,9 @@ pub(crate) struct Dev {
     /// Host name or IP address that peers and clients use to reach each node; localhost by default
     #[arg(value_name = "HOST", value_parser = host)]
     hosts: Vec<String>,
+    /// Additional name for every node certificate, such as that of a load balancer; can be repeated. Pass it again with --renew
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    also: Vec<String>,
     /// Reissues the certificates for the given hosts and for the client
     #[arg(long)]
     renew: bool,
@@ -57,11 +60,12 @@ fn host(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
-    let Certs::Dev(Dev { directory, mut hosts, renew }) = command;
+    let Certs::Dev(Dev { directory, mut hosts, also, renew }) = command;
     if hosts.is_empty() {
         hosts.push(LOCAL.to_owned());
     }
-    let (set, made) = CertificateSet::make(&directory, &hosts, renew).or_try("d-engine certs dev ANOTHER_DIR")?;
+    let (set, made) =
+        CertificateSet::make(&directory, &hosts, &also, renew).or_try("d-engine certs dev ANOTHER_DIR")?;
     match &made[..] {
         [] => print(format_args!("all files already exist in {}; nothing was changed", directory.display())),
         made => print(format_args!("created files in {}: {}", directory.display(), made.join(", "))),

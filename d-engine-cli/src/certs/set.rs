@@ -34,10 +34,16 @@ struct Authority {
 
 impl CertificateSet {
     /// Makes the files that are missing, and says which. With `renew` it replaces certificates that are there; authorities stay.
+    /// Each new node certificate is also valid for the names in `also`.
     ///
     /// # Errors
     /// A file cannot be written, or one of a pair is missing.
-    pub(crate) fn make(directory: &Path, hosts: &[String], renew: bool) -> Result<(Self, Vec<String>), String> {
+    pub(crate) fn make(
+        directory: &Path,
+        hosts: &[String],
+        also: &[String],
+        renew: bool,
+    ) -> Result<(Self, Vec<String>), String> {
         fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let set = Self { directory: directory.to_owned(), renew };
         let mut made = Vec::new();
@@ -48,6 +54,7 @@ impl CertificateSet {
             // A node is also asked from its own machine.
             let mut names = vec![host.clone()];
             names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|name| name != host));
+            names.extend_from_slice(also);
             set.certificate(&file_name(host), host, names, &both, &nodes, &mut made)?;
         }
         set.certificate(CLIENT, CLIENT, Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], &clients, &mut made)?;

@@ -147,7 +147,8 @@ impl LocalCluster {
 
     /// Lets the nodes that are started from now on demand TLS, with certificates in the cluster's directory.
     pub(crate) fn secure(&mut self) -> Result<(), String> {
-        let (certificates, _) = CertificateSet::make(&self.directory.join(CERTIFICATES), &[HOST.to_owned()], false)?;
+        let (certificates, _) =
+            CertificateSet::make(&self.directory.join(CERTIFICATES), &[HOST.to_owned()], &[], false)?;
         self.certificates = Some(certificates);
         Ok(())
     }
