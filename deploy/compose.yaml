@@ -6,15 +6,17 @@ name: d-engine
 
 x-node: &node
   image: d-engine
-  build:
-    context: ..
-    dockerfile: deploy/container/Dockerfile
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 45s
 
 services:
   n1:
     <<: *node
+    # Builds the image for all three services. Concurrent builds of the same tag can fail.
+    build:
+      context: ..
+      dockerfile: deploy/container/Dockerfile
     command: serve --id 1 --advertise n1:9081 --peers 1=n1:9081,2=n2:9081,3=n3:9081
     ports: ["127.0.0.1:9081:9081"]
     volumes: ["n1:/data"]

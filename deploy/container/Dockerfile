@@ -11,7 +11,8 @@ COPY --from=build /d-engine/target/dist/d-engine /usr/bin/d-engine
 # A new volume inherits the owner of the directory that it is mounted on.
 COPY --from=build --chown=65532:65532 /volumes/ /
 ENV D_ENGINE__NODE__DATA_DIR=/data
-ENV D_ENGINE__NODE__LISTEN=0.0.0.0:9081
+# Accepts both IPv6 and IPv4 connections.
+ENV D_ENGINE__NODE__LISTEN=[::]:9081
 USER 65532:65532
 VOLUME /data
 EXPOSE 9081

@@ -3,6 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - service.yaml
+  - client-service.yaml
   - statefulset.yaml
   - disruption-budget.yaml
 # Set this to where your cluster can pull the image built from deploy/container/Dockerfile.

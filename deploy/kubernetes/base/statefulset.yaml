@@ -24,12 +24,20 @@ spec:
         app.kubernetes.io/name: d-engine
     spec:
       enableServiceLinks: false
+      automountServiceAccountToken: false
       terminationGracePeriodSeconds: 45
       # Spread the pods across machines where possible; a single machine can still run all of them.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: d-engine
+        # Prefer different zones. DoNotSchedule would exclude every machine that has no zone label.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: d-engine

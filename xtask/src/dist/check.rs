@@ -17,6 +17,7 @@ mod kubernetes;
 mod names;
 mod network;
 mod package;
+mod pod;
 
 /// Where everything lies; a file system in memory, which only this process sees.
 const PLACE: &str = "/run/d-engine";
@@ -26,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Whether this user may make namespaces, with all the tools that are needed then.
 pub(crate) fn can_run() -> bool {
-    let inside = "mount -t tmpfs tmpfs /run && ip netns add one && chroot / dpkg-deb --version && setpriv --version";
+    let inside = "mount -t tmpfs tmpfs /run && ip netns add one && chroot / dpkg-deb --version && setpriv --version && curl --version";
     succeeds(Command::new("unshare").args(["--net", "--mount", "--pid", "--fork", "sh", "-euc", inside]))
 }
 
@@ -57,8 +58,9 @@ pub(super) fn check(packages: &Path) -> Result<(), String> {
     let binary = find(packages, |path| path.join("bin/d-engine").is_file())?.join("bin/d-engine");
     let package = find(packages, |path| path.extension().is_some_and(|extension| extension == "deb"))?;
     package::check(&package, &network)?;
-    containers::check(&binary, &network)?;
-    kubernetes::check(&binary, &network)
+    let names = names::Names::serve()?;
+    containers::check(&binary, &network, &names)?;
+    kubernetes::check(&binary, &network, &names)
 }
 
 fn find(directory: &Path, is_it: impl Fn(&Path) -> bool) -> Result<std::path::PathBuf, String> {

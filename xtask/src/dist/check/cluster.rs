@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::network::hosts;
+use super::network::{HOSTS_MAX, hosts};
 use super::{PLACE, eventually, output};
 
 /// Processes that run until they are dropped.
@@ -72,9 +72,9 @@ impl<'a> Cluster<'a> {
 
     /// Why something failed, with what the nodes have said.
     pub(super) fn report(&self, why: &str) -> String {
-        let logs = hosts().map(|host| {
-            let log = fs::read_to_string(self.log(host)).unwrap_or_default();
-            format!("\nnode {host} of {}:\n{log}", self.name)
+        let logs = (1..=HOSTS_MAX).filter_map(|host| {
+            let log = fs::read_to_string(self.log(host)).ok()?;
+            Some(format!("\nnode {host} of {}:\n{log}", self.name))
         });
         format!("{}: {why}{}", self.name, logs.collect::<String>())
     }

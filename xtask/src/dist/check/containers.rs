@@ -1,15 +1,15 @@
 //! The image of `deploy/container/Dockerfile`, as a directory for chroot, and the three nodes of `deploy/compose.yaml` in it.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::Deserialize;
 
 use super::cluster::Cluster;
-use super::network::{HERE, Network, address, hosts};
-use super::{PLACE, eventually, names, output, passed, read, shell};
+use super::names::Names;
+use super::network::{HERE, Network, hosts};
+use super::{PLACE, eventually, output, passed, read, shell};
 
 const PORT: &str = "9081";
 
@@ -57,7 +57,10 @@ impl Image {
             if from.ends_with("/target/dist/d-engine") {
                 let parent = to.parent().unwrap_or(root);
                 let (parent, binary, to) = (parent.display(), binary.display(), to.display());
-                shell(&format!("mkdir -p {parent} && cp {binary} {to} && chmod 755 {to}"))?;
+                // The roots are in memory, so they share one copy.
+                let shared = format!("{PLACE}/binary");
+                shell(&format!("[ -f {shared} ] || cp {binary} {shared}"))?;
+                shell(&format!("mkdir -p {parent} && chmod 755 {shared} && ln {shared} {to}"))?;
                 // A debug build needs libraries; the image's binary does not, and ldd names none.
                 let each = format!("$(ldd {binary} | grep -o '/[^ ]*')");
                 shell(&format!("for library in {each}; do cp --parents -L $library {}; done", root.display()))?;
@@ -85,12 +88,12 @@ pub(super) fn root_of(name: &str, host: usize) -> PathBuf {
 }
 
 /// Gives a container what its runtime adds: its own names, and the name server.
-pub(super) fn resolve(root: &Path, more: &str) -> Result<(), String> {
-    let etc = root.join("etc");
+pub(super) fn resolve(root: &Path, network: &Network, more: &str) -> Result<(), String> {
+    let (etc, server) = (root.join("etc"), network.address(HERE));
     shell(&format!(
         "mkdir -p {0}
 echo '127.0.0.1 localhost' > {0}/hosts
-printf 'nameserver {HERE}\\n{more}\\n' > {0}/resolv.conf",
+printf 'nameserver {server}\\n{more}\\n' > {0}/resolv.conf",
         etc.display()
     ))
     .map(drop)
@@ -103,6 +106,7 @@ struct Compose {
 
 #[derive(Debug, Deserialize)]
 struct Service {
+    build: Option<serde_json::Value>,
     command: String,
     ports: Vec<String>,
     volumes: Vec<String>,
@@ -121,7 +125,7 @@ impl Service {
     }
 }
 
-pub(super) fn check(binary: &Path, network: &Network) -> Result<(), String> {
+pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(), String> {
     let image = Image::read()?;
     let compose: Compose =
         serde_saphyr::from_str(&read("compose.yaml")?).map_err(|error| format!("compose.yaml: {error}"))?;
@@ -129,18 +133,17 @@ pub(super) fn check(binary: &Path, network: &Network) -> Result<(), String> {
     if services.len() != hosts().count() {
         return Err(format!("compose.yaml has {} services", services.len()));
     }
-    let mut known: BTreeMap<String, Ipv4Addr> = BTreeMap::new();
+    if services.iter().filter(|(_, service)| service.build.is_some()).count() != 1 {
+        return Err("exactly one service in compose.yaml must build the image; concurrent builds of one tag conflict"
+            .to_owned());
+    }
     for (host, (name, service)) in hosts().zip(&services) {
         service.check(&image)?;
         let root = root_of("compose", host);
         image.unpack(binary, &root)?;
-        resolve(&root, "options ndots:0")?;
-        known.extend(address(host).parse().map(|address| (name.clone(), address)));
-        // Those of the pods, which the same name server answers.
-        let pod = format!("{}.default.svc.cluster.local", super::kubernetes::name(host));
-        known.extend(address(host).parse().map(|address| (pod, address)));
+        resolve(&root, network, "options ndots:0")?;
+        names.set(name, network.address(host));
     }
-    names::serve(known)?;
 
     let entry = image.list("ENTRYPOINT")?;
     let alone = image.list("CMD")?;

@@ -1,7 +1,6 @@
-//! The three pods of `deploy/kubernetes`, with and without TLS: their command lines in the container's root.
+//! Runs the pods of `deploy/kubernetes` and the procedures of `docs/deploy.md`: without TLS on IPv4, and with TLS on IPv6 only.
 
-use std::io::Write as _;
-use std::net::TcpStream;
+use std::cell::Cell;
 use std::path::Path;
 use std::process::Command;
 
@@ -10,58 +9,69 @@ use serde_json::Value;
 
 use super::cluster::Cluster;
 use super::containers::{Image, resolve, root_of};
-use super::network::{Network, address, hosts};
-use super::{eventually, output, passed, read, shell};
+use super::names::Names;
+use super::network::{HOSTS_MAX, Network, hosts};
+use super::pod::Pod;
+use super::{PLACE, eventually, output, passed, read, shell};
 
-/// The name servers of Kubernetes complete short names.
+/// The resolver options of a pod in the namespace `default`.
 const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
+const DOMAIN: &str = "default.svc.cluster.local";
+const MANUAL: &str = "../docs/deploy.md";
 
-#[derive(Debug, Deserialize)]
-struct Container {
-    args: Vec<String>,
-    env: Vec<Variable>,
-    ports: Vec<Port>,
-    #[serde(rename = "volumeMounts")]
-    mounts: Vec<Mount>,
-    #[serde(rename = "startupProbe")]
-    startup: Probe,
-    #[serde(rename = "livenessProbe")]
-    liveness: Probe,
-    #[serde(rename = "readinessProbe")]
-    readiness: Probe,
+/// Replaces `kubectl` in the manual's commands: stores each secret as a directory in `secrets`, and applies nothing.
+const KUBECTL: &str = r#"kubectl() {
+    [ "$1 $2 $3" = "create secret generic" ] || return 0
+    secret=secrets/$4; shift 4; mkdir -p $secret
+    for flag; do path=${flag#--from-file=}; if [ -d $path ]; then cp $path/* $secret; else cp $path $secret; fi; done
+}"#;
+
+pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(), String> {
+    let mut set = parse("kubernetes/base/statefulset.yaml")?;
+    let service = client_service(&set)?;
+    let deployment = Deployment { binary, network, names, service: &service };
+    deployment.run("kubernetes", &set, |_| Ok(()))?;
+    passed("the pods of kubernetes/base form a cluster, replace a lost volume, shrink, and grow again");
+
+    let changes = Vec::<Change>::deserialize(parse("kubernetes/tls/statefulset.yaml")?);
+    let changes = changes.map_err(|error| format!("the patch for TLS: {error}"))?;
+    changes.into_iter().try_for_each(|change| change.apply(&mut set))?;
+    create_secrets(binary)?;
+    network.switch_to_ipv6()?;
+    deployment.run("kubernetes-tls", &set, |host| {
+        let root = root_of("kubernetes-tls", host);
+        let keys = shell(&format!("grep -rl 'PRIVATE KEY' {}/tls", root.display()))?;
+        if keys.lines().count() != 1 {
+            return Err(format!("pod {host} can read more than its own key:\n{keys}"));
+        }
+        scrape(network, host)
+    })?;
+    passed(
+        "so do those of kubernetes/tls, on IPv6 only; each has one key, and prometheus/kubernetes-tls.yml can scrape it",
+    );
+    Ok(())
 }
 
-#[derive(Debug, Deserialize)]
-struct Variable {
-    name: String,
-    #[serde(rename = "valueFrom")]
-    from: Value,
+fn parse(file: &str) -> Result<Value, String> {
+    serde_saphyr::from_str(&read(file)?).map_err(|error| format!("{file}: {error}"))
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Probe {
-    http_get: Page,
-}
-
-#[derive(Debug, Deserialize)]
-struct Page {
-    path: String,
-    /// The name of the port.
-    port: String,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Port {
-    name: String,
-    container_port: u16,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Mount {
-    mount_path: String,
+/// Checks that the services fit the stateful set, and returns the name of the one for clients.
+fn client_service(set: &Value) -> Result<String, String> {
+    let (set, peers) = (&set["spec"], parse("kubernetes/base/service.yaml")?);
+    let clients = parse("kubernetes/base/client-service.yaml")?;
+    if set["ordinals"]["start"] != 1 || set["serviceName"] != peers["metadata"]["name"] || set["replicas"] != 3 {
+        return Err("the pods are not d-engine-1 to d-engine-3 of the service d-engine".to_owned());
+    }
+    for (service, includes_unready) in [(&peers, true), (&clients, false)] {
+        let spec = &service["spec"];
+        if spec["selector"] != set["template"]["metadata"]["labels"]
+            || (spec["publishNotReadyAddresses"] == true) != includes_unready
+        {
+            return Err(format!("this service selects the wrong pods: {service}"));
+        }
+    }
+    Ok(clients["metadata"]["name"].as_str().unwrap_or_default().to_owned())
 }
 
 /// One change of a JSON patch (RFC 6902).
@@ -84,114 +94,166 @@ impl Change {
     }
 }
 
-/// The name of the pod on a host, as its service gives it.
-pub(super) fn name(host: usize) -> String {
-    format!("d-engine-{host}.d-engine")
+/// Runs the manual's commands for TLS.
+fn create_secrets(binary: &Path) -> Result<(), String> {
+    let manual = read(MANUAL)?;
+    let commands =
+        manual.split("```").find_map(|block| block.strip_prefix("sh\n").filter(|sh| sh.contains("certs dev")));
+    let commands = commands.ok_or("docs/deploy.md does not show how to create the certificates")?;
+    let script = format!("cd {PLACE}\nPATH={}:$PATH\n{KUBECTL}\n{commands}", binary.with_file_name("").display());
+    output(Command::new("bash").args(["-euc", &script])).map(drop)
 }
 
-impl Container {
-    fn of(set: &Value) -> Result<Self, String> {
-        let container = set["spec"]["template"]["spec"]["containers"][0].clone();
-        serde_json::from_value(container).map_err(|error| format!("the container of the stateful set: {error}"))
+/// Fetches a pod's metrics with the settings of the scrape configuration.
+fn scrape(network: &Network, host: usize) -> Result<(), String> {
+    let job = parse("prometheus/kubernetes-tls.yml")?["scrape_configs"][0].take();
+    if job["static_configs"][0]["targets"][host - 1] != format!("d-engine-{host}.d-engine.default.svc:9081") {
+        return Err(format!("the scrape configuration lacks pod {host}"));
     }
+    let secret = format!("{PLACE}/secrets/d-engine-client-tls");
+    let [name, ca, cert, key] = ["server_name", "ca_file", "cert_file", "key_file"].map(|field| {
+        job["tls_config"][field].as_str().unwrap_or_default().replace("/etc/prometheus/d-engine", &secret)
+    });
+    let (scheme, address) = (job["scheme"].as_str().unwrap_or("http"), network.address(host));
+    let metrics = shell(&format!(
+        "curl -qfsS --noproxy '*' --cacert {ca} --cert {cert} --key {key} --resolve '{name}:9081:[{address}]' \
+         {scheme}://{name}:9081/metrics"
+    ))?;
+    if metrics.contains("d_engine_raft_has_leader") { Ok(()) } else { Err(format!("pod {host} reports:\n{metrics}")) }
+}
 
-    /// What Kubernetes starts on a host: variables are put in.
-    fn arguments(&self, host: usize) -> Result<Vec<String>, String> {
-        let mut arguments = self.args.clone();
-        for variable in &self.env {
-            let value = match variable.from["fieldRef"]["fieldPath"].as_str() {
-                Some("metadata.name") => format!("d-engine-{host}"),
-                Some("metadata.labels['apps.kubernetes.io/pod-index']") => host.to_string(),
-                other => return Err(format!("{}: this check does not know {other:?}", variable.name)),
-            };
-            let name = format!("$({})", variable.name);
-            arguments.iter_mut().for_each(|argument| *argument = argument.replace(&name, &value));
+struct Deployment<'a> {
+    binary: &'a Path,
+    network: &'a Network,
+    names: &'a Names,
+    /// The name of the service for clients.
+    service: &'a str,
+}
+
+impl Deployment<'_> {
+    /// `inspect` checks each of the three initial pods once it is ready.
+    fn run(&self, title: &str, set: &Value, inspect: impl Fn(usize) -> Result<(), String>) -> Result<(), String> {
+        let (image, pod) = (Image::read()?, Pod::of(set)?);
+        let (entry, join) = (image.list("ENTRYPOINT")?, join_argument()?);
+        let mut arguments = Vec::new();
+        for host in 1..=HOSTS_MAX {
+            let root = root_of(title, host);
+            image.unpack(self.binary, &root)?;
+            resolve(&root, self.network, RESOLVER)?;
+            delete_claim(title, host)?;
+            pod.mount_secrets(host, &Path::new(PLACE).join("secrets"), &root)?;
+            self.names.set(&format!("d-engine-{host}.d-engine.{DOMAIN}"), self.network.address(host));
+            arguments.push(pod.arguments(host)?);
         }
-        Ok(arguments)
-    }
-}
-
-impl Probe {
-    /// Asks a pod from outside, as Kubernetes does.
-    fn ask(&self, host: usize, ports: &[Port]) -> Result<(), String> {
-        let Page { path, port } = &self.http_get;
-        let port = ports.iter().find(|known| known.name == *port).ok_or_else(|| format!("no port is called {port}"))?;
-        let ask = || {
-            let mut pod = TcpStream::connect((address(host), port.container_port))?;
-            pod.write_all(format!("GET {path} HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n").as_bytes())?;
-            std::io::read_to_string(pod)
+        // Like a user of `kubectl port-forward`, the workstation reaches one pod on loopback and cannot resolve the others' names.
+        let [application, workstation] =
+            ["application", "workstation"].map(|name| root_of(&format!("{title}-{name}"), 0));
+        let secret = Path::new(PLACE).join("secrets/d-engine-client-tls");
+        for root in [&application, &workstation] {
+            image.unpack(self.binary, root)?;
+            if secret.exists() {
+                shell(&format!("cp -R {} {1}/client && chown -R 65532 {1}/client", secret.display(), root.display()))?;
+            }
+        }
+        resolve(&application, self.network, RESOLVER)?;
+        let exec = |host: usize, root: &Path| {
+            let mut command = image.on(self.network, host, root).unwrap_or_else(|_| Command::new("false"));
+            if root.join("client").exists() {
+                let files = [("CA", "nodes-ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key")];
+                command.envs(files.map(|(name, file)| (format!("D_ENGINE_TLS_{name}"), format!("/client/{file}"))));
+            }
+            command.args(&entry);
+            command
         };
-        match ask() {
-            Ok(answer) if answer.starts_with("HTTP/1.1 200") => Ok(()),
-            other => Err(format!("the probe of {path} on pod {host}: {other:?}")),
+        let joins = Cell::new(false);
+        let start = |host: usize| {
+            let edited =
+                |argument| if joins.get() && str::starts_with(argument, "--peers") { join.as_str() } else { argument };
+            let mut command = exec(host, &root_of(title, host));
+            command.args(arguments[host - 1].iter().map(String::as_str).map(edited));
+            command
+        };
+        let mut cluster = Cluster::new(title, start, |host| exec(host, &workstation));
+        // The service's address is that of the pod that became ready last.
+        let wait_until_ready = |cluster: &Cluster<'_>, host: usize| {
+            let address = self.network.address(host);
+            let probe = || pod.probe_liveness(address).and_then(|()| pod.probe_readiness(address));
+            eventually(probe).map_err(|why| cluster.report(&why))?;
+            self.names.set(&format!("{}.{DOMAIN}", self.service), address);
+            Ok::<_, String>(())
+        };
+        let endpoint = format!("--endpoints={}:9081", self.service);
+
+        hosts().try_for_each(|host| cluster.start(host))?;
+        cluster.prove()?;
+        for host in hosts() {
+            wait_until_ready(&cluster, host)?;
+            eventually(|| output(exec(HOSTS_MAX, &application).args(["get", "meanwhile", &endpoint])))?;
+            inspect(host)?;
         }
+
+        let replace_volume = |cluster: &mut Cluster<'_>| {
+            cluster.stop(1)?;
+            delete_claim(title, 1)?;
+            cluster.start(1)?;
+            eventually(|| pod.probe_liveness(self.network.address(1)))?;
+            if pod.probe_readiness(self.network.address(1)).is_ok() {
+                return Err(cluster.report("a pod without its data is ready, so the service would route to it"));
+            }
+            cluster.ask(2, &["member", "replace", "1", "1", "d-engine-1.d-engine:9081"], "now a voter")?;
+            wait_until_ready(cluster, 1)
+        };
+        replace_volume(&mut cluster)?;
+
+        // The first step removes initial members, and the last reuses the IDs of members that joined and were removed.
+        let mut replicas = 3;
+        for wanted in [1, HOSTS_MAX, 3, HOSTS_MAX] {
+            for host in (wanted + 1..=replicas).rev() {
+                cluster.ask(1, &["member", "remove", &host.to_string()], &format!("node {host}"))?;
+            }
+            for host in wanted + 1..=replicas {
+                cluster.stop(host)?;
+                if host == HOSTS_MAX {
+                    cluster.start(host)?;
+                    eventually(|| match pod.probe_readiness(self.network.address(host)) {
+                        Err(why) if why.contains("was removed") => Ok(()),
+                        other => Err(cluster.report(&format!("a pod with a removed node's volume reports {other:?}"))),
+                    })?;
+                    cluster.stop(host)?;
+                }
+                delete_claim(title, host)?;
+            }
+            wait_until_ready(&cluster, 1)?;
+            let is_edited = wanted > replicas && !joins.replace(true);
+            (replicas + 1..=wanted).try_for_each(|host| cluster.start(host))?;
+            (replicas + 1..=wanted).try_for_each(|host| wait_until_ready(&cluster, host))?;
+            // A new argument causes a rolling update.
+            for host in (1..=replicas).rev().filter(|_| is_edited) {
+                cluster.stop(host)?;
+                cluster.start(host)?;
+                wait_until_ready(&cluster, host)?;
+            }
+            replicas = wanted;
+            eventually(|| match cluster.ask(1, &["member", "list", "-o", "plain"], "voter")? {
+                list if list.lines().count() == replicas && list.matches("voter").count() == replicas => Ok(()),
+                list => Err(cluster.report(&format!("expected {replicas} voters:\n{list}"))),
+            })?;
+            cluster.ask(replicas, &["get", "meanwhile", "--local"], "value")?;
+        }
+        replace_volume(&mut cluster)?;
+        cluster.ask(1, &["status"], "2 more of the 5 nodes can fail")?;
+        (1..=replicas).try_for_each(|host| cluster.stop(host))
     }
 }
 
-pub(super) fn check(binary: &Path, network: &Network) -> Result<(), String> {
-    let parse = |file: &str| -> Result<Value, String> {
-        serde_saphyr::from_str(&read(file)?).map_err(|error| format!("{file}: {error}"))
-    };
-    let mut set = parse("kubernetes/base/statefulset.yaml")?;
-    if set["spec"]["ordinals"]["start"] != 1 || set["spec"]["serviceName"] != "d-engine" || set["spec"]["replicas"] != 3
-    {
-        return Err("the pods are not d-engine-1 to d-engine-3 of the service d-engine".to_owned());
-    }
-    run(binary, network, &Container::of(&set)?, "kubernetes", "")?;
-    passed("the pods of kubernetes/base make a cluster");
-
-    let changes = parse("kubernetes/tls/statefulset.yaml")?;
-    let changes: Vec<Change> =
-        serde_json::from_value(changes).map_err(|error| format!("the patch for TLS: {error}"))?;
-    changes.into_iter().try_for_each(|change| change.apply(&mut set))?;
-    // The certificates as the comment in kubernetes/tls/kustomization.yaml makes them.
-    output(Command::new(binary).args(["certs", "dev", "/run/d-engine/certs"]).args(hosts().map(name)))?;
-    run(binary, network, &Container::of(&set)?, "kubernetes-tls", "/run/d-engine/certs")?;
-    passed("the pods of kubernetes/tls make a cluster with TLS");
-    Ok(())
+/// What the manual puts in place of `--peers`.
+fn join_argument() -> Result<String, String> {
+    let argument = read(MANUAL)?.split('`').find(|code| code.starts_with("--join=")).map(str::to_owned);
+    argument.ok_or_else(|| "docs/deploy.md does not show how to scale up".to_owned())
 }
 
-fn run(binary: &Path, network: &Network, container: &Container, title: &str, certificates: &str) -> Result<(), String> {
-    let image = Image::read()?;
-    if container.ports.iter().any(|port| port.container_port != 9081) || container.mounts[0].mount_path != "/data" {
-        return Err(format!("port or volume is not that of the image: {container:?}"));
-    }
-    let mut lines = Vec::new();
-    for host in hosts() {
-        let root = root_of(title, host);
-        image.unpack(binary, &root)?;
-        resolve(&root, RESOLVER)?;
-        // As a new volume with ext4 comes.
-        shell(&format!("mkdir {}/data/lost+found", root.display()))?;
-        if !certificates.is_empty() {
-            // Files of a secret belong to root and to the group of the pod.
-            let tls = root.join("tls");
-            shell(&format!("cp -R {certificates} {0} && chown -R 0:65532 {0} && chmod 440 {0}/*", tls.display()))?;
-        }
-        lines.push([image.list("ENTRYPOINT")?, container.arguments(host)?].concat());
-    }
-    let on = |host: usize| image.on(network, host, &root_of(title, host)).unwrap_or_else(|_| Command::new("false"));
-    let start = |host: usize| {
-        let mut command = on(host);
-        command.args(&lines[host - 1]);
-        command
-    };
-    let client = |host: usize| {
-        let mut command = on(host);
-        command.arg(&lines[host - 1][0]);
-        if !certificates.is_empty() {
-            let files = [("CA", "nodes-ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key")];
-            command.envs(files.map(|(name, file)| (format!("D_ENGINE_TLS_{name}"), format!("/tls/{file}"))));
-        }
-        command
-    };
-    let mut cluster = Cluster::new(title, start, client);
-    hosts().try_for_each(|host| cluster.start(host))?;
-    cluster.prove()?;
-    for host in hosts() {
-        for probe in [&container.startup, &container.liveness, &container.readiness] {
-            eventually(|| probe.ask(host, &container.ports)).map_err(|why| cluster.report(&why))?;
-        }
-    }
-    hosts().try_for_each(|host| cluster.stop(host))
+/// Gives the pod a new volume, which on ext4 is not quite empty.
+fn delete_claim(title: &str, host: usize) -> Result<(), String> {
+    let data = root_of(title, host).join("data");
+    shell(&format!("find {0} -mindepth 1 -delete && mkdir {0}/lost+found", data.display())).map(drop)
 }
