@@ -111,7 +111,7 @@ fn stages(mut keys: Vec<Key<'_>>) -> Vec<Vec<Key<'_>>> {
     let mut stages: Vec<Vec<Key<'_>>> = Vec::new();
     let mut last_stage: HashMap<&[u8], usize> = HashMap::new();
     for (key, entry) in keys {
-        let lock = key.strip_suffix(format!("{:x}", entry.lease).as_bytes());
+        let lock = lock_name(key, entry.lease);
         let stage = lock.map_or(0, |lock| *last_stage.entry(lock).and_modify(|stage| *stage += 1).or_default());
         match stages.get_mut(stage) {
             Some(stage) => stage.push((key, entry)),
@@ -119,6 +119,13 @@ fn stages(mut keys: Vec<Key<'_>>) -> Vec<Vec<Key<'_>>> {
         }
     }
     stages
+}
+
+/// Returns a contender's key without its lease. Go formats a negative id with a sign, and Rust and Java as its two's complement.
+fn lock_name(key: &[u8], lease: i64) -> Option<&[u8]> {
+    let sign = if lease < 0 { "-" } else { "" };
+    let suffixes = [format!("{sign}{:x}", lease.unsigned_abs()), format!("{lease:x}")];
+    suffixes.iter().find_map(|suffix| key.strip_suffix(suffix.as_bytes()))
 }
 
 fn batches(keys: Vec<Key<'_>>) -> Vec<Batch> {

@@ -90,8 +90,15 @@ async fn a_key_or_value_beyond_the_limits_is_found_before_anything_is_written() 
 #[tokio::test]
 async fn a_lock_keeps_its_holder_and_the_order_of_its_waiters() {
     let (_cluster, node) = start().await;
-    let queue = [key("lock/c", "", 2, 0xc), key("lock/a", "", 3, 0xa), key("lock/b", "", 4, 0xb)];
-    import(&write(&queue, &[(0xa, 600), (0xb, 600), (0xc, 600)], 4), &node, options("")).await.unwrap();
+    let queue = [
+        key("lock/c", "", 2, 0xc),
+        key("lock/a", "", 3, 0xa),
+        key("lock/b", "", 4, 0xb),
+        key("lock/ffffffffffffffff", "", 5, -1),
+        key("lock/-d", "", 6, -0xd),
+    ];
+    let leases = [0xa, 0xb, 0xc, -0xd, -1].map(|id| (id, 600));
+    import(&write(&queue, &leases, 6), &node, options("")).await.unwrap();
     let records = node.range(Range::all()).await.unwrap().records;
-    assert_eq!(Vec::from_iter(records.iter().map(|record| record.create_revision)), [2, 3, 1]);
+    assert_eq!(Vec::from_iter(records.iter().map(|record| record.create_revision)), [5, 2, 3, 1, 4]);
 }
