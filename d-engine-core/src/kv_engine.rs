@@ -26,7 +26,7 @@ const ENDS: &[u8] = b"ends";
 const ENTRY: &[u8] = b"entry";
 const HARD_STATE: &[u8] = b"hard state";
 const ENDS_VERSION: u8 = 1;
-/// Entries that are read or removed at once.
+/// The number of entries that one scan reads.
 const PAGE: usize = 64;
 
 fn entry_key(index: u64) -> Bytes {
@@ -159,18 +159,13 @@ impl<S: KvStore> KvLog<S> {
         })
     }
 
-    /// Removes the records of entries that do not count.
+    /// Deletes the records of entries that are outside the log.
     fn remove(&self, indexes: RangeInclusive<u64>) -> Result<()> {
-        while !indexes.is_empty() {
-            let found = self.scan(&indexes)?;
-            if found.is_empty() {
-                break;
-            }
-            let mut batch = WriteBatch::new();
-            found.into_iter().for_each(|(key, _)| batch.delete(key));
-            self.store.write(batch)?;
+        if indexes.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let (start, end) = (entry_key(*indexes.start()), entry_key(*indexes.end()));
+        self.store.delete_range(KeyRange { start: Bound::Included(&start), end: Bound::Included(&end) })
     }
 
     fn scan(&self, indexes: &RangeInclusive<u64>) -> Result<Vec<(Bytes, Bytes)>> {

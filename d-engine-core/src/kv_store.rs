@@ -1,5 +1,7 @@
 //! The ordered map that a storage backend offers to the built-in state machine.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 
 use crate::{Error, KeyRange, Result};
@@ -67,6 +69,24 @@ pub trait KvStore: Send + Sync + 'static {
 
     /// Applies the batch atomically. The writes are readable on return, and durable after [`flush`](KvStore::flush).
     fn write(&self, batch: WriteBatch) -> Result<(), Error>;
+
+    /// Deletes every key in the range. The deletions are durable after [`flush`](KvStore::flush), and need not be atomic. No other
+    /// write may run concurrently.
+    ///
+    /// [`KvStorageEngine`](crate::KvStorageEngine) purges its log with this method. The default implementation reads every pair and
+    /// deletes them in small batches.
+    fn delete_range(&self, range: KeyRange<'_>) -> Result<(), Error> {
+        const PAGE: usize = 64;
+        // Each scan continues after the previous one, because a store may have to skip the keys that it has deleted.
+        let mut last: Option<Bytes> = None;
+        loop {
+            let rest = KeyRange { start: last.as_deref().map_or(range.start, Bound::Excluded), end: range.end };
+            let found = if rest.is_empty() { Vec::new() } else { self.scan(rest, PAGE, Direction::Forward)? };
+            let Some((key, _)) = found.last() else { return Ok(()) };
+            last = Some(key.clone());
+            self.write(WriteBatch { ops: found.into_iter().map(|(key, _)| WriteOp::Delete(key)).collect() })?;
+        }
+    }
 
     /// Replaces all contents with the given pairs, which are in ascending key order. The replacement is atomic, and durable on
     /// return. Open views keep the old contents. If the iterator yields an error, the store is unchanged and that error is
