@@ -23,4 +23,4 @@ pub use snapshot_matrix::{content_digest, snapshot_matrix};
 pub(crate) use suite::__laws;
 pub use suite::law::{LawResult, Outcome, Violation, run_as_test};
 #[doc(hidden)]
-pub use suite::{check_law, check_performance, run_child};
+pub use suite::{check_law, check_law_strictly, check_performance, run_child};

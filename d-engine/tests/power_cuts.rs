@@ -23,7 +23,7 @@ fn disk(test: &str) -> Option<Ext4> {
         Ok(disk) => Some(disk),
         Err(why) => {
             // To the stream itself: the test harness hides what passing tests print with macros.
-            let _ = writeln!(std::io::stderr().lock(), "law {test}: not checked, {why}");
+            let _ = writeln!(std::io::stderr().lock(), "law {test}: NOT CHECKED: {why}");
             let is_required = std::env::var_os("CI").is_some() && rustix::process::geteuid().is_root();
             assert!(!is_required, "{test} is not checked: {why}");
             None

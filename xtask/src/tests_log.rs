@@ -8,6 +8,10 @@ const LINES_PER_FAILURE: usize = 40;
 pub(crate) struct TestsLog {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
+    /// Laws that were not checked or are known failures. The test harness reports them as passed; `passed` excludes them.
+    pub(crate) unproven: u64,
+    /// The unproven laws of the test program that is running.
+    unproven_in_target: u64,
     /// The output of each failed test, its name first.
     pub(crate) failures: Vec<Vec<String>>,
     target: String,
@@ -26,6 +30,8 @@ impl TestsLog {
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" ----")) {
             self.failures.push(vec![format!("{}: {}", self.target, name.trim_end_matches(" stdout"))]);
             self.in_failure = true;
+        } else if !self.in_failure && is_unproven_law(line) {
+            self.unproven_in_target += 1;
         } else if line == "failures:" {
             // Stands before the outputs and again before the list of names.
             self.in_failure = false;
@@ -45,15 +51,25 @@ impl TestsLog {
             number.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
         };
         let (passed, failed) = (count("passed"), count("failed"));
+        let unproven = std::mem::take(&mut self.unproven_in_target).min(passed);
+        let passed = passed - unproven;
         self.passed += passed;
         self.failed += failed;
-        if passed + failed == 0 {
+        self.unproven += unproven;
+        if passed + failed + unproven == 0 {
             return None;
         }
         let time = result.rsplit_once("finished in ").map_or("", |(_, time)| time);
         let failed = if failed > 0 { format!(", {failed} FAILED") } else { String::new() };
-        Some(format!("{:<44} {passed:>4} passed{failed}  {time}", self.target))
+        let skipped = if unproven > 0 { format!(", {unproven} skipped") } else { String::new() };
+        Some(format!("{:<44} {passed:>4} passed{failed}{skipped}  {time}", self.target))
     }
+}
+
+/// Recognises `law NAME: NOT CHECKED: …` and `law NAME: known failure: …`, which may follow the name of a running test.
+fn is_unproven_law(line: &str) -> bool {
+    let outcome = line.split_once("law ").and_then(|(_, rest)| rest.split_once(": "));
+    outcome.is_some_and(|(_, outcome)| outcome.starts_with("NOT CHECKED: ") || outcome.starts_with("known failure: "))
 }
 
 /// The test target that a line of cargo announces.
@@ -106,6 +122,17 @@ test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; fini
         assert_eq!(shown.len(), 3);
         assert!(shown[0].starts_with("d-engine-core ") && shown[0].contains("1 FAILED"), "{}", shown[0]);
         assert!(shown[1].starts_with("tests/guide.rs, guide "), "{}", shown[1]);
+    }
+
+    #[test]
+    fn a_law_that_was_not_checked_does_not_count_as_passed() {
+        let mut log = TestsLog::default();
+        log.line("law a: NOT CHECKED: the store is volatile");
+        log.line("test laws::b ... law b: known failure: it loses writes");
+        let shown = log.line("test result: ok. 5 passed; 0 failed; 0 ignored; finished in 1.00s").unwrap();
+        assert!(shown.contains(" 3 passed, 2 skipped"), "{shown}");
+        log.line("test result: ok. 1 passed; 0 failed; 0 ignored; finished in 1.00s");
+        assert_eq!((log.passed, log.unproven), (4, 2));
     }
 
     #[test]

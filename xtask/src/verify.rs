@@ -2,7 +2,7 @@
 //!
 //! Each step prints its title and duration, and writes a log to `target/verify/`. When a step fails, the end of its log is printed,
 //! and the steps that do not depend on it still run. The last line is `N passed, N failed, N skipped`, where each test counts as
-//! one, and so does each step without tests.
+//! one, and so does each step without tests. A law that was not checked or is a known failure counts as skipped.
 
 use std::time::Instant;
 

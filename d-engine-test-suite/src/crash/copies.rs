@@ -6,10 +6,10 @@ use d_engine_core::Error;
 use tempfile::TempDir;
 
 use super::process::writer::FOR_EVER;
-use super::{CrashLaw, Setup};
+use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::files::copy_dir;
 use crate::crash::subject::Subject;
-use crate::suite::law::{Early, Outcome, held};
+use crate::suite::law::{Early, Outcome, held, not_checked};
 
 const COPIES: u32 = 40;
 /// Calls per process: a history that only grows makes slower copies.
@@ -22,7 +22,7 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
     let mut random = fastrand::Rng::with_seed(2);
     for process in 0..COPIES / COPIES_PER_PROCESS {
         let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
-        let Some(subject) = setup.subject.at(dir.path()) else { return held() };
+        let Some(subject) = setup.subject.at(dir.path()) else { return not_checked(NO_DIRECTORY) };
         let state = setup.open_and_read(&subject, "on first use").await?;
         let seed = random.u64(..);
         let mut writer = setup.open_writer(dir.path(), &state, seed, FOR_EVER)?;
@@ -35,7 +35,7 @@ pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
             why.ok("copying the directory", copy_dir(dir.path(), copied.path()).map_err(Error::from))?;
             let possible = writer.possible();
             why.ok("resuming the writer process", writer.process.go_on().map_err(Error::from))?;
-            let Some(copy_of) = setup.subject.at(copied.path()) else { return held() };
+            let Some(copy_of) = setup.subject.at(copied.path()) else { return not_checked(NO_DIRECTORY) };
             let when = format!(
                 "in copy {copy} of the directory, taken while writer process {process} was paused \
                 (workload seed {seed})"

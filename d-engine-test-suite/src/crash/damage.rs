@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use d_engine_core::Error;
 
 use super::process::jobs::{announce, judged_elsewhere};
-use super::{CrashLaw, Setup};
+use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::files::{copy_dir, files_below, in_memory};
 use crate::crash::subject::{History, Style, Subject, Unreadable};
-use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held};
+use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, not_checked};
 
 /// Without damage to judge, the reason does not matter: the parent has its own.
 const WHY: Why = Why("");
@@ -50,16 +50,16 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
     let good = scratch.path().join("good");
     let trial = scratch.path().join("trial");
     WHY.ok("creating a directory", fs::create_dir_all(&good).map_err(Error::from))?;
-    let Some(subject) = root.at(&good) else { return held() };
+    let Some(subject) = root.at(&good) else { return not_checked(NO_DIRECTORY) };
     let truth = build(&subject).await?;
-    let Some(damaged) = root.at(&trial) else { return held() };
+    let Some(damaged) = root.at(&trial) else { return not_checked(NO_DIRECTORY) };
     let mut damages = WHY.ok("listing the store's files", damages(&good).map_err(Error::from))?;
     fastrand::Rng::with_seed(6).shuffle(&mut damages);
     // Few, and each says a lot.
     damages.sort_by_key(|damage| !matches!(damage.kind, Kind::Removed));
-    let started = Instant::now();
+    let (started, mut is_checked) = (Instant::now(), false);
     for damage in &damages {
-        if started.elapsed() > TIME {
+        if is_checked && started.elapsed() > TIME {
             break;
         }
         if below && !matches!(damage.kind, Kind::Flip { .. }) {
@@ -80,8 +80,9 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
             None => look(&damaged).await,
         };
         judge_one(&damaged, &truth, damage, &good, shown)?;
+        is_checked = true;
     }
-    held()
+    if is_checked { held() } else { not_checked("the store has no data in the directory that was passed to at(dir)") }
 }
 
 /// Writes a short history, closes the store and checks that it opens with all of it.

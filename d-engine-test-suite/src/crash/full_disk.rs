@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Error;
 
 use super::process::jobs::{announce, judged_elsewhere};
-use super::{CrashLaw, Setup};
+use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::mount::Tmpfs;
 use crate::crash::subject::{History, Style, Subject, Unreadable};
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, missing, not_checked};
@@ -31,7 +31,7 @@ pub(crate) async fn full_disk<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
 
 /// The child's part. It is another process because a full disk kills one that maps its files.
 pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
-    let Some(subject) = root.at(dir) else { return held() };
+    let Some(subject) = root.at(dir) else { return not_checked(NO_DIRECTORY) };
     let store = WHY.ok("opening an empty store", subject.open().await)?;
     let mut history = History::new(&subject, read(&subject, &store, "on first use").await?, 9, false);
     for style in [Style::Unflushed, Style::Growing, Style::Flush] {

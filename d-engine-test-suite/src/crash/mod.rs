@@ -128,6 +128,7 @@ impl<'a, S: Subject> Setup<'a, S> {
 }
 
 const VOLATILE: &str = "the store is volatile";
+const NO_DIRECTORY: &str = "at(dir) returned None for one of the suite's directories";
 const NO_CHILD: &str = "this law reruns the test binary, but cannot determine which test to run; call `run_all_tests` \
     from the thread that runs the `#[test]`, or use a macro such as `storage_engine_tests!`";
 

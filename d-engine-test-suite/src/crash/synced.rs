@@ -9,12 +9,13 @@ use super::strace::{Images, Step, Traced};
 use super::{CrashLaw, Setup};
 use crate::crash::subject::{Style, Subject};
 use crate::reopen::open_patiently;
-use crate::suite::law::{Early, Outcome, Violation, held};
+use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
 
 const CALLS: u64 = 40;
 /// For the states between system calls, of which there may be more than anybody can look at.
 const TIME: Duration = Duration::from_millis(1000);
 const PASSES: u64 = 7;
+const NO_CHANGE: &str = "strace recorded no change in the directory that was passed to at(dir)";
 
 /// When a call returns that makes everything durable, what it needs is synced.
 pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
@@ -72,7 +73,7 @@ pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outco
     let traced = Traced::run(&setup, &[(Style::Mixed, 0)])?;
     let images = Images::new(&setup)?;
     let mut random = fastrand::Rng::with_seed(1);
-    let started = Instant::now();
+    let (started, mut is_checked) = (Instant::now(), false);
     // Each pass looks at other calls, so that of an open with hundreds of them the time is spent on some everywhere.
     for pass in 0..PASSES {
         let mut replay = traced.replay(&setup);
@@ -80,9 +81,10 @@ pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outco
         while let Some(step) = replay.step()? {
             let Step::Changed(call) = step else { continue };
             changes += 1;
-            if changes % PASSES != pass || started.elapsed() > TIME {
+            if changes % PASSES != pass || is_checked && started.elapsed() > TIME {
                 continue;
             }
+            is_checked = true;
             for (what, mut survivors) in crashes(&setup, &mut random) {
                 let when = format!(
                     "after {what} (simulated just after the {}, \
@@ -93,7 +95,7 @@ pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outco
             }
         }
     }
-    held()
+    if is_checked { held() } else { not_checked(NO_CHANGE) }
 }
 
 async fn expect_usable<S: Subject>(
@@ -123,20 +125,26 @@ pub(super) async fn between_calls<S: Subject>(setup: &Setup<'_, S>) -> Result<Ou
     let traced = Traced::run(setup, &[(Style::Mixed, CALLS)])?;
     let images = Images::new(setup)?;
     let mut random = fastrand::Rng::with_seed(3);
-    let started = Instant::now();
-    while started.elapsed() < TIME {
-        // Each time at other places.
+    let (started, mut is_checked) = (Instant::now(), false);
+    while !is_checked || started.elapsed() < TIME {
+        // Each pass picks other calls.
+        let mut is_changed = false;
         let mut replay = traced.replay(setup);
         while let Some(step) = replay.step()? {
             let Step::Changed(call) = step else { continue };
-            if random.u8(..8) != 0 || started.elapsed() >= TIME {
+            is_changed = true;
+            if random.u8(..8) != 0 || is_checked && started.elapsed() >= TIME {
                 continue;
             }
+            is_checked = true;
             for (what, mut survivors) in crashes(setup, &mut random) {
                 let when = format!("after {what} immediately following {}", words(&call));
                 let subject = images.make(&replay.disk, &mut *survivors)?;
                 setup.expect_state(&subject, &replay.possible, &when).await?;
             }
+        }
+        if !is_changed {
+            return not_checked(NO_CHANGE);
         }
     }
     held()

@@ -86,7 +86,9 @@ fn changes(work: &Path) -> std::io::Result<Vec<Change>> {
 /// The child's part: tears the write at every byte of it and judges what the store shows.
 pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawResult {
     let mut changed = WHY.ok("comparing two copies of the store", changes(work).map_err(Error::from))?;
-    let Some(Change { file, bytes }) = changed.pop() else { return held() };
+    let Some(Change { file, bytes }) = changed.pop() else {
+        return not_checked("the unflushed write modified no file");
+    };
     let read = |dir: &str| fs::read(work.join(dir).join(&file)).map_err(Error::from);
     let (old, new) =
         (WHY.ok("reading a copy of the store", read("before"))?, WHY.ok("reading a copy of the store", read("after"))?);

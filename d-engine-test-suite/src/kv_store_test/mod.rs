@@ -62,6 +62,8 @@ macro_rules! __kv_store_laws {
                 a_new_store_is_empty
                 what_is_written_is_read
                 a_batch_applies_in_order
+                a_large_batch_applies_in_order
+                delete_range_deletes_exactly_its_range
                 scans_follow_byte_order
                 replace_all_replaces_everything
                 a_failed_replace_all_changes_nothing
@@ -71,6 +73,7 @@ macro_rules! __kv_store_laws {
                 flushed_writes_survive_a_reopen
                 a_reopen_shows_a_prefix_of_the_writes
                 replace_all_is_durable_on_return
+                replaced_values_stay_away_after_a_delete
                 a_second_open_is_locked
                 random_histories_match_the_model
             }

@@ -104,6 +104,7 @@ macro_rules! __state_machine_laws {
                 indexes_that_do_not_increase_are_refused
                 indexes_may_skip
                 chunks_do_not_matter
+                large_chunks_do_not_matter
                 a_failing_command_costs_nothing_else
                 reads_never_see_half_a_chunk
                 reset_returns_to_the_start

@@ -80,6 +80,7 @@ macro_rules! __storage_engine_laws {
                 purge_is_durable_on_return
                 truncated_entries_stay_away
                 reset_is_durable_on_return
+                removed_entries_stay_away_after_a_purge
                 a_second_open_is_locked
                 random_histories_match_the_model
             }

@@ -177,7 +177,12 @@ pub(crate) fn weigh(law: &str, known: &[(&str, &str)], result: LawResult) -> Law
 /// # Panics
 /// Panics if the law is broken.
 pub fn run_as_test(law: &str, check: Pin<Box<dyn Future<Output = LawResult> + '_>>) {
-    match on_a_runtime(check) {
+    conclude(law, on_a_runtime(check));
+}
+
+/// Panics if the law is broken, and prints any other outcome except that it held.
+pub(crate) fn conclude(law: &str, result: LawResult) {
+    match result {
         Ok(Outcome::Held) => {}
         Ok(Outcome::NotChecked { why }) => say(&format!("law {law}: NOT CHECKED: {why}")),
         Ok(Outcome::KnownFailure { evidence }) => say(&format!("law {law}: known failure: {evidence}")),

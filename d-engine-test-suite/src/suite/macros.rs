@@ -4,37 +4,64 @@
 
 /// Generates one `#[test]` per law of a [`StorageEngine`](d_engine_core::StorageEngine). The tests are in the module
 /// `storage_engine_laws`, unless the first argument names another. Each test evaluates the builder expression separately.
+///
+/// With a third argument, `except { law: "reason", … }`, a test [passes only if its law holds](crate#laws-that-were-not-checked).
 #[macro_export]
 macro_rules! storage_engine_tests {
     ($builder:expr) => {
         $crate::storage_engine_tests!(storage_engine_laws, $builder);
     };
     ($module:ident, $builder:expr) => {
-        $crate::__storage_engine_laws! { __tests { $module, $crate::storage_engine_test::StorageEngineTestSuite, $builder } }
+        $crate::__storage_engine_laws! { __tests {
+            ($) $module, $crate::storage_engine_test::StorageEngineTestSuite, $builder, check_law {}
+        } }
+    };
+    ($module:ident, $builder:expr, except $except:tt) => {
+        $crate::__storage_engine_laws! { __tests {
+            ($) $module, $crate::storage_engine_test::StorageEngineTestSuite, $builder, check_law_strictly $except
+        } }
     };
 }
 
 /// Generates one `#[test]` per law of a [`KvStore`](d_engine_core::KvStore). The tests are in the module `kv_store_laws`, unless
 /// the first argument names another. Each test evaluates the builder expression separately.
+///
+/// With a third argument, `except { law: "reason", … }`, a test [passes only if its law holds](crate#laws-that-were-not-checked).
 #[macro_export]
 macro_rules! kv_store_tests {
     ($builder:expr) => {
         $crate::kv_store_tests!(kv_store_laws, $builder);
     };
     ($module:ident, $builder:expr) => {
-        $crate::__kv_store_laws! { __tests { $module, $crate::kv_store_test::KvStoreTestSuite, $builder } }
+        $crate::__kv_store_laws! { __tests {
+            ($) $module, $crate::kv_store_test::KvStoreTestSuite, $builder, check_law {}
+        } }
+    };
+    ($module:ident, $builder:expr, except $except:tt) => {
+        $crate::__kv_store_laws! { __tests {
+            ($) $module, $crate::kv_store_test::KvStoreTestSuite, $builder, check_law_strictly $except
+        } }
     };
 }
 
 /// Generates one `#[test]` per law of a [`StateMachine`](d_engine_core::StateMachine). The tests are in the module
 /// `state_machine_laws`, unless the first argument names another. Each test evaluates the builder expression separately.
+///
+/// With a third argument, `except { law: "reason", … }`, a test [passes only if its law holds](crate#laws-that-were-not-checked).
 #[macro_export]
 macro_rules! state_machine_tests {
     ($builder:expr) => {
         $crate::state_machine_tests!(state_machine_laws, $builder);
     };
     ($module:ident, $builder:expr) => {
-        $crate::__state_machine_laws! { __tests { $module, $crate::state_machine_test::StateMachineTestSuite, $builder } }
+        $crate::__state_machine_laws! { __tests {
+            ($) $module, $crate::state_machine_test::StateMachineTestSuite, $builder, check_law {}
+        } }
+    };
+    ($module:ident, $builder:expr, except $except:tt) => {
+        $crate::__state_machine_laws! { __tests {
+            ($) $module, $crate::state_machine_test::StateMachineTestSuite, $builder, check_law_strictly $except
+        } }
     };
 }
 
@@ -42,7 +69,8 @@ macro_rules! state_machine_tests {
 #[macro_export]
 macro_rules! __tests {
     (
-        { $module:ident, $suite:ty, $builder:expr }
+        // `$d` is a dollar sign, for the inner macro.
+        { ($d:tt) $module:ident, $suite:ty, $builder:expr, $check:ident { $($except:ident: $reason:literal),* $(,)? } }
         laws { $($law:ident)* }
         crash_laws { $($crash_law:ident)* }
     ) => {
@@ -51,23 +79,27 @@ macro_rules! __tests {
             #[allow(unused_imports, reason = "the builder expression may name anything of the surrounding module")]
             use super::*;
 
+            // Marks the test of each excepted law as ignored.
+            macro_rules! __test_of_law {
+                $( ($except $d test:item) => { #[test] #[ignore = $reason] $d test }; )*
+                ($d other:ident $d test:item) => { #[test] $d test };
+            }
+
             $(
-                #[test]
-                fn $law() {
-                    $crate::check_law::<$suite, _>(stringify!($law), module_path!(), || $builder);
-                }
+                __test_of_law! { $law fn $law() {
+                    $crate::$check::<$suite, _>(stringify!($law), module_path!(), || $builder);
+                } }
             )*
-            // Runs as another process; as a test among others it does nothing.
+            // The entry point of child processes. It does nothing in a normal test run.
             #[test]
             fn child() {
                 $crate::run_child::<$suite, _>(|| $builder);
             }
 
             $(
-                #[test]
-                fn $crash_law() {
-                    $crate::check_law::<$suite, _>(stringify!($crash_law), module_path!(), || $builder);
-                }
+                __test_of_law! { $crash_law fn $crash_law() {
+                    $crate::$check::<$suite, _>(stringify!($crash_law), module_path!(), || $builder);
+                } }
             )*
 
             #[test]

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use d_engine_core::Error;
-use law::{LawResult, not_checked, on_a_runtime, panicked, run_as_test, unwinding, weigh};
+use law::{LawResult, Outcome, conclude, not_checked, on_a_runtime, panicked, say, unwinding, weigh};
 pub(crate) use macros::{__laws, shared_builder_methods};
 use report::Report;
 
@@ -68,18 +68,49 @@ async fn check_by_name<S: Suite<B>, B: Sync>(name: &str, builder: &B, child: &Ch
     }
 }
 
-/// Checks one law as the body of a `#[test]` in the module of that path, and adds what to do about a broken one where the
-/// suite can tell.
+/// Checks one law as the body of a `#[test]` in the module with that path. The test also passes if the law was not checked or is
+/// a known failure, so the module's last law prints how many laws did not hold.
 pub fn check_law<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
-    let check = async {
+    /// For each module, whether each of its finished laws held.
+    static FINISHED: Mutex<BTreeMap<String, Vec<bool>>> = Mutex::new(BTreeMap::new());
+    let result = result_of::<S, B>(name, module_path, builder);
+    let is_held = matches!(result, Ok(Outcome::Held));
+    conclude(name, result);
+    let mut finished = FINISHED.lock().expect("lock poisoned");
+    let laws = finished.entry(module_path.to_owned()).or_default();
+    laws.push(is_held);
+    let (all, held) = (laws.len(), laws.iter().filter(|is_held| **is_held).count());
+    if all == S::laws().len() && held < all {
+        say(&format!(
+            "{module_path}: only {held} of {all} laws are known to hold; the test result counts the other {} as passed",
+            all - held
+        ));
+    }
+}
+
+/// Like [`check_law`], but the test passes only if the law holds.
+///
+/// # Panics
+/// Panics if the law is broken or was not checked.
+pub fn check_law_strictly<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
+    let fix = "remove the cause, or add the law to the macro's `except` list, which marks its test as ignored";
+    match result_of::<S, B>(name, module_path, builder) {
+        Ok(Outcome::NotChecked { why }) => panic!("the law `{name}` was not checked: {why}\n  fix: {fix}"),
+        Ok(Outcome::KnownFailure { evidence }) => panic!("the law `{name}` is known to fail: {evidence}\n  fix: {fix}"),
+        result => conclude(name, result),
+    }
+}
+
+/// Checks one law, and adds a remedy to a violation if the suite can find one.
+fn result_of<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) -> LawResult {
+    on_a_runtime(Box::pin(async {
         let (builder, child) = (builder(), Child::of(module_path));
         let result = unwinding(check_by_name::<S, B>(name, &builder, &child)).await.and_then(|result| result);
         match weigh(name, S::known_failures(&builder), result) {
             Err(violation) => Err(violation.with_remedy(S::remedy(&builder).await)),
             outcome => outcome,
         }
-    };
-    run_as_test(name, Box::pin(check));
+    }))
 }
 
 /// The body of the `#[test]` that other tests run as another process; does nothing among them.
@@ -155,7 +186,7 @@ pub(crate) async fn run_performance<S: Suite<B>, B: Sync>(builder: B) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use super::law::{Outcome, held};
+    use super::law::held;
     use super::*;
 
     #[test]

@@ -71,6 +71,13 @@ faults! {
     InstallKeepsNewerValues
     MarkerHasNoTerm
     FlushPanics
+    PurgeUncoversReplacedEntries
+    PurgeUncoversDiscardedEntries
+    PurgeUncoversResetEntries
+    DeleteUncoversTheOlderValue
+    LargeBatchIsSortedUnstably
+    LargeChunkHasResponsesOutOfOrder
+    LargeChunkIsAppliedOutOfOrder
 }
 
 thread_local! {

@@ -1,6 +1,6 @@
 //! Volatile stores with a fault each.
 
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -176,6 +176,7 @@ pub(crate) enum KvFault {
     BackwardLimitFromTheFront,
     ReplaceMerges,
     ReplaceIsNotAtomic,
+    DeleteRangeIncludesItsEnd,
     SaysItIsDurable,
 }
 
@@ -219,6 +220,13 @@ impl KvStore for BrokenKv {
             _ => {}
         }
         self.inner.write(batch)
+    }
+
+    fn delete_range(&self, mut range: KeyRange<'_>) -> Result<(), Error> {
+        if let (KvFault::DeleteRangeIncludesItsEnd, Bound::Excluded(end)) = (self.fault, range.end) {
+            range.end = Bound::Included(end);
+        }
+        self.inner.delete_range(range)
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
@@ -270,6 +278,7 @@ async fn broken_key_value_stores_are_found() {
         (KvFault::EmptyValuesAreRemovals, "what_is_written_is_read"),
         (KvFault::BatchInTwoSteps, "reads_never_see_half_a_batch"),
         (KvFault::BackwardLimitFromTheFront, "scans_follow_byte_order"),
+        (KvFault::DeleteRangeIncludesItsEnd, "delete_range_deletes_exactly_its_range"),
         (KvFault::ReplaceMerges, "replace_all_replaces_everything"),
         (KvFault::ReplaceIsNotAtomic, "a_failed_replace_all_changes_nothing"),
     ] {

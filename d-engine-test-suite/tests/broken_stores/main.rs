@@ -11,6 +11,7 @@ mod toy_file;
 mod toy_kv;
 mod toy_log;
 mod toy_machine;
+mod unchecked;
 mod unsaid;
 
 use std::path::Path;
@@ -105,8 +106,8 @@ macro_rules! found_in_a_crash {
                 fault::set(Fault::$fault);
                 let law = wait($laws::$law(&Toy::new(), &child(stringify!($module), Fault::$fault)));
                 if matches!(law, Ok(d_engine_test_suite::Outcome::NotChecked { .. })) {
-                    // Said on the way; there is nothing to find it with.
-                    return;
+                    // Prints that the law was not checked.
+                    return d_engine_test_suite::run_as_test(stringify!($law), Box::pin(async { law }));
                 }
                 expect_found(Fault::$fault, stringify!($law), law);
             }
@@ -147,6 +148,33 @@ mod faults_of_crashes {
         a_replace_all_that_is_not_atomic: ReplaceAllIsNotAtomic, correct_kv, kv_laws::copies_of_a_stopped_process_hold_a_prefix;
         a_replace_all_that_is_not_atomic_between_two_calls: ReplaceAllIsNotAtomic, correct_kv, kv_laws::crash_images_hold_a_prefix;
         a_marker_apart_from_the_data: MarkerIsApartFromTheData, correct_machine, machine_laws::kill_nine_leaves_one_moment;
+    }
+}
+
+/// Checks only the law that is meant to find each fault, which is much faster than checking all laws.
+macro_rules! found_by_one_law {
+    ($($test:ident: $fault:ident, $laws:ident::$law:ident;)*) => {
+        $(
+            #[test]
+            fn $test() {
+                fault::set(Fault::$fault);
+                expect_found(Fault::$fault, stringify!($law), wait($laws::$law(&Toy::new())));
+            }
+        )*
+    };
+}
+
+mod faults_of_one_law {
+    use super::*;
+
+    found_by_one_law! {
+        a_purge_that_uncovers_replaced_entries: PurgeUncoversReplacedEntries, log_laws::removed_entries_stay_away_after_a_purge;
+        a_purge_that_uncovers_discarded_entries: PurgeUncoversDiscardedEntries, log_laws::removed_entries_stay_away_after_a_purge;
+        a_purge_that_uncovers_reset_entries: PurgeUncoversResetEntries, log_laws::removed_entries_stay_away_after_a_purge;
+        a_delete_that_uncovers_the_older_value: DeleteUncoversTheOlderValue, kv_laws::replaced_values_stay_away_after_a_delete;
+        a_large_batch_that_is_sorted_unstably: LargeBatchIsSortedUnstably, kv_laws::a_large_batch_applies_in_order;
+        a_large_chunk_with_responses_out_of_order: LargeChunkHasResponsesOutOfOrder, machine_laws::large_chunks_do_not_matter;
+        a_large_chunk_that_is_applied_out_of_order: LargeChunkIsAppliedOutOfOrder, machine_laws::large_chunks_do_not_matter;
     }
 }
 

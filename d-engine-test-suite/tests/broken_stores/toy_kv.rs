@@ -28,8 +28,17 @@ impl ToyKv {
         let (file, records) = ToyFile::open(dir.clone(), None)?;
         dir.mark_used()?;
         let mut map = Map::new();
+        let mut older = Map::new();
         for record in &records {
-            apply(&mut map, decode(record)?);
+            for op in decode(record)? {
+                match op {
+                    WriteOp::Put(key, value) => older.extend(map.insert(key.clone(), value).map(|old| (key, old))),
+                    WriteOp::Delete(key) => {
+                        map.remove(&key);
+                        map.extend(older.remove_entry(&key).filter(|_| is(Fault::DeleteUncoversTheOlderValue)));
+                    }
+                }
+            }
         }
         Ok(Self { state: Mutex::new(State { file, map }) })
     }
@@ -109,7 +118,10 @@ impl KvStore for ToyKv {
         })
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+    fn write(&self, mut batch: WriteBatch) -> Result<(), Error> {
+        if is(Fault::LargeBatchIsSortedUnstably) && batch.ops.len() > 1000 {
+            batch.ops.sort_unstable_by_key(|(WriteOp::Put(key, _) | WriteOp::Delete(key))| key.clone());
+        }
         let mut state = self.state();
         if is(Fault::BatchIsWrittenInHalves) {
             let (one, other) = batch.ops.split_at(batch.ops.len() / 2);

@@ -119,6 +119,8 @@ struct Log {
     opened_empty: bool,
     /// What a fault shows instead of the entries that have come since.
     stale: HashMap<u64, Entry>,
+    /// Removed entries that a fault keeps, as if in an old segment.
+    covered: Vec<Entry>,
 }
 
 /// Entries of a batch that the faulty cache has room for.
@@ -133,7 +135,14 @@ impl Log {
         if is(Fault::PurgeBoundaryIsForgotten) && content.entries.is_empty() {
             content.purged = LogId::default();
         }
-        Ok(Self { file, content, opened_empty, stale: HashMap::new() })
+        Ok(Self { file, content, opened_empty, stale: HashMap::new(), covered: Vec::new() })
+    }
+
+    /// With this fault, the entries that are about to be removed stay on the disk.
+    fn cover(&mut self, fault: Fault) {
+        if is(fault) {
+            self.covered = self.content.entries.clone();
+        }
     }
 
     /// The entries of the range, as the faults let them be seen.
@@ -222,7 +231,13 @@ impl LogStore for ToyLog {
         } else {
             let keeps = log.content.entries.iter().any(|entry| entry.id() == up_to);
             let kept = if keeps { log.content.from(up_to.index + 1).to_vec() } else { Vec::new() };
-            log.file.rewrite(&[purge_record(up_to), entries_record(&kept)])?;
+            // The record of the removal goes with the purged entries, so nothing hides the covered ones.
+            let last = kept.last().map_or(up_to.index, |entry| entry.index);
+            let uncovered = log.covered.iter().filter(|entry| keeps && entry.index > last).cloned().collect();
+            log.file.rewrite(&[purge_record(up_to), entries_record(&[kept, uncovered].concat())])?;
+            if !keeps {
+                log.cover(Fault::PurgeUncoversDiscardedEntries);
+            }
         }
         log.content.forget(up_to);
         Ok(())
@@ -239,6 +254,7 @@ impl LogStore for ToyLog {
         if !is(Fault::TruncateIsNotWritten) {
             log.file.append(&[truncate_record(from)])?;
         }
+        log.cover(Fault::PurgeUncoversReplacedEntries);
         log.content.entries.retain(|entry| entry.index < from);
         Ok(())
     }
@@ -261,6 +277,7 @@ impl LogStore for ToyLog {
     async fn reset(&self) -> Result<(), Error> {
         let mut log = self.log();
         log.file.rewrite(&[])?;
+        log.cover(Fault::PurgeUncoversResetEntries);
         log.content = Content::default();
         if is(Fault::ResetWipesTheVote) {
             replace(&self.vote.dir.path, "vote", NONE)?;

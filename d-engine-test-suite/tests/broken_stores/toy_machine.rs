@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_core::snapshot::{ChecksumWriter, SnapshotHeader, SnapshotReader, SnapshotWriter};
 use d_engine_core::{
-    Direction, Entry, Error, KeyRange, KvCommand, KvStore, LogId, Result, SnapshotChecksum, SnapshotMetadata,
-    SnapshotView, StateMachine, WriteBatch,
+    ApplyResult, Direction, Entry, Error, KeyRange, KvCommand, KvStore, LogId, Result, SnapshotChecksum,
+    SnapshotMetadata, SnapshotView, StateMachine, WriteBatch,
 };
 
 use crate::fault::{Fault, is};
@@ -21,6 +21,8 @@ use crate::toy_kv::ToyKv;
 /// Before every key of a user; the marker has a key of its own.
 const DATA: u8 = b'd';
 const MARKER: &[u8] = b"m";
+/// Some faults affect only chunks with more entries than this.
+const LARGE_CHUNK: usize = 1024;
 
 pub(crate) struct ToyMachine {
     store: Arc<ToyKv>,
@@ -126,6 +128,18 @@ impl StateMachine for ToyMachine {
         Ok(self.store.get(&data_key(key))?.map(Vec::from))
     }
 
+    /// Responds to each command with the command.
+    async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
+        let mut responses: Vec<Bytes> = chunk.iter().map(|entry| entry.data.clone()).collect();
+        if is(Fault::LargeChunkHasResponsesOutOfOrder) && chunk.len() > LARGE_CHUNK {
+            responses.rotate_left(LARGE_CHUNK);
+        }
+        let results = chunk.iter().zip(responses).map(|(entry, response)| ApplyResult::new(entry.index, response));
+        let results = results.collect();
+        self.apply_chunk(chunk).await?;
+        Ok(results)
+    }
+
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
         if !chunk.is_sorted_by(|one, next| one.index < next.index) {
             return Err(Error::invalid("indexes that do not increase"));
@@ -136,6 +150,9 @@ impl StateMachine for ToyMachine {
             if let Ok(KvCommand::Put { key, value }) = KvCommand::decode(&entry.data) {
                 batch.put(data_key(&key), value);
             }
+        }
+        if is(Fault::LargeChunkIsAppliedOutOfOrder) && batch.ops.len() > LARGE_CHUNK {
+            batch.ops.rotate_left(LARGE_CHUNK);
         }
         let Some(newest) = chunk.last().filter(|newest| newest.index > last.index) else { return Ok(()) };
         self.mark(&mut batch, newest.id())?;

@@ -20,7 +20,7 @@ pub(super) struct Run {
     logs: PathBuf,
     passed: u64,
     failed: u64,
-    /// Steps that did not run because a step that they depend on failed.
+    /// Steps that did not run because a step that they depend on failed, and laws that are not known to hold.
     skipped: u64,
     /// Steps that failed or were skipped.
     undone: Vec<&'static str>,
@@ -77,7 +77,7 @@ impl Run {
     }
 
     /// Runs the step. An error is the text to print.
-    fn work(&self, step: &Step) -> (Counts, Result<(), String>) {
+    fn work(&mut self, step: &Step) -> (Counts, Result<(), String>) {
         let log = self.log(step);
         let mut command = match step.work {
             Work::Cargo(line) => self.cargo(line),
@@ -126,10 +126,11 @@ impl Run {
         (Counts { passed, failed: 0 }, Ok(()))
     }
 
-    fn tests(&self, step: &Step, line: &str) -> (Counts, Result<(), String>) {
+    fn tests(&mut self, step: &Step, line: &str) -> (Counts, Result<(), String>) {
         let mut log = TestsLog::default();
         let mut cargo = self.cargo(&format!("test --no-fail-fast {line}"));
         let mut ended = process::run(&mut cargo, &self.log(step), HANG_GUARD, |line| log.line(line));
+        self.skipped += log.unproven;
         if ended.is_ok() && log.passed == 0 {
             ended = Err("no test matched the step's filter".to_owned());
         }

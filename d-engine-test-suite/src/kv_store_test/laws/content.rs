@@ -77,6 +77,44 @@ pub async fn a_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResu
     held()
 }
 
+/// The later write also wins in a batch of thousands of writes, which a store may sort or split.
+pub async fn a_large_batch_applies_in_order<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    let why = Why("a replica that catches up writes larger batches than the others, and must reach the same state");
+    let store = fresh(builder, why).await?;
+    let rounds: Vec<Vec<Pair>> = (1..=20).map(|round| numbered(250, &format!("round {round}"))).collect();
+    let mut batch = puts(rounds.iter().flatten());
+    let (deleted, left) = rounds[19].split_at(50);
+    deleted.iter().for_each(|(key, _)| batch.delete(key.clone()));
+    why.ok("writing a large batch", store.write(batch))?;
+    expect_content(&*store, why, "after one batch that writes 250 keys 20 times and then deletes 50 of them", left)?;
+    held()
+}
+
+/// `delete_range` deletes the keys in its range and no others.
+pub async fn delete_range_deletes_exactly_its_range<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    let why =
+        Why("a log in a key-value store is purged with delete_range(), which must keep the other entries and the \
+        vote");
+    let store = fresh(builder, why).await?;
+    let mut left = numbered(300, "value");
+    why.ok("write()", store.write(puts(&left)))?;
+    let keys: Vec<Bytes> = left.iter().map(|(key, _)| key.clone()).collect();
+    for (start, end) in [
+        (Bound::Included(&keys[9][..]), Bound::Excluded(&keys[5][..])),
+        (Bound::Included(&keys[20][..]), Bound::Excluded(&keys[170][..])),
+        (Bound::Excluded(&keys[200][..]), Bound::Included(&keys[210][..])),
+        (Bound::Unbounded, Bound::Included(&keys[3][..])),
+        (Bound::Excluded(&keys[290][..]), Bound::Unbounded),
+    ] {
+        let range = KeyRange { start, end };
+        let doing = format!("delete_range({})", range.show());
+        why.ok(&doing, store.delete_range(range))?;
+        left.retain(|(key, _)| !range.contains(key));
+        expect_content(&*store, why, &format!("after {doing}"), &left)?;
+    }
+    held()
+}
+
 const KEYS: [&[u8]; 10] = [b"\0", b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xc3\xa9", b"\xff\xff"];
 const BETWEEN: [&[u8]; 3] = [b"", b"a\x01", b"zz"];
 

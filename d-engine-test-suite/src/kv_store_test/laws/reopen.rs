@@ -1,6 +1,6 @@
 //! Laws of closing and opening. Closing is no crash: what a crash may take is found by killing and by power cuts.
 
-use d_engine_core::{Direction, Error, KeyRange, KvStore};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch};
 
 use super::{KvStoreBuilder, Pair, expect_content, fresh, numbered, of_every_kind, pair, puts, reopen};
 use crate::suite::law::{LawResult, Why, held, not_checked};
@@ -87,6 +87,36 @@ pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) ->
             &format!("after calling replace_all() with {} pairs and reopening the store", new.len()),
             &new,
         )?;
+    }
+    held()
+}
+
+/// Deleting a key does not uncover a value that an earlier write or `replace_all` replaced, even after a reopen.
+pub async fn replaced_values_stay_away_after_a_delete<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    let why = Why("a replica on which a deleted key returns with an older value diverges from the others");
+    for doing in ["write()", "replace_all()"] {
+        let mut store = fresh(builder, why).await?;
+        why.ok("write()", store.write(puts(&numbered(30, "old"))))?;
+        why.ok("flush()", store.flush())?;
+        let new = numbered(30, "new");
+        let replaced = match doing {
+            "write()" => store.write(puts(&new)),
+            _ => store.replace_all(&mut new.iter().cloned().map(Ok)),
+        };
+        why.ok(doing, replaced)?;
+        why.ok("flush()", store.flush())?;
+        for (deleted, left) in [(&new[..20], &new[20..]), (&new[20..], &[])] {
+            let mut batch = WriteBatch::new();
+            deleted.iter().for_each(|(key, _)| batch.delete(key.clone()));
+            why.ok("deleting keys", store.write(batch))?;
+            why.ok("flush()", store.flush())?;
+            let when = format!("after replacing 30 values with {doing} and deleting {} keys", 30 - left.len());
+            expect_content(&*store, why, &when, left)?;
+            if !store.is_volatile() {
+                store = reopen(builder, why, store).await?;
+                expect_content(&*store, why, &format!("{when}, in the reopened store"), left)?;
+            }
+        }
     }
     held()
 }

@@ -6,7 +6,7 @@ use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvReject, St
 
 use super::snapshot::{install, take};
 use super::{StateMachineBuilder, TERM, fresh, reopen};
-use crate::suite::law::{LawResult, Violation, Why, held};
+use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 /// In order. Each begins as the one before, and zeros are escaped in the keys of history.
 const KEYS: [&[u8]; 3] = [b"k", b"k\0", b"k\0\xff"];
@@ -19,7 +19,7 @@ pub async fn earlier_revisions_read_as_they_were<B: StateMachineBuilder>(builder
     let why = Why("all pages of a range read use the same revision, and each page may be served by a different node");
     let mut machine = fresh(builder, why).await?;
     if !machine.is_key_value() {
-        return held();
+        return not_checked("the law applies only to the built-in key-value state machine");
     }
     let on = KvCommand::HistoryLimit { keep_ms: Some(0) };
     let commands =

@@ -8,7 +8,7 @@ use d_engine_core::{Entry, EntryKind, Error, LogId, LogStore, LogSummary, Storag
 use super::{StorageEngineBuilder, expect_compacted, expect_entries, expect_log, fresh};
 use crate::create_test_entry;
 use crate::entries::{entries, membership, of_every_kind};
-use crate::suite::law::{LawResult, Violation, Why, held};
+use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 /// A new store has no entries and no boundary.
 pub async fn a_new_store_is_empty<B: StorageEngineBuilder>(builder: &B) -> LawResult {
@@ -274,7 +274,7 @@ pub async fn who_never_waits_is_ready_at_once<B: StorageEngineBuilder>(builder: 
         block");
     let engine = fresh(builder, why).await?;
     if !engine.never_waits() {
-        return held();
+        return not_checked("the law applies only if never_waits() returns true");
     }
     let log = engine.log_store();
     at_once(why, "persisting entries 1..=4", log.persist_entries(entries(1, 4, 1)))?;

@@ -6,6 +6,7 @@ mod hard_state;
 mod log;
 mod model;
 mod readers;
+mod removed;
 mod reopen;
 
 use std::ops::RangeInclusive;
@@ -18,6 +19,7 @@ pub use hard_state::*;
 pub use log::*;
 pub use model::*;
 pub use readers::*;
+pub use removed::*;
 pub use reopen::*;
 
 use super::StorageEngineBuilder;

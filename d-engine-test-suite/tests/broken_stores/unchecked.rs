@@ -1,0 +1,61 @@
+//! A law that was not checked does not read as passed.
+
+use std::process::Command;
+
+use d_engine_test_suite::check_law_strictly;
+use d_engine_test_suite::kv_store_test::KvStoreTestSuite;
+
+use crate::in_memory::KvFault;
+
+d_engine_test_suite::kv_store_tests!(lenient, KvFault::None);
+
+d_engine_test_suite::kv_store_tests!(
+    strict,
+    KvFault::None,
+    except {
+        views_stand_still: "no views",
+        flushed_writes_survive_a_reopen: "volatile",
+        a_reopen_shows_a_prefix_of_the_writes: "volatile",
+        replace_all_is_durable_on_return: "volatile",
+        a_second_open_is_locked: "volatile",
+        a_second_process_is_locked: "volatile",
+        a_crash_in_the_first_open_costs_nothing: "volatile",
+        what_is_flushed_is_synced: "volatile",
+        kill_nine_loses_nothing_flushed: "volatile",
+        copies_of_a_stopped_process_hold_a_prefix: "volatile",
+        crash_images_hold_a_prefix: "volatile",
+        power_cut_loses_nothing_flushed: "volatile",
+        a_torn_tail_is_cut: "volatile",
+        damage_is_corrupt_and_never_an_empty_store: "volatile",
+        damage_below_an_open_store_is_noticed: "volatile",
+        a_failed_write_or_sync_is_an_error: "volatile",
+        a_full_disk_is_clean_and_retryable: "volatile",
+    }
+);
+
+/// Runs the tests of this program that match the filter, and returns their output.
+fn output_of(filter: &str) -> String {
+    let output = Command::new(std::env::current_exe().unwrap()).arg(filter).output().unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success(), "{said}");
+    said
+}
+
+#[test]
+fn an_excepted_law_is_ignored_with_its_reason() {
+    let said = output_of("unchecked::strict::views_stand_still");
+    assert!(said.contains("ignored, no views") && said.contains("0 passed; 0 failed; 1 ignored"), "{said}");
+}
+
+#[test]
+#[should_panic = "the law `views_stand_still` was not checked: the store does not support views"]
+fn an_unchecked_law_that_is_not_excepted_fails() {
+    check_law_strictly::<KvStoreTestSuite, _>("views_stand_still", module_path!(), || KvFault::None);
+}
+
+#[test]
+fn without_a_list_of_exceptions_the_output_says_how_many_laws_did_not_hold() {
+    let said = output_of("unchecked::lenient::");
+    assert_eq!(said.matches(": NOT CHECKED: ").count(), 17, "{said}");
+    assert!(said.contains("known to hold; the test result counts the other 17 as passed"), "{said}");
+}
