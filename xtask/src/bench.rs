@@ -29,6 +29,8 @@ pub(crate) enum Benchmark {
     Etcd(Options),
     /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
     Growth(Options),
+    /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
+    Large(Options),
     /// Three nodes compared with etcd
     Peers(Options),
     /// Consensus compared with openraft
@@ -67,6 +69,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
         Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
+        Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
         Benchmark::Peers(options) => measure(&[Program::Peers("cluster")], options),
         Benchmark::Consensus(options) => measure(&[Program::Peers("consensus")], options),
         Benchmark::Log(options) => measure(&[Program::Peers("log")], options),

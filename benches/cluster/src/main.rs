@@ -10,6 +10,7 @@
 mod budget;
 mod etcd;
 mod growth;
+mod large;
 mod living;
 mod processes;
 mod report;
@@ -52,6 +53,8 @@ enum Benchmark {
     Etcd(etcd::Etcd),
     /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
     Growth(growth::Growth),
+    /// One node with more data than memory, on each storage engine: loading, throughput and recovery
+    Large(large::Large),
 }
 
 /// Three nodes in this process.
@@ -125,6 +128,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Living(living) => living.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
+        Benchmark::Large(large) => large.measure().await?,
     }
     Ok(())
 }

@@ -42,11 +42,16 @@ pub(crate) struct Processes {
 impl Processes {
     /// Starts `count` nodes with their data below `dir`, and waits for a leader. `settings` are `SECTION.KEY=VALUE`.
     pub(crate) async fn start(program: &Path, dir: &Path, count: usize, settings: &[&str]) -> Result<Self> {
-        let nodes = LocalCluster::new(dir, count)?;
-        let client = client(nodes.addresses())?;
-        let mut processes = Self { nodes, client, program: program.into() };
+        let mut processes = Self::new(program, dir, count)?;
         processes.start_all(settings).await?;
         Ok(processes)
+    }
+
+    /// Chooses addresses for `count` nodes, and starts none of them.
+    pub(crate) fn new(program: &Path, dir: &Path, count: usize) -> Result<Self> {
+        let nodes = LocalCluster::new(dir, count)?;
+        let client = client(nodes.addresses())?;
+        Ok(Self { nodes, client, program: program.into() })
     }
 
     pub(crate) async fn start_all(&mut self, settings: &[&str]) -> Result<()> {

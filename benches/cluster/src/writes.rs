@@ -23,8 +23,8 @@ pub(crate) async fn fill(client: &Client, keys: u64, value_bytes: usize) -> Resu
     let mut in_flight = JoinSet::new();
     for first in (0..keys).step_by(FILL_PUTS as usize) {
         let mut txn = Txn::new();
-        for key in first..keys.min(first + FILL_PUTS) {
-            txn = txn.then_put(format!("state/{key:012}"), value(key, value_bytes));
+        for number in first..keys.min(first + FILL_PUTS) {
+            txn = txn.then_put(key(number), value(number, value_bytes));
         }
         if in_flight.len() >= FILL_IN_FLIGHT
             && let Some(done) = in_flight.join_next().await
@@ -40,8 +40,13 @@ pub(crate) async fn fill(client: &Client, keys: u64, value_bytes: usize) -> Resu
     Ok(())
 }
 
-/// Random bytes, which do not compress, the same ones for the same key.
-fn value(key: u64, len: usize) -> Bytes {
+/// The key with this number among those that [`fill`] writes.
+pub(crate) fn key(number: u64) -> String {
+    format!("state/{number:012}")
+}
+
+/// Incompressible bytes that depend only on the key's number.
+pub(crate) fn value(key: u64, len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     fastrand::Rng::with_seed(key).fill(&mut bytes);
     bytes.into()
