@@ -26,6 +26,7 @@ const NORMAL: &[(&str, &[&str])] = &[
     ("d-engine-kv", &["d-engine-core"]),
     ("d-engine-test-suite", &["d-engine-core"]),
     ("d-engine-mem", &["d-engine-core"]),
+    ("d-engine-redb", &["d-engine-core"]),
     ("d-engine-rocksdb", &["d-engine-core", "d-engine-file"]),
     ("d-engine-sled", &["d-engine-core"]),
     ("d-engine-file", &["d-engine-core", "d-engine-mem"]),
@@ -40,7 +41,7 @@ const NORMAL: &[(&str, &[&str])] = &[
 /// Who may depend on whom behind a feature.
 const OPTIONAL: &[(&str, &[&str])] = &[
     ("d-engine-raft", &["d-engine-test-suite"]),
-    ("d-engine-cli", &["d-engine-etcd"]),
+    ("d-engine-cli", &["d-engine-etcd", "d-engine-redb"]),
     (
         "d-engine",
         &["d-engine-net", "d-engine-mem", "d-engine-file", "d-engine-rocksdb", "d-engine-sled", "d-engine-test-suite"],
@@ -51,6 +52,7 @@ const OPTIONAL: &[(&str, &[&str])] = &[
 const DEV: &[(&str, &[&str])] = &[
     ("d-engine-mem", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-file", &["d-engine-test-suite", "d-engine-kv"]),
+    ("d-engine-redb", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-rocksdb", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-sled", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-raft", &["d-engine-mem"]),

@@ -137,7 +137,7 @@ fn little_memory(subject: &Subject<'_>) -> Option<Finding> {
             .of(subject.node)
             .expected(format!("memory usage below {MEMORY_WARNING}%; the file engine keeps all data in memory"))
             .advice(
-                "add memory, delete keys, or store the data in RocksDB (--engine rocksdb). To see which processes \
+                "add memory, delete keys, or store the data on disk (--engine redb or rocksdb). To see which processes \
                 are using memory:",
             )
             .next("ps -eo pid,rss,comm --sort=-rss | head"),

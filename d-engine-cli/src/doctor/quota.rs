@@ -23,7 +23,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Finding> {
             .expected(format!("less than {}% of the quota", Quota::WARNING_PERCENT))
             .advice(
                 "delete keys, compact the history, raise the node's memory limit or limits.max_data_bytes, or store \
-                 the data in RocksDB (--engine rocksdb). To see whether history is on:",
+                 the data on disk (--engine redb or rocksdb). To see whether history is on:",
             )
             .next("d-engine history show"),
     )

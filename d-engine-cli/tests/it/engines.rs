@@ -1,6 +1,6 @@
 //! Every storage engine from the binary.
 
-#[cfg(any(feature = "sled", feature = "rocksdb"))]
+#[cfg(any(feature = "redb", feature = "sled", feature = "rocksdb"))]
 use crate::common::run;
 use crate::common::{Server, free_address};
 
@@ -12,11 +12,11 @@ fn a_build_without_an_engine_says_how_to_get_one_that_has_it() {
         assert!(ran.err.contains("--features rocksdb"), "{ran:?}");
     }
     let ran = run(&["serve", "--engine", "paper"]);
-    assert!(ran.code == 2 && ran.err.contains("[possible values: file, mem, rocksdb, sled]"), "{ran:?}");
+    assert!(ran.code == 2 && ran.err.contains("[possible values: file, mem, rocksdb, sled, redb]"), "{ran:?}");
 }
 
 /// A node on this engine keeps its data, remembers the engine, and moves to another one by an archive.
-#[cfg(any(feature = "sled", feature = "rocksdb"))]
+#[cfg(any(feature = "redb", feature = "sled", feature = "rocksdb"))]
 fn serves(engine: &str) {
     let place = tempfile::tempdir().unwrap();
     let path = |name: &str| place.path().join(name);
@@ -67,6 +67,12 @@ fn an_engine_that_must_not_vote_leaves_no_directory_of_its_own() {
     let ran = run(&["serve", "--engine", "sled", "--data", data.to_str().unwrap(), "--peers", "1=a:1,2=b:1"]);
     ran.failed(2, "can lose data in a power failure");
     assert!(!data.exists());
+}
+
+#[cfg(feature = "redb")]
+#[test]
+fn a_node_serves_on_redb() {
+    serves("redb");
 }
 
 #[cfg(feature = "rocksdb")]

@@ -113,7 +113,7 @@ sections! {
         /// Quota on the memory that the data occupies; above it, writes that add data are rejected.
         ///
         /// Defaults to 70% of the memory available to the process, after subtracting 32 MiB. The smallest quota of any voter applies to
-        /// the cluster. 0 disables this node's quota. The rocksdb and sled engines have no quota.
+        /// the cluster. 0 disables this node's quota. The redb, rocksdb and sled engines have no quota.
         max_data_bytes: Option<u64> = None, BYTES.like("2GiB");
         /// Maximum size of the history; above it, the oldest revisions are compacted regardless of their age.
         ///
@@ -164,10 +164,11 @@ sections! {
         ///
         /// `file` stores both in files and keeps all data in memory as well. `rocksdb` stores the log in files and the data in RocksDB, so
         /// the data can be larger than memory. `mem` loses everything on restart. `sled` is experimental and can lose data in a power
-        /// failure. A program can add other engines; `serve --help` lists them. The engine of a data directory cannot be changed. If this
-        /// key is unset, an existing directory keeps its engine and a new one uses `file`, unless the program has another default.
+        /// failure. A program can add other engines, as the `d-engine` binary adds `redb`; `serve --help` lists them. The engine of a data
+        /// directory cannot be changed. If this key is unset, an existing directory keeps its engine and a new one uses `file`,
+        /// unless the program has another default.
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
-        /// Size of the read cache of the rocksdb and sled engines.
+        /// Size of the read cache of the redb, rocksdb and sled engines.
         ///
         /// A larger cache speeds up reads when the data does not fit in memory. RocksDB uses up to an additional 64 MiB for write buffers.
         cache_bytes: u64 = 256 << 20, BYTES.from(1 << 20);

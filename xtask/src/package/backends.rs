@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn the_readme_of_every_backend_is_followed() {
         let found: Vec<String> = readmes().unwrap().into_iter().map(|(name, _)| name).collect();
-        for backend in ["d-engine-file", "d-engine-mem", ROCKSDB, "d-engine-sled"] {
+        for backend in ["d-engine-file", "d-engine-mem", "d-engine-redb", ROCKSDB, "d-engine-sled"] {
             assert!(found.iter().any(|name| name == backend), "{backend} is missing from {found:?}");
         }
     }

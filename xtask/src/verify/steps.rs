@@ -36,7 +36,7 @@ macro_rules! timed {
 
 pub(super) const STEPS: &[Step] = &[
     step(Everyday, "format", "the code is formatted", Cargo("fmt --all --check -- --color=never")).with(RUSTFMT),
-    step(Everyday, "tests", "cargo test: the product crates without RocksDB", Tests("--locked")),
+    step(Everyday, "tests", "cargo test: the product crates without redb and RocksDB", Tests("--locked")),
     step(
         Everyday,
         "build",
@@ -46,6 +46,12 @@ pub(super) const STEPS: &[Step] = &[
             tools!(),
             "-p custom-storage-engine -p d-engine-cli -p d-engine-raft --lib --bins --examples"
         )),
+    ),
+    step(
+        Everyday,
+        "redb",
+        "tests and storage laws of the redb backend",
+        Tests("--locked -p unify-features -p d-engine-redb -- --skip=state_machine_laws"),
     ),
     step(Everyday, "tool-tests", "tests of examples, doc snippets, fuzz corpus, chaos and benchmarks", Tests(tools!())),
     built(
@@ -237,9 +243,21 @@ pub(super) const STEPS: &[Step] = &[
         Xtask("dist --debug --check"),
     )
     .with(NAMESPACES),
+    step(
+        Soak,
+        "redb-machine",
+        "all laws on redb, including those of state machines",
+        Tests("--locked -p unify-features -p d-engine-redb"),
+    ),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
     step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
+    step(
+        Timed,
+        "timed-redb",
+        "the same on redb",
+        Tests(concat!("--locked -p unify-features -p d-engine-redb --tests", timed!())),
+    ),
     step(
         Timed,
         "timed-examples",

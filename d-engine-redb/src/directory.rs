@@ -1,0 +1,130 @@
+//! The directory of a store: its lock, its file, and its free space.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use d_engine_core::{Error, Result};
+
+const LOCK: &str = "LOCK";
+const STORE: &str = "store";
+const REPLACEMENT: &str = "store.new";
+
+/// The space that a commit leaves free for other writers, so that they do not fill the disk during the commit.
+const RESERVE_BYTES: u64 = 32 << 20;
+
+/// A locked directory.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    path: PathBuf,
+    /// Kept open, so that an fsync of the directory cannot fail for lack of file descriptors.
+    handle: File,
+    lock: File,
+}
+
+impl Directory {
+    /// Creates the directory if necessary, locks it, and removes an unfinished replacement.
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        let failed = |error| Error::refused(format!("opening {}", path.display()), error);
+        create_durably(path).map_err(failed)?;
+        let handle = File::open(path).map_err(failed)?;
+        let lock = private().create(true).truncate(false).open(path.join(LOCK)).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(Error::Locked { path: path.display().to_string() }),
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
+        }
+        let directory = Self { path: path.to_owned(), handle, lock };
+        directory.discard_replacement();
+        Ok(directory)
+    }
+
+    pub(crate) fn store_path(&self) -> PathBuf {
+        self.path.join(STORE)
+    }
+
+    /// Opens the store's file, or returns `None` if the directory has never had one.
+    pub(crate) fn store(&self) -> Result<Option<File>> {
+        let path = self.store_path();
+        match private().open(&path) {
+            Ok(file) => Ok(Some(file)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(self.failed("opening the store")(error)),
+            Err(_) if self.is_used()? => Err(Error::corrupt(format!("{} is missing", path.display()))),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Makes the name of the store's file durable, and records that it must exist from now on.
+    pub(crate) fn mark_used(&self) -> Result<()> {
+        self.sync()?;
+        if self.is_used()? {
+            return Ok(());
+        }
+        let written = self.lock.write_all_at(b"This directory contains a store.\n", 0);
+        written.and_then(|()| self.lock.sync_all()).map_err(self.failed("writing the lock file"))
+    }
+
+    fn is_used(&self) -> Result<bool> {
+        Ok(self.lock.metadata().map_err(self.failed("reading the lock file"))?.len() > 0)
+    }
+
+    /// Creates an empty file that can later replace the store's.
+    pub(crate) fn create_replacement(&self) -> Result<File> {
+        let created = private().create(true).truncate(true).open(self.path.join(REPLACEMENT));
+        created.map_err(self.failed("creating a file"))
+    }
+
+    /// Replaces the store's file atomically. The change is durable after [`Self::sync`].
+    pub(crate) fn install_replacement(&self) -> Result<()> {
+        fs::rename(self.path.join(REPLACEMENT), self.store_path()).map_err(self.failed("replacing the store"))
+    }
+
+    pub(crate) fn discard_replacement(&self) {
+        // If this fails, the next replacement overwrites the file.
+        let _ = fs::remove_file(self.path.join(REPLACEMENT));
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.handle.sync_all().map_err(|error| Error::io(format!("syncing {}", self.path.display()), error))
+    }
+
+    /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, redb rejects all calls
+    /// until it is reopened, so a full disk must be detected in advance.
+    pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
+        let space = rustix::fs::fstatvfs(&self.handle).map_err(io::Error::from);
+        let space = space.map_err(self.failed("checking the free space"))?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < bytes + RESERVE_BYTES {
+            return Err(Error::NoSpace { doing: format!("writing to {}", self.path.display()) });
+        }
+        Ok(())
+    }
+
+    fn failed(&self, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
+        move |error| Error::refused(format!("{doing} in {}", self.path.display()), error)
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // Closing the file is not enough, because a child process that is starting shares the lock.
+        let _ = self.lock.unlock();
+    }
+}
+
+fn private() -> OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options
+}
+
+/// Creates a directory and its ancestors, and makes their names durable.
+fn create_durably(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if !parent.exists() && parent != path {
+        create_durably(parent)?;
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    // Also for an existing directory, whose creator may have crashed before this fsync.
+    File::open(parent)?.sync_all()
+}

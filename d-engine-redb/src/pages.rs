@@ -1,0 +1,189 @@
+//! Checksums for every page of a redb database.
+//!
+//! redb verifies its own checksums only when it repairs a database. In normal operation, it returns corrupt data or panics. This
+//! layer verifies each page before redb sees it.
+//!
+//! The file is a sequence of groups. A group is one page of checksums, followed by the 1,024 pages that they cover. The first
+//! page of the database is its header, which occupies one sector and ends with the format version and its own checksum.
+//!
+//! A crash cannot separate a live page from its checksum: redb never overwrites a live page, and a two-phase commit syncs the new
+//! pages before the header refers to them. Only the header is overwritten in place, which requires that a sector is written
+//! atomically.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use d_engine_core::{Error, checksum};
+use redb::{BackendError, StorageBackend};
+
+pub(crate) const PAGE: usize = 4096;
+const CHECKSUM: usize = 4;
+/// The number of pages that one page of checksums covers.
+const GROUP: u64 = (PAGE / CHECKSUM) as u64;
+const SECTOR: usize = 512;
+/// The offsets of the version and the checksum in the header's sector.
+const VERSION_AT: usize = SECTOR - 8;
+const CHECKSUM_AT: usize = SECTOR - CHECKSUM;
+const VERSION: u32 = 1;
+
+/// The file as redb sees it.
+#[derive(Debug)]
+pub(crate) struct Pages {
+    pub(crate) file: Arc<dyn StorageBackend>,
+    pub(crate) status: Arc<Status>,
+}
+
+/// The state that [`Pages`] shares with the owner of the database.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    /// The file's name in errors.
+    pub(crate) path: PathBuf,
+    /// The first corruption that was found. redb reports it once, and after that only that an earlier call failed.
+    pub(crate) damage: OnceLock<String>,
+    /// Rejects writes, so that redb does not write to a file that is no longer its own when it closes.
+    pub(crate) is_retired: AtomicBool,
+}
+
+impl StorageBackend for Pages {
+    fn len(&self) -> Result<u64, BackendError> {
+        let bytes = self.file.len()?;
+        let pages = bytes / PAGE as u64;
+        let pages = pages - pages.div_ceil(GROUP + 1);
+        if file_bytes(pages) != bytes {
+            return Err(self.damaged(&format!("the file has an invalid length of {bytes} bytes")));
+        }
+        Ok(pages * PAGE as u64)
+    }
+
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
+        self.writable()?.set_len(file_bytes(whole_pages(bytes)?))
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.writable()?.sync_data()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        if offset == 0 {
+            return self.read_header(out);
+        }
+        for (first, part) in runs(offset, out.len())? {
+            let pages = &mut out[part];
+            let mut stored = [0; PAGE];
+            let stored = &mut stored[..pages.len() / PAGE * CHECKSUM];
+            self.read_file(page_at(first), pages)?;
+            self.read_file(checksum_at(first), stored)?;
+            for ((number, page), stored) in (first..).zip(pages.chunks(PAGE)).zip(stored.chunks(CHECKSUM)) {
+                if sum(number, page) != stored {
+                    return Err(self.damaged(&format!("checksum mismatch in the page at offset {}", page_at(number))));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        if offset == 0 {
+            return self.write_header(data);
+        }
+        let file = self.writable()?;
+        for (first, part) in runs(offset, data.len())? {
+            let pages = &data[part];
+            let sums: Vec<u8> =
+                (first..).zip(pages.chunks(PAGE)).flat_map(|(number, page)| sum(number, page)).collect();
+            file.write(page_at(first), pages)?;
+            file.write(checksum_at(first), &sums)?;
+        }
+        Ok(())
+    }
+}
+
+impl Pages {
+    fn read_header(&self, out: &mut [u8]) -> Result<(), BackendError> {
+        let mut sector = [0; SECTOR];
+        self.read_file(page_at(0), &mut sector)?;
+        if sum(0, &sector[..CHECKSUM_AT]) != sector[CHECKSUM_AT..] {
+            return Err(self.damaged("checksum mismatch in the header"));
+        }
+        if sector[VERSION_AT..CHECKSUM_AT] != VERSION.to_le_bytes() {
+            let path = self.status.path.display();
+            return Err(own(Error::unsupported(format!("{path} has a format newer than version {VERSION}"))));
+        }
+        out.copy_from_slice(sector[..VERSION_AT].get(..out.len()).ok_or_else(unexpected_access)?);
+        Ok(())
+    }
+
+    fn write_header(&self, header: &[u8]) -> Result<(), BackendError> {
+        let mut sector = [0; SECTOR];
+        sector[..VERSION_AT].get_mut(..header.len()).ok_or_else(unexpected_access)?.copy_from_slice(header);
+        sector[VERSION_AT..CHECKSUM_AT].copy_from_slice(&VERSION.to_le_bytes());
+        let sum = sum(0, &sector[..CHECKSUM_AT]);
+        sector[CHECKSUM_AT..].copy_from_slice(&sum);
+        self.writable()?.write(page_at(0), &sector)
+    }
+
+    fn read_file(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.file.read(offset, out).map_err(|error| match error {
+            BackendError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                self.damaged(&format!("the file ends before the page at offset {offset}"))
+            }
+            error => error,
+        })
+    }
+
+    fn writable(&self) -> Result<&dyn StorageBackend, BackendError> {
+        if self.status.is_retired.load(Ordering::Relaxed) {
+            return Err(own(Error::invalid("the file was replaced")));
+        }
+        Ok(&*self.file)
+    }
+
+    fn damaged(&self, what: &str) -> BackendError {
+        let first = self.status.damage.get_or_init(|| format!("{}: {what}", self.status.path.display()));
+        own(Error::corrupt(first))
+    }
+}
+
+/// Splits an access into runs of pages that are adjacent in the file. Yields the first page of each and its part of the buffer.
+fn runs(offset: u64, len: usize) -> Result<impl Iterator<Item = (u64, Range<usize>)>, BackendError> {
+    let start = whole_pages(offset)?;
+    let end = start + whole_pages(len as u64)?;
+    let in_buffer = move |page: u64| (page - start) as usize * PAGE;
+    Ok((start / GROUP..end.div_ceil(GROUP)).map(move |group| {
+        let first = start.max(group * GROUP);
+        (first, in_buffer(first)..in_buffer(end.min((group + 1) * GROUP)))
+    }))
+}
+
+fn whole_pages(bytes: u64) -> Result<u64, BackendError> {
+    if bytes.is_multiple_of(PAGE as u64) { Ok(bytes / PAGE as u64) } else { Err(unexpected_access()) }
+}
+
+fn file_bytes(pages: u64) -> u64 {
+    (pages + pages.div_ceil(GROUP)) * PAGE as u64
+}
+
+fn page_at(page: u64) -> u64 {
+    (page + page / GROUP + 1) * PAGE as u64
+}
+
+fn checksum_at(page: u64) -> u64 {
+    page / GROUP * (GROUP + 1) * PAGE as u64 + page % GROUP * CHECKSUM as u64
+}
+
+/// Includes the page number, so that a page in the wrong place is detected.
+fn sum(number: u64, page: &[u8]) -> [u8; CHECKSUM] {
+    checksum(&[&number.to_le_bytes(), page]).to_le_bytes()
+}
+
+fn unexpected_access() -> BackendError {
+    own(Error::unsupported("this version of redb accesses the file in units other than pages of 4 KiB"))
+}
+
+/// Wraps an error so that it passes through redb unchanged.
+fn own(error: Error) -> BackendError {
+    BackendError::Other(Box::new(error))
+}

@@ -1,0 +1,93 @@
+//! The writes since the last commit, which are kept in memory.
+//!
+//! A redb commit copies every page on the path to each changed key, and cannot reuse the old pages until a durable commit.
+//! Collecting the batches here avoids both costs: every commit is durable, and writes each page once.
+
+use std::collections::BTreeMap;
+
+use d_engine_core::{Bytes, Direction, KeyRange, WriteBatch, WriteOp};
+
+use crate::pages::PAGE;
+
+/// A commit is due at either of these limits. Each key can cost a page, so they also bound the duration of a commit.
+const KEYS_MAX: usize = 8192;
+pub(crate) const BYTES_MAX: usize = 16 << 20;
+/// The memory that a write occupies in addition to its key and value.
+pub(crate) const OVERHEAD_BYTES: usize = 128;
+
+/// A key and its new value, or `None` if it was deleted.
+pub(crate) type Change = (Bytes, Option<Bytes>);
+
+/// Every version of the keys that were written, so that a view can read them as of an earlier batch.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    /// The versions of each key, oldest first, with the number of the batch that wrote them.
+    versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
+    batches: u64,
+    bytes: usize,
+}
+
+impl Recent {
+    pub(crate) fn add(&mut self, batch: WriteBatch) {
+        self.batches += 1;
+        for op in batch.ops {
+            let (key, value) = match op {
+                WriteOp::Put(key, value) => (key, Some(value)),
+                WriteOp::Delete(key) => (key, None),
+            };
+            self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + OVERHEAD_BYTES;
+            self.versions.entry(key).or_insert_with(|| Vec::with_capacity(1)).push((self.batches, value));
+        }
+    }
+
+    /// Returns the number of the latest batch.
+    pub(crate) fn latest(&self) -> u64 {
+        self.batches
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.versions.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.versions.len() >= KEYS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Estimates the space that a commit needs. redb rounds pages up to a power of two, and each key can split a page.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        2 * (self.bytes + self.versions.len() * PAGE) as u64
+    }
+
+    /// Returns the change to `key` as of a batch, if there is one.
+    pub(crate) fn get(&self, key: &[u8], batch: u64) -> Option<Option<Bytes>> {
+        as_of(self.versions.get(key)?, batch)
+    }
+
+    /// Returns the changes in a range as of a batch, up to and including the `limit`th that is not a deletion.
+    pub(crate) fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction, batch: u64) -> Vec<Change> {
+        let mut keys = self.versions.range::<[u8], _>((range.start, range.end));
+        let (mut changes, mut puts) = (Vec::new(), 0);
+        while puts < limit
+            && let Some((key, versions)) = next(&mut keys, direction)
+        {
+            if let Some(value) = as_of(versions, batch) {
+                puts += usize::from(value.is_some());
+                changes.push((key.clone(), value));
+            }
+        }
+        changes
+    }
+}
+
+fn as_of(versions: &[(u64, Option<Bytes>)], batch: u64) -> Option<Option<Bytes>> {
+    let visible = &versions[..versions.partition_point(|(written, _)| *written <= batch)];
+    visible.last().map(|(_, value)| value.clone())
+}
+
+/// Takes an item from the end at which a scan in `direction` starts.
+pub(crate) fn next<I: DoubleEndedIterator>(items: &mut I, direction: Direction) -> Option<I::Item> {
+    match direction {
+        Direction::Forward => items.next(),
+        Direction::Backward => items.next_back(),
+    }
+}

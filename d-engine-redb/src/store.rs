@@ -1,0 +1,291 @@
+//! The key-value store: recent writes in memory, on top of the latest commit.
+
+use std::fmt;
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::{Arc, LockResult, Mutex, MutexGuard, PoisonError, RwLock};
+
+use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch};
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+
+use crate::directory::Directory;
+use crate::recent::{self, Recent, next};
+use crate::tree::{Pair, Settings, Tree};
+
+/// The cache of a replacement while it is written. The store that it replaces still has its own.
+const REPLACEMENT_CACHE_BYTES: usize = 8 << 20;
+/// Deleting a range never rewrites a file smaller than this.
+const REWRITE_BYTES_MIN: u64 = 4 << 20;
+
+/// A [`KvStore`] on redb, for data that may be larger than memory. [`Redb`](crate::Redb) opens it.
+///
+/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB.
+/// [`replace_all`](KvStore::replace_all) streams the pairs into a new file. Dropping the store flushes it.
+pub struct RedbKvStore {
+    current: RwLock<Arc<Layers>>,
+    /// Serializes writes. Holds the first failure after which the contents of the disk are unknown.
+    writer: Mutex<Option<String>>,
+    settings: Settings,
+    // Declared last, so that the database closes while the directory is locked.
+    directory: Directory,
+}
+
+/// A commit and the writes that follow it. A view keeps both alive.
+struct Layers {
+    recent: RwLock<Recent>,
+    tree: Tree,
+}
+
+impl RedbKvStore {
+    pub(crate) fn open_with(dir: &Path, settings: Settings) -> Result<Self> {
+        let directory = Directory::open(dir)?;
+        let tree = match directory.store()? {
+            Some(file) => Tree::open(Arc::new(FileBackend::new(file)), directory.store_path(), settings)?,
+            // redb cannot open a file whose creation was interrupted, so the first file is also written under another name.
+            None => replace_file(&directory, settings, &mut std::iter::empty())?,
+        };
+        directory.mark_used()?;
+        Ok(Self { current: RwLock::new(Layers::on(tree)), writer: Mutex::new(None), settings, directory })
+    }
+
+    fn current(&self) -> Arc<Layers> {
+        Arc::clone(&*unpoisoned(self.current.read()))
+    }
+
+    fn view(&self) -> View {
+        let layers = self.current();
+        let batch = unpoisoned(layers.recent.read()).latest();
+        View { layers, batch }
+    }
+
+    fn writer(&self) -> Result<Writer<'_>> {
+        let failure = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write panicked".into() })?;
+        match &*failure {
+            None => Ok(Writer { store: self, failure }),
+            Some(why) => Err(Error::Poisoned { why: why.clone() }),
+        }
+    }
+}
+
+impl KvStore for RedbKvStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.view().get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
+        self.view().scan(range, limit, direction)
+    }
+
+    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        f(&self.view()).map(|()| true)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        let mut writer = self.writer()?;
+        // Commit before adding the batch, so that a full disk leaves the store unchanged.
+        let is_full = unpoisoned(self.current().recent.read()).is_full();
+        if is_full {
+            writer.commit()?;
+        }
+        unpoisoned(self.current().recent.write()).add(batch);
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.writer()?.commit()
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
+        self.writer()?.replace(sorted)
+    }
+
+    /// If the range holds at least a quarter of the keys, copies the other keys to a new file. This is faster than deleting, and
+    /// returns the space to the file system.
+    fn delete_range(&self, range: KeyRange<'_>) -> Result<()> {
+        let mut writer = self.writer()?;
+        if self.scan(range, 1, Direction::Forward)?.is_empty() {
+            return Ok(());
+        }
+        writer.commit()?;
+        let layers = self.current();
+        let tree = &layers.tree;
+        let is_large = self.directory.store_path().metadata().is_ok_and(|file| file.len() >= REWRITE_BYTES_MIN);
+        let quarter = usize::try_from(tree.len()? / 4).unwrap_or(usize::MAX);
+        if is_large && tree.pairs(range)?.nth(quarter).transpose()?.is_some() {
+            let before = opposite(range.start).map(|end| tree.pairs(KeyRange { end, ..KeyRange::ALL })).transpose()?;
+            let after = opposite(range.end).map(|start| tree.pairs(KeyRange { start, ..KeyRange::ALL })).transpose()?;
+            match writer.replace(&mut before.into_iter().chain(after).flatten()) {
+                // There is no room for a copy. Deleting at least makes the pages reusable.
+                Err(Error::NoSpace { .. }) => {}
+                replaced => return replaced,
+            }
+        }
+        self.directory.check_space(0)?;
+        writer.advance(tree.delete(range))
+    }
+}
+
+impl Drop for RedbKvStore {
+    fn drop(&mut self) {
+        // There is no caller to report an error to, and unflushed writes were never promised to be durable.
+        let _ = self.flush();
+    }
+}
+
+impl fmt::Debug for RedbKvStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedbKvStore").field("path", &self.directory.store_path()).finish_non_exhaustive()
+    }
+}
+
+impl Layers {
+    fn on(tree: Tree) -> Arc<Self> {
+        Arc::new(Self { recent: RwLock::default(), tree })
+    }
+}
+
+/// The exclusive right to change a store.
+struct Writer<'a> {
+    store: &'a RedbKvStore,
+    failure: MutexGuard<'a, Option<String>>,
+}
+
+impl Writer<'_> {
+    /// Makes the recent writes durable.
+    fn commit(&mut self) -> Result<()> {
+        let layers = self.store.current();
+        let recent = unpoisoned(layers.recent.read());
+        if recent.is_empty() {
+            return Ok(());
+        }
+        self.store.directory.check_space(recent.disk_bytes())?;
+        self.advance(layers.tree.apply(&recent.scan(KeyRange::ALL, usize::MAX, Direction::Forward, recent.latest())))
+    }
+
+    fn replace(&mut self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
+        let RedbKvStore { directory, settings, .. } = self.store;
+        let tree = replace_file(directory, *settings, sorted)?;
+        self.store.current().tree.retire();
+        self.advance(directory.sync().map(|()| tree))
+    }
+
+    /// Continues with a new commit, or poisons the store if the commit failed.
+    fn advance(&mut self, tree: Result<Tree>) -> Result<()> {
+        let layers = Layers::on(tree.inspect_err(|error| *self.failure = Some(error.to_string()))?);
+        // Freeing the old layers can take a while, so it happens after the lock is released.
+        let _old = std::mem::replace(&mut *unpoisoned(self.store.current.write()), layers);
+        Ok(())
+    }
+}
+
+/// Writes the pairs to a new file and renames it to the store's. After an error, the directory is unchanged.
+fn replace_file(
+    directory: &Directory,
+    settings: Settings,
+    sorted: &mut dyn Iterator<Item = Result<Pair>>,
+) -> Result<Tree> {
+    let mut replace = || {
+        let file: Arc<dyn StorageBackend> = Arc::new(FileBackend::new(directory.create_replacement()?));
+        fill(directory, Arc::clone(&file), sorted)?;
+        let tree = Tree::open(file, directory.store_path(), settings)?;
+        directory.install_replacement().map(|()| tree)
+    };
+    replace().map_err(|error| {
+        directory.discard_replacement();
+        match error {
+            Error::Io { doing, source } => Error::refused(doing, source),
+            error => error,
+        }
+    })
+}
+
+/// Writes the pairs in commits of bounded size, so that memory use does not depend on their number.
+fn fill(
+    directory: &Directory,
+    file: Arc<dyn StorageBackend>,
+    sorted: &mut dyn Iterator<Item = Result<Pair>>,
+) -> Result<()> {
+    let mut sorted = sorted.fuse();
+    let mut next_part = || -> Result<Vec<Pair>> {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while bytes < recent::BYTES_MAX
+            && let Some((key, value)) = sorted.next().transpose()?
+        {
+            bytes += key.len() + value.len() + recent::OVERHEAD_BYTES;
+            part.push((key, value));
+        }
+        if !part.is_empty() {
+            directory.check_space(2 * bytes as u64)?;
+        }
+        Ok(part)
+    };
+    let settings = Settings { cache_bytes: REPLACEMENT_CACHE_BYTES, recovers_quickly: true };
+    let mut tree = Tree::create(file, directory.store_path(), settings, &next_part()?)?;
+    loop {
+        let part = next_part()?;
+        if part.is_empty() {
+            // Every commit is durable, so closing has nothing to write.
+            tree.retire();
+            return Ok(());
+        }
+        tree = tree.append(&part)?;
+    }
+}
+
+/// Returns the bound of the keys on the other side of `bound`, if there are any.
+fn opposite(bound: Bound<&[u8]>) -> Option<Bound<&[u8]>> {
+    match bound {
+        Bound::Included(key) => Some(Bound::Excluded(key)),
+        Bound::Excluded(key) => Some(Bound::Included(key)),
+        Bound::Unbounded => None,
+    }
+}
+
+/// The store as of one batch.
+struct View {
+    layers: Arc<Layers>,
+    batch: u64,
+}
+
+impl KvView for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let change = unpoisoned(self.layers.recent.read()).get(key, self.batch);
+        change.map_or_else(|| self.layers.tree.get(key), Ok)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let changes = unpoisoned(self.layers.recent.read()).scan(range, limit, direction, self.batch);
+        let mut changes = changes.into_iter().peekable();
+        let mut pairs = self.layers.tree.pairs(range)?;
+        let mut committed = std::iter::from_fn(|| next(&mut pairs, direction)).fuse();
+        let (mut found, mut waiting) = (Vec::new(), None);
+        while found.len() < limit {
+            if waiting.is_none() {
+                waiting = committed.next().transpose()?;
+            }
+            let change = changes.next_if(|(changed, _)| match (&waiting, direction) {
+                (None, _) => true,
+                (Some((key, _)), Direction::Forward) => changed <= key,
+                (Some((key, _)), Direction::Backward) => changed >= key,
+            });
+            match change {
+                Some((changed, value)) => {
+                    waiting.take_if(|(key, _)| *key == changed);
+                    found.extend(value.map(|value| (changed, value)));
+                }
+                None if waiting.is_some() => found.extend(waiting.take()),
+                None => break,
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Ignores poisoning. A panic during a write poisons the writer's lock, which rejects further writes.
+fn unpoisoned<T>(result: LockResult<T>) -> T {
+    result.unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,166 @@
+//! One commit of a redb database. All calls to redb are in this file.
+
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use d_engine_core::{Bytes, Error, KeyRange, Result};
+use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend, TableDefinition};
+
+use crate::pages::{Pages, Status};
+use crate::recent::Change;
+
+type Slice = &'static [u8];
+type Table<'a> = redb::Table<'a, Slice, Slice>;
+pub(crate) type Pair = (Bytes, Bytes);
+
+const TABLE: TableDefinition<'_, Slice, Slice> = TableDefinition::new("pairs");
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Settings {
+    pub(crate) cache_bytes: usize,
+    /// Whether each commit records which pages are free. Otherwise, opening reads the whole file after a crash.
+    pub(crate) recovers_quickly: bool,
+}
+
+/// The contents of a database at one durable commit. They never change; a write returns the next tree.
+pub(crate) struct Tree {
+    // Declared first, so that its read transaction ends before the database closes.
+    table: ReadOnlyTable<Slice, Slice>,
+    database: Arc<Database>,
+}
+
+struct Database {
+    redb: redb::Database,
+    status: Arc<Status>,
+    settings: Settings,
+}
+
+impl Tree {
+    /// Creates a database with these pairs in an empty file. `path` is the name of the file in errors.
+    pub(crate) fn create(
+        file: Arc<dyn StorageBackend>,
+        path: PathBuf,
+        settings: Settings,
+        sorted: &[Pair],
+    ) -> Result<Self> {
+        Database::open(file, path, settings)?.commit(|table| append(table, sorted))
+    }
+
+    /// Opens the latest commit in a file, and makes it durable.
+    pub(crate) fn open(file: Arc<dyn StorageBackend>, path: PathBuf, settings: Settings) -> Result<Self> {
+        let damaged = |what: &str| Error::corrupt(format!("{}: {what}", path.display()));
+        // redb would create a new database.
+        if file.len().is_ok_and(|bytes| bytes == 0) {
+            return Err(damaged("the file is empty"));
+        }
+        // After a crash, redb trusts the length of the file, and panics if the record of free pages contradicts it.
+        catch_unwind(AssertUnwindSafe(|| Database::open(file, path.clone(), settings)?.latest()))
+            .unwrap_or_else(|_| Err(damaged("the file's length does not match its contents")))
+    }
+
+    pub(crate) fn len(&self) -> Result<u64> {
+        self.table.len().map_err(|error| self.database.status.explain("reading", error))
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let found = self.table.get(key).map_err(|error| self.database.status.explain("reading", error))?;
+        Ok(found.map(|value| Bytes::copy_from_slice(value.value())))
+    }
+
+    pub(crate) fn pairs(&self, range: KeyRange<'_>) -> Result<impl DoubleEndedIterator<Item = Result<Pair>> + use<'_>> {
+        let failed = |error: redb::StorageError| self.database.status.explain("reading", error);
+        let pairs = self.table.range((range.start, range.end)).map_err(failed)?;
+        Ok(pairs.map(move |pair| {
+            let (key, value) = pair.map_err(failed)?;
+            Ok((Bytes::copy_from_slice(key.value()), Bytes::copy_from_slice(value.value())))
+        }))
+    }
+
+    /// Adds pairs that are in ascending order and follow all existing keys.
+    pub(crate) fn append(&self, sorted: &[Pair]) -> Result<Self> {
+        self.database.commit(|table| append(table, sorted))
+    }
+
+    pub(crate) fn apply(&self, changes: &[Change]) -> Result<Self> {
+        self.database.commit(|table| {
+            for (key, value) in changes {
+                match value {
+                    Some(value) => table.insert(&key[..], &value[..])?,
+                    None => table.remove(&key[..])?,
+                };
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) fn delete(&self, range: KeyRange<'_>) -> Result<Self> {
+        self.database.commit(|table| Ok(table.retain_in((range.start, range.end), |_, _| false)?))
+    }
+
+    /// Ends all writes to the file, including those that redb makes when it closes. Reads keep working.
+    pub(crate) fn retire(&self) {
+        self.database.status.is_retired.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Fills the leaves completely, and is faster than inserting each pair.
+fn append(table: &mut Table<'_>, sorted: &[Pair]) -> Result<(), redb::Error> {
+    let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    for (key, value) in sorted {
+        end.insert_before(&key[..], &value[..])?;
+    }
+    Ok(end.close()?)
+}
+
+impl Database {
+    fn open(file: Arc<dyn StorageBackend>, path: PathBuf, settings: Settings) -> Result<Arc<Self>> {
+        let status = Arc::new(Status { path, ..Status::default() });
+        let pages = Pages { file, status: Arc::clone(&status) };
+        let opened = redb::Builder::new().set_cache_size(settings.cache_bytes).create_with_backend(pages);
+        let redb = opened.map_err(|error| status.explain("opening", error))?;
+        Ok(Arc::new(Self { redb, status, settings }))
+    }
+
+    fn latest(self: &Arc<Self>) -> Result<Tree> {
+        let read = || -> Result<_, redb::Error> { Ok(self.redb.begin_read()?.open_table(TABLE)?) };
+        let table = read().map_err(|error| self.status.explain("reading", error))?;
+        Ok(Tree { table, database: Arc::clone(self) })
+    }
+
+    fn commit(self: &Arc<Self>, change: impl FnOnce(&mut Table<'_>) -> Result<(), redb::Error>) -> Result<Tree> {
+        let write = || -> Result<(), redb::Error> {
+            let mut transaction = self.redb.begin_write()?;
+            // With one phase, a corrupt commit could not be distinguished from a torn one, and would be rolled back silently.
+            transaction.set_two_phase_commit(true);
+            transaction.set_quick_repair(self.settings.recovers_quickly);
+            change(&mut transaction.open_table(TABLE)?)?;
+            Ok(transaction.commit()?)
+        };
+        write().map_err(|error| self.status.explain("writing to", error))?;
+        self.latest()
+    }
+}
+
+impl Status {
+    /// Translates an error from redb.
+    fn explain(&self, doing: &str, error: impl Into<redb::Error>) -> Error {
+        if let Some(damage) = self.damage.get() {
+            return Error::corrupt(damage);
+        }
+        let path = self.path.display();
+        match error.into() {
+            redb::Error::Io(error) => Error::io(format!("{doing} {path}"), error),
+            redb::Error::Backend(error) => error.downcast::<Error>().map_or_else(Error::Backend, |own| *own),
+            redb::Error::Corrupted(what) => Error::corrupt(format!("{path}: {what}")),
+            redb::Error::PreviousIo => Error::Poisoned { why: format!("an I/O error on {path}") },
+            redb::Error::UnorderedKey => Error::invalid("the replacement data must be in ascending key order"),
+            error => Error::backend(format!("{doing} {path}: {error}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

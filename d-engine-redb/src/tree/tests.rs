@@ -1,0 +1,182 @@
+//! Crashes on a simulated disk, which keeps any subset of the sectors that were written since the last fsync.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+
+use redb::BackendError;
+
+use super::*;
+use crate::pages::PAGE;
+
+const SECTOR: usize = 512;
+
+#[derive(Debug, Default)]
+struct Disk(Mutex<DiskState>);
+
+#[derive(Debug, Default)]
+struct DiskState {
+    visible: Vec<u8>,
+    durable: Vec<u8>,
+    bytes_read: usize,
+    /// While this is set, each fsync first adds a state that a power cut could leave.
+    images: Option<(fastrand::Rng, Vec<Vec<u8>>)>,
+}
+
+impl Disk {
+    fn with(bytes: Vec<u8>) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(DiskState { durable: bytes.clone(), visible: bytes, ..DiskState::default() })))
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, DiskState> {
+        self.0.lock().unwrap()
+    }
+}
+
+impl StorageBackend for Disk {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.state().visible.len() as u64)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let mut state = self.state();
+        state.bytes_read += out.len();
+        let found = state.visible.get(offset as usize..offset as usize + out.len());
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
+        Ok(())
+    }
+
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
+        resize(&mut self.state().visible, bytes as usize);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.state().visible[offset as usize..][..data.len()].copy_from_slice(data);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        let DiskState { visible, durable, images, .. } = &mut *self.state();
+        if let Some((random, images)) = images {
+            let mut image = durable.clone();
+            if random.bool() {
+                resize(&mut image, visible.len());
+            }
+            for (old, new) in image.chunks_mut(SECTOR).zip(visible.chunks(SECTOR)) {
+                if random.bool() {
+                    old.copy_from_slice(new);
+                }
+            }
+            images.push(image);
+        }
+        durable.clone_from(visible);
+        Ok(())
+    }
+}
+
+/// `Vec::resize` is slow without optimisation.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+}
+
+fn settings(recovers_quickly: bool) -> Settings {
+    Settings { cache_bytes: 64 << 10, recovers_quickly }
+}
+
+fn numbered(count: usize, value_bytes: usize) -> Vec<Pair> {
+    (0..count).map(|n| (format!("{n:08}").into(), vec![n as u8; value_bytes].into())).collect()
+}
+
+fn contents(file: Arc<Disk>, settings: Settings) -> Result<Vec<Pair>> {
+    Tree::open(file, PathBuf::new(), settings)?.pairs(KeyRange::ALL)?.collect()
+}
+
+#[test]
+fn a_power_cut_during_a_commit_or_a_recovery_leaves_the_old_or_the_new_contents() {
+    for seed in 0..4 {
+        let (settings, mut random) = (settings(seed % 2 == 0), fastrand::Rng::with_seed(seed));
+        let mut disk = Disk::with(Vec::new());
+        let mut tree = Tree::create(disk.clone(), PathBuf::new(), settings, &[]).unwrap();
+        let mut model = BTreeMap::new();
+        for step in 0..16 {
+            let old: Vec<Pair> = model.clone().into_iter().collect();
+            let mut changes = Vec::new();
+            for _ in 0..10 {
+                let key = Bytes::from(vec![random.u8(..40)]);
+                let value = (random.u8(..4) > 0).then(|| Bytes::from(vec![random.u8(..); random.usize(..6000)]));
+                match value.clone() {
+                    Some(value) => model.insert(key.clone(), value),
+                    None => model.remove(&key),
+                };
+                changes.push((key, value));
+            }
+            let new: Vec<Pair> = model.clone().into_iter().collect();
+            let is_recovery = step % 4 == 3;
+            if is_recovery {
+                let durable = disk.state().durable.clone();
+                disk = Disk::with(durable);
+            }
+            disk.state().images = Some((random.fork(), Vec::new()));
+            if is_recovery {
+                tree = Tree::open(disk.clone(), PathBuf::new(), settings).unwrap();
+            }
+            tree = tree.apply(&changes).unwrap();
+            let (_, images) = disk.state().images.take().unwrap();
+            for image in images {
+                let found = contents(Disk::with(image), settings).unwrap();
+                assert!(found == old || found == new, "seed {seed}, step {step}");
+            }
+            let durable = disk.state().durable.clone();
+            assert!(contents(Disk::with(durable), settings).unwrap() == new, "seed {seed}, step {step}");
+        }
+    }
+}
+
+#[test]
+fn recovery_does_not_read_the_data() {
+    let disk = Disk::with(Vec::new());
+    let pairs = numbered(3000, 3000);
+    let tree = Tree::create(disk.clone(), PathBuf::new(), settings(true), &pairs[..2999]).unwrap();
+    let _running = tree.append(&pairs[2999..]).unwrap();
+    let crashed = Disk::with(disk.state().durable.clone());
+    let tree = Tree::open(crashed.clone(), PathBuf::new(), settings(true)).unwrap();
+    let bytes_read = crashed.state().bytes_read;
+    assert!(bytes_read < 100_000, "{bytes_read} bytes of 9 MB were read");
+    assert!(tree.pairs(KeyRange::ALL).unwrap().map(Result::unwrap).eq(pairs));
+}
+
+#[test]
+fn damage_to_any_page_of_a_crashed_file_is_corrupt_or_harmless() {
+    for settings in [settings(true), settings(false)] {
+        let (disk, pairs) = (Disk::with(Vec::new()), numbered(40, 2000));
+        let _running = Tree::create(disk.clone(), PathBuf::new(), settings, &pairs).unwrap();
+        let intact = disk.state().durable.clone();
+        let mut detected = 0;
+        for at in (0..intact.len()).step_by(PAGE) {
+            let mut flipped = intact.clone();
+            flipped[at + 9] ^= 1;
+            for damaged in [flipped, intact[..at].to_vec()] {
+                match contents(Disk::with(damaged), settings) {
+                    Err(Error::Corrupt { .. }) => detected += 1,
+                    found => assert!(found.unwrap() == pairs, "offset {at}"),
+                }
+            }
+        }
+        assert!(detected >= 40, "{detected}");
+    }
+}
+
+#[test]
+fn a_newer_format_is_unsupported_and_not_corrupt() {
+    let disk = Disk::with(Vec::new());
+    drop(Tree::create(disk.clone(), PathBuf::new(), settings(true), &[]).unwrap());
+    let mut file = disk.state().durable.clone();
+    let (header, checksum) = file[PAGE..][..SECTOR].split_at_mut(SECTOR - 4);
+    header[SECTOR - 8] += 1;
+    checksum.copy_from_slice(&d_engine_core::checksum(&[&[0; 8], header]).to_le_bytes());
+    assert!(matches!(contents(Disk::with(file), settings(true)), Err(Error::Unsupported { .. })));
+}

@@ -1,0 +1,95 @@
+//! Properties that the laws do not cover: disk use, large replacements and the file format.
+
+use std::fs;
+use std::ops::{Bound, Range};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use d_engine_core::{Backend, BackendOptions, Bytes, Direction, Error, KeyRange, KvStore, WriteBatch};
+use d_engine_redb::{Redb, RedbKvStore};
+
+fn open(dir: &Path) -> RedbKvStore {
+    Redb::open_data(dir, &BackendOptions::default()).unwrap()
+}
+
+fn pairs(numbers: Range<u8>, value_bytes: usize) -> impl Iterator<Item = (Bytes, Bytes)> {
+    numbers.map(move |n| (vec![n].into(), vec![n; value_bytes].into()))
+}
+
+fn put(store: &RedbKvStore, pairs: impl Iterator<Item = (Bytes, Bytes)>) {
+    let mut batch = WriteBatch::new();
+    pairs.for_each(|(key, value)| batch.put(key, value));
+    store.write(batch).unwrap();
+}
+
+fn contents(store: &RedbKvStore) -> Vec<(Bytes, Bytes)> {
+    store.scan(KeyRange::ALL, usize::MAX, Direction::Forward).unwrap()
+}
+
+fn disk_bytes(path: impl AsRef<Path>) -> u64 {
+    fs::metadata(path).unwrap().blocks() * 512
+}
+
+#[test]
+fn overwrites_without_a_flush_are_committed_and_reuse_their_space() {
+    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = open(dir.path());
+    // 400 MB of writes to 200 kB of data.
+    let written: Vec<_> = pairs(0..2, 100_000).collect();
+    (0..2000).for_each(|_| put(&store, written.iter().cloned()));
+    let bytes = disk_bytes(dir.path().join("store"));
+    assert!(bytes < 2 << 20, "{bytes}");
+    fs::copy(dir.path().join("store"), crashed.path().join("store")).unwrap();
+    assert!(contents(&open(crashed.path())) == written);
+}
+
+#[test]
+fn a_view_outlasts_commits() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    put(&store, pairs(0..50, 500));
+    store.flush().unwrap();
+    put(&store, pairs(50..60, 500));
+    let viewed = store.with_view(&mut |view| {
+        for value_bytes in 1..6 {
+            put(&store, pairs(0..70, value_bytes));
+            store.flush()?;
+        }
+        assert!(view.scan(KeyRange::ALL, usize::MAX, Direction::Forward)?.into_iter().eq(pairs(0..60, 500)));
+        Ok(())
+    });
+    assert!(viewed.unwrap());
+}
+
+#[test]
+fn a_replacement_is_written_while_it_is_read_and_a_large_deletion_returns_its_space() {
+    const VALUE_BYTES: usize = 250_000;
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut written) = (open(dir.path()), 0);
+    let measure = |_: &(Bytes, Bytes)| written = disk_bytes(dir.path().join("store.new"));
+    store.replace_all(&mut pairs(0..80, VALUE_BYTES).inspect(measure).map(Ok)).unwrap();
+    assert!(written > 16 << 20, "{written} bytes were on disk before the last pair was read");
+
+    store.delete_range(KeyRange { start: Bound::Excluded(&[1]), end: Bound::Included(&[77]) }).unwrap();
+    let bytes = disk_bytes(dir.path().join("store"));
+    assert!(bytes < 2 << 20, "{bytes}");
+    drop(store);
+    let left = pairs(0..2, VALUE_BYTES).chain(pairs(78..80, VALUE_BYTES));
+    assert!(contents(&open(dir.path())).into_iter().eq(left));
+}
+
+#[test]
+fn an_unsorted_replacement_is_rejected_and_leaves_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let replaced = store.replace_all(&mut pairs(5..9, 1).chain(pairs(0..1, 1)).map(Ok));
+    assert!(matches!(replaced, Err(Error::Invalid { .. })), "{replaced:?}");
+    assert!(contents(&store).is_empty() && !dir.path().join("store.new").exists());
+}
+
+#[test]
+fn a_file_of_version_1_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("store"), include_bytes!("../data/store-1")).unwrap();
+    assert!(contents(&open(dir.path())).into_iter().eq(pairs(0..20, 300)));
+}
