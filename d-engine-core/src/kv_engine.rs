@@ -18,16 +18,18 @@ use d_engine_types::sync::{lock, read_lock, write_lock};
 use d_engine_types::{seal, unseal};
 
 use crate::{
-    Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, MetaStore, Result, Severity, StorageEngine,
-    WriteBatch,
+    Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, LogSummary, MetaStore, Result, Severity,
+    StorageEngine, WriteBatch,
 };
 
 const ENDS: &[u8] = b"ends";
 const ENTRY: &[u8] = b"entry";
 const HARD_STATE: &[u8] = b"hard state";
 const ENDS_VERSION: u8 = 1;
-/// The number of entries that one scan reads.
+/// The maximum number of entries that one scan reads.
 const PAGE: usize = 64;
+/// The size of the entries that are in memory at once while the log is summarized.
+const SUMMARY_CHUNK_BYTES: usize = 4 << 20;
 
 fn entry_key(index: u64) -> Bytes {
     [ENTRY, &index.to_be_bytes()].concat().into()
@@ -168,10 +170,10 @@ impl<S: KvStore> KvLog<S> {
         self.store.delete_range(KeyRange { start: Bound::Included(&start), end: Bound::Included(&end) })
     }
 
-    fn scan(&self, indexes: &RangeInclusive<u64>) -> Result<Vec<(Bytes, Bytes)>> {
+    fn scan(&self, indexes: &RangeInclusive<u64>, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let (start, end) = (entry_key(*indexes.start()), entry_key(*indexes.end()));
         let range = KeyRange { start: Bound::Included(&start), end: Bound::Included(&end) };
-        self.store.scan(range, PAGE, Direction::Forward)
+        self.store.scan(range, limit, Direction::Forward)
     }
 
     /// The end of the log from `from` on becomes `entries`; the next index, if none is given.
@@ -212,7 +214,13 @@ impl<S: KvStore> KvLog<S> {
         let (mut next, last) = (*range.start(), ends.last.min(*range.end()));
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while next <= last {
-            let page = self.scan(&(next..=last))?;
+            // Judging by the entries so far, read only as many as fit, and the one that ends the result.
+            let fitting = match entries.len() {
+                _ if max_bytes == usize::MAX => PAGE,
+                0 => 0,
+                count => max_bytes.saturating_sub(bytes) / (bytes / count),
+            };
+            let page = self.scan(&(next..=last), PAGE.min(fitting + 1))?;
             if page.is_empty() {
                 return Err(damaged(next, "the entry is missing"));
             }
@@ -277,6 +285,20 @@ impl<S: KvStore> LogStore for KvLog<S> {
 
     async fn read_limited(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>> {
         self.read(range, max_bytes)
+    }
+
+    async fn summary(&self) -> Result<LogSummary> {
+        let ends = *self.ends();
+        let mut summary = LogSummary::new(ends.purged);
+        while summary.last.index < ends.last {
+            let entries = self.read(summary.last.index + 1..=ends.last, SUMMARY_CHUNK_BYTES)?;
+            if entries.is_empty() {
+                // The log was truncated meanwhile.
+                break;
+            }
+            entries.iter().try_for_each(|entry| summary.push(entry))?;
+        }
+        Ok(summary)
     }
 
     async fn purge(&self, up_to: LogId) -> Result<()> {

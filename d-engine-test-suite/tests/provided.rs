@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use d_engine_core::{
-    Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, KvStorageEngine, KvStore, LogId, Membership, Reader,
-    Result, SnapshotMetadata, StateMachine, WriteBatch,
+    Bytes, Direction, Entry, EntryKind, Error, InMemory, InMemoryState, KeyRange, KvStorageEngine, KvStore, LogId,
+    LogStore, Membership, Reader, Result, SnapshotMetadata, StateMachine, StorageEngine, WriteBatch,
 };
 use d_engine_mem::MemKvStore;
 use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine};
@@ -151,4 +152,41 @@ fn what_check_refuses_is_refused_before_it_is_proposed() {
     let machine = InMemory::new(Senders::default());
     assert!(machine.check_command(b"ann").is_ok());
     assert!(machine.check_command(b"").unwrap_err().to_string().contains("needs a sender"));
+}
+
+/// Records how many pairs each scan returns.
+struct CountsScans(MemKvStore, Arc<Mutex<Vec<usize>>>);
+
+impl KvStore for CountsScans {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan(range, limit, direction).inspect(|pairs| self.1.lock().unwrap().push(pairs.len()))
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.0.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.0.replace_all(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.0.flush()
+    }
+}
+
+#[tokio::test]
+async fn a_log_in_a_store_reads_few_large_entries_at_once() {
+    let scans = Arc::new(Mutex::new(Vec::new()));
+    let log = KvStorageEngine::new(CountsScans(MemKvStore::new(), Arc::clone(&scans))).unwrap().log_store();
+    let entries = (1..=20).map(|index| Entry::new(index, 1, EntryKind::Command, vec![0; 1 << 20]));
+    log.persist_entries(entries.collect()).await.unwrap();
+    assert_eq!(log.read_limited(1..=20, 3 << 20).await.unwrap().len(), 2);
+    assert_eq!(scans.lock().unwrap().iter().sum::<usize>(), 3);
+    assert_eq!(log.summary().await.unwrap().last, LogId::new(1, 20));
+    assert_eq!(scans.lock().unwrap().iter().max(), Some(&3));
 }
