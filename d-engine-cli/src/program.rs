@@ -44,6 +44,11 @@ impl Cli {
         self
     }
 
+    /// Runs the [application](d_engine::app) `A` on every node.
+    pub fn app<A: d_engine::app::App>(self) -> Self {
+        self.node(NodeBuilder::app::<A>)
+    }
+
     /// Applies `step` to the builder of every node, for example to set a state machine.
     ///
     /// `serve --check` and `doctor` call `step` too, so it must not change any file. To open a state machine that is stored on disk,

@@ -20,6 +20,7 @@ fn main() -> Result<(), Error> {
     let mut tests = String::new();
     let mut names: Vec<_> = fs::read_dir("../../docs")?.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
     names.sort();
+    names.push("../../README.md".into());
     for path in names.iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
         writeln!(std::io::stdout(), "cargo::rerun-if-changed={}", path.display())?;
         let blocks = blocks(&fs::read_to_string(path)?);
@@ -68,7 +69,7 @@ fn module(blocks: &[Block]) -> String {
                 tests += "#[test]\nfn runs() { crate::run(main) }\n";
             }
             tests += "}\n";
-        } else if code.contains("#[test]") || code.contains("#[tokio::test]") {
+        } else if ["#[test]", "#[tokio::test]", "app_tests!"].iter().any(|mark| code.contains(mark)) {
             tests += &format!("mod line_{line} {{\n{code}}}\n");
         } else if *is_run {
             // Each in the scope of those before it, so that it may name the same things again.

@@ -4,6 +4,7 @@
     clippy::unwrap_used,
     dead_code,
     unnameable_test_items,
+    unreachable_pub,
     unused_variables,
     reason = "the pages show code to users, and a piece at a time"
 )]
@@ -54,4 +55,11 @@ fn the_defaults_on_the_page_about_tuning_are_those_of_the_code() {
         checked += 1;
     }
     assert!(checked > 10, "{checked} keys stand in tables");
+}
+
+#[test]
+fn the_page_about_applications_shows_the_job_queue_example() {
+    let example = include_str!("../../examples/job-queue/src/lib.rs");
+    let (_, code) = example.split_once("\n\n").unwrap();
+    assert!(include_str!("../../docs/applications.md").contains(code), "copy the example into the page");
 }

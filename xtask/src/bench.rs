@@ -19,6 +19,8 @@ pub(crate) enum Benchmark {
     Embedded(Options),
     /// Three nodes under load, called through a client
     Grpc(Options),
+    /// Typed applications: throughput compared with a transaction, and the lateness of 100,000 timers
+    App(Options),
     /// The latency of one request to three nodes, stage by stage
     Budget(Options),
     /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
@@ -64,6 +66,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Kv(options) => measure(&[Program::Criterion("d-engine-kv", "machine")], options),
         Benchmark::Embedded(options) => measure(&[Program::Cluster("embedded")], options),
         Benchmark::Grpc(options) => measure(&[Program::Cluster("grpc")], options),
+        Benchmark::App(options) => measure(&[Program::Cluster("app")], options),
         Benchmark::Budget(options) => measure(&[Program::Cluster("budget")], options),
         Benchmark::Scale(options) => measure(&[Program::Cluster("scale")], options),
         Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),

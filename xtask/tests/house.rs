@@ -311,21 +311,12 @@ fn the_documents_name_files_that_exist() {
     assert!(missing.is_empty(), "{}", missing.join("\n"));
 }
 
+/// `tests/guides` runs all programs of the README.
 #[test]
-fn the_snippets_of_the_readme_are_compiled() {
-    let places = ["examples/quick-start/src/main.rs", "d-engine/src/lib.rs", "d-engine/src/testing.rs"];
-    let sources: Vec<String> = places
-        .iter()
-        .filter_map(|path| fs::read_to_string(root().join(path)).ok())
-        .map(|source| source.lines().map(|line| line.trim_start_matches("//!").trim()).collect::<Vec<_>>().join("\n"))
-        .collect();
+fn the_quick_start_example_is_the_first_program_of_the_readme() {
     let readme = read("README.md");
-    for block in readme.split("```rust\n").skip(1) {
-        let block = block.split("```").next().unwrap();
-        let lines: Vec<&str> = block.trim().lines().map(str::trim).collect();
-        let compiled = sources.iter().any(|source| source.contains(&lines.join("\n")));
-        assert!(compiled, "this stands in README.md, but neither in {}:\n{block}", places.join(" nor in "));
-    }
+    let block = readme.split("```rust\n").nth(1).unwrap().split("```").next().unwrap();
+    assert!(read("examples/quick-start/src/main.rs").contains(block), "the example differs from README.md:\n{block}");
 }
 
 #[test]

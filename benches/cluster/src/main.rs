@@ -7,6 +7,7 @@
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
+mod app;
 mod budget;
 mod etcd;
 mod growth;
@@ -43,6 +44,8 @@ enum Benchmark {
     Embedded(UnderLoad),
     /// Three nodes under load, called through a client
     Grpc(UnderLoad),
+    /// Typed applications: throughput compared with a transaction, and the lateness of timers
+    App(app::Typed),
     /// How long each part of a call takes, between trace points
     Budget(budget::Budget),
     /// How cost grows with nodes, idle connections, keys and the size of values
@@ -123,6 +126,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
     match benchmark {
         Benchmark::Embedded(load) => load.measure(Api::Embedded).await?,
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
+        Benchmark::App(typed) => typed.measure().await?,
         Benchmark::Budget(budget) => budget.measure().await?,
         Benchmark::Scale(scale) => scale.measure().await?,
         Benchmark::Living(living) => living.measure().await?,

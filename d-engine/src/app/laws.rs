@@ -103,9 +103,10 @@ impl<A: App> Laws<A> {
     /// Checks that no command panics, that clients can decode all results and events, and that at least one command succeeds.
     pub fn values_decode_and_nothing_panics(&self) -> Result<(), Violation> {
         let log = self.log()?;
-        let trace = replica::run::<A>(&log)?;
-        for (index, commands) in trace.iter().enumerate() {
-            for (target, value) in commands.iter().flatten() {
+        let (mut replica, mut has_succeeded) = (Replica::new::<A>()?, false);
+        for (index, step) in log.chunks(1).enumerate() {
+            for (target, value) in replica.apply(step)?.iter().flatten() {
+                has_succeeded |= *target == Target::Output;
                 let checked = match target {
                     Target::Panic => Err(String::from_utf8_lossy(value).into_owned()),
                     Target::Output => codec::decode::<A::Output>(value).map(drop),
@@ -116,7 +117,7 @@ impl<A: App> Laws<A> {
                 checked.map_err(|why| format!("{}\n  {target}: {why}", self.locate(&log, index)))?;
             }
         }
-        if !trace.iter().flatten().any(|effects| effects.contains_key(&Target::Output)) {
+        if !has_succeeded {
             return Err("no generated command succeeded, so the laws check nothing; generate valid commands too".into());
         }
         Ok(())

@@ -230,10 +230,13 @@ async fn commands_and_timers_take_effect_once_and_events_have_no_gap_when_the_le
     let cluster = Cluster::builder(3).app::<Ledger>().configure(patient).start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap().id();
     let ledger = Handle::<Ledger>::new(&cluster.node(leader % 3 + 1).unwrap());
-    let mut events = ledger.subscribe(1).await.unwrap();
+    let remote = Handle::<Ledger>::new(&cluster.client().unwrap());
+    // This directs the client to the leader.
+    remote.call(Command::Fail { panics: false }).await.unwrap().unwrap_err();
+    let mut subscriptions = [ledger.subscribe(1).await.unwrap(), remote.subscribe(1).await.unwrap()];
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..CALLERS {
-        let ledger = ledger.clone();
+        let ledger = if caller % 2 == 0 { remote.clone() } else { ledger.clone() };
         let command = if caller == 0 { Command::Later(Duration::from_millis(100), Box::new(add(1))) } else { add(1) };
         callers.spawn(async move {
             for _ in 0..CALLS {
@@ -242,7 +245,9 @@ async fn commands_and_timers_take_effect_once_and_events_have_no_gap_when_the_le
         });
     }
     for expected in 1..=CALLERS * CALLS {
-        assert_eq!(next(&mut events).await, (expected.unsigned_abs(), expected));
+        for events in &mut subscriptions {
+            assert_eq!(next(events).await, (expected.unsigned_abs(), expected));
+        }
         if expected == 20 {
             cluster.kill(leader).await.unwrap();
         }

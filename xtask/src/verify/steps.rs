@@ -15,7 +15,7 @@ macro_rules! tools {
     () => {
         " --locked -p unify-features -p cluster-bench -p gate -p d-engine-chaos -p d-engine-guides -p fuzz-targets \
          -p custom-state-machine -p grow-one-to-three -p quick-start -p recipes -p sled-cluster -p three-nodes \
-         -p three-nodes-embedded -p three-nodes-standalone "
+         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue "
     };
 }
 
@@ -111,6 +111,8 @@ pub(super) const STEPS: &[Step] = &[
         "the examples run",
         Programs(&[
             "quick-start",
+            "job-queue",
+            "bank",
             "custom-state-machine",
             "custom-storage-engine",
             "three-nodes-embedded",
