@@ -195,6 +195,10 @@ fn ungated_changes_are_named_and_gated_ones_pass() {
 
     std::fs::write(dir.join("items-1.bin"), "d-engine recording 1\r\n").unwrap();
     assert_names(check::<GATED>(dir), &["items-1.bin is damaged"]);
+    std::fs::remove_file(dir.join("items-1.bin")).unwrap();
+    assert_names(check::<GATED>(dir), &["version 1 cannot be checked", "items-1.retired"]);
+    std::fs::write(dir.join("items-1.retired"), "").unwrap();
+    check::<GATED>(dir).unwrap();
 }
 
 #[test]

@@ -35,7 +35,9 @@ impl<A: App> Laws<A> {
         write_bytes(&path::<A>(directory, A::VERSION, "names"), lines.as_bytes())
     }
 
-    /// Checks the code against each recording in `directory`, which must include one of the current version.
+    /// Checks the code against each recording in `directory`, which must have one for every version.
+    ///
+    /// An empty file named `NAME-VERSION.retired` declares that no cluster runs an older version or replays its log any more.
     ///
     /// The recorded log must still have its recorded effects, and each recorded version must understand every command that [`App::since`]
     /// admits for it.
@@ -51,6 +53,17 @@ impl<A: App> Laws<A> {
                 return Err(
                     format!("{log} is missing; run `APP_LAWS_RECORD=1 cargo test`, and commit the recording").into()
                 );
+            } else {
+                let retired = path::<A>(directory, version, "retired");
+                if !retired.exists() {
+                    return Err(format!(
+                        "{} is missing, so version {version} cannot be checked; record it with that version's code, or create \
+                         the empty file {} if no cluster runs that version or replays its log",
+                        log.display(),
+                        retired.display()
+                    )
+                    .into());
+                }
             }
         }
         Ok(())
