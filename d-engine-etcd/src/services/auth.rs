@@ -104,7 +104,7 @@ pub(crate) async fn role_grant_permission(
         kind != permission::Type::Write,
         kind != permission::Type::Read,
     );
-    if grant.span.is_empty() {
+    if grant.span.is_empty() || given.key.is_empty() && given.range_end.is_empty() {
         return Err(errors::INVALID_AUTH_CHANGE.into());
     }
     Ok(pb::AuthRoleGrantPermissionResponse { header: change_role(call, request.name, RoleChange::Grant(grant)).await? })

@@ -38,7 +38,9 @@ pub(super) async fn acquire(
     if lease == 0 {
         lease = lease::grant(call, LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 }).await?.id;
     }
-    let key = Bytes::from([&name, format!("/{lease:x}").as_bytes()].concat());
+    // As Go formats it, where Rust would print the two's complement.
+    let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+    let key = Bytes::from([&name, suffix.as_bytes()].concat());
     let put = KvPut::new(key.clone(), value).lease(LeaseChoice::Attach(lease.cast_unsigned())).prev();
     let (joined, done) = oneshot::channel();
     let own = call.clone();

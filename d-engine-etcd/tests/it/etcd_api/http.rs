@@ -73,6 +73,7 @@ async fn empty_names_and_a_compacted_hash_have_etcds_errors() {
     for (path, body, expected) in [
         ("maintenance/hashkv", r#"{"revision": 1}"#, "mvcc: required revision has been compacted"),
         ("auth/role/add", "", "role name is empty"),
+        ("auth/role/grant", r#"{"name": "any", "perm": {}}"#, "invalid auth management"),
         ("auth/role/delete", "", "role name not found"),
         ("auth/user/delete", "", "user name not found"),
         ("auth/user/grant", r#"{"role": "any"}"#, "user name not found"),
@@ -100,6 +101,8 @@ async fn lease_ids_are_ordered_as_signed_numbers() {
             }
         }
     }
+    // `l/-3`, as etcd's clients name it.
+    assert_eq!(etcd.post("", "lock/lock", r#"{"name": "bA==", "lease": -3}"#).await["key"], "bC8tMw==");
 }
 
 #[tokio::test]
