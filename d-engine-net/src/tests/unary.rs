@@ -266,3 +266,31 @@ async fn a_call_in_flight_ends_with_the_server() {
     server.stop().await;
     assert_eq!(status_to_error(&call.await.unwrap().unwrap_err()), Some(ClientError::Unknown));
 }
+
+#[tokio::test]
+async fn the_server_ends_a_call_at_its_grpc_timeout() {
+    let (server, _) = start().await;
+    *lock(&server.node.silent) = true;
+    // tonic's client would enforce the timeout itself.
+    let socket = hyper_util::rt::TokioIo::new(tokio::net::TcpStream::connect(&server.address).await.unwrap());
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), socket).await.unwrap();
+    tokio::spawn(connection);
+    let mut status_of = async |path: &str, timeout: &str, message: Vec<u8>| {
+        let framed = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat();
+        let request = hyper::Request::post(format!("http://{}/d_engine.v1.{path}", server.address))
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", timeout)
+            .body(http_body_util::Full::new(Bytes::from(framed)));
+        let (head, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
+        let body = http_body_util::BodyExt::collect(body).await.unwrap();
+        tonic::Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap().code()
+    };
+    let write = prost::Message::encode_to_vec(&put("k", "v"));
+    assert_eq!(status_of("Kv/Put", "0S", write.clone()).await, Code::DeadlineExceeded);
+    assert_eq!(status_of("Kv/Put", "soon", write.clone()).await, Code::InvalidArgument);
+    assert_eq!(server.node.proposals.load(Ordering::Relaxed), 0);
+    assert_eq!(status_of("Kv/Put", "20m", write).await, Code::DeadlineExceeded);
+    assert_eq!(status_of("Watch/Open", "20m", Vec::new()).await, Code::DeadlineExceeded);
+    server.kill().await;
+}
