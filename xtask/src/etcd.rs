@@ -12,6 +12,7 @@ use crate::package::empty;
 use crate::process::{self, succeeds};
 use crate::{Failed, cargo_path, root, target};
 
+pub(crate) mod differential;
 mod outcomes;
 mod suites;
 

@@ -82,6 +82,8 @@ enum Task {
     Go(Client),
     /// Runs the test suites of etcd's clients against the debug build of the binary and against etcd
     Etcd(etcd::Arguments),
+    /// Sends the same random requests, including malformed ones, to the debug build of the binary and to etcd
+    EtcdDifferential(etcd::differential::Arguments),
     /// Runs two Kubernetes API servers and a controller manager on the debug build of the binary, and kills its leader
     Kubernetes(interop::Arguments),
     /// Runs PostgreSQL under Patroni on the debug build of the binary, and kills its leader and the primary
@@ -148,6 +150,7 @@ fn main() -> ExitCode {
         Task::Node(Client { install }) => clients::NODE.check(install),
         Task::Go(Client { install }) => clients::GO.check(install),
         Task::Etcd(arguments) => etcd::check(&arguments),
+        Task::EtcdDifferential(arguments) => etcd::differential::check(&arguments),
         Task::Kubernetes(arguments) => interop::kubernetes(&arguments),
         Task::Patroni(arguments) => interop::patroni(&arguments),
         Task::Book { html: true, .. } => book::build(),

@@ -167,6 +167,13 @@ pub(super) const STEPS: &[Step] = &[
         .with(ETCD),
     built(
         Clients,
+        "etcd-differential",
+        "random requests get the same responses as from etcd",
+        Xtask("etcd-differential"),
+    )
+    .with(ETCD),
+    built(
+        Clients,
         "kubernetes",
         "Kubernetes API servers and controllers, while leaders are killed",
         Xtask("kubernetes"),
