@@ -5,8 +5,10 @@
 //! and all replicas must hold the same state. With `--etcd` the clients and their checks are those of the module `etcd`.
 //! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
 //! With `--memory-mib` the nodes have a memory limit, and the clients are those of the module `bulk`.
+//! With `--app` the nodes run a typed application, and the clients are those of the module `app`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
+mod app;
 mod availability;
 mod bulk;
 mod degraded;
@@ -36,6 +38,7 @@ use clap::Parser;
 use fastrand::Rng;
 use tokio::time::sleep;
 
+use app::Application;
 use availability::{Availability, Probe};
 use bulk::Bulk;
 use etcd::ApiServer;
@@ -86,6 +89,12 @@ struct Arguments {
     /// Calls the etcd API as a Kubernetes API server does, and compares its paged lists with its watches
     #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "sabotage"])]
     etcd: bool,
+    /// Runs a typed application, a bank with expiring holds, and upgrades it under load; takes at least two rounds
+    #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "etcd", "degraded", "memory_mib", "program"])]
+    app: bool,
+    /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed
+    #[arg(long, value_name = "NAME")]
+    engine: Option<String>,
     /// Injects faults that leave a healthy majority, including slow disks, narrow links and empty nodes, and holds each one until
     /// requests, leases and watches have made progress
     #[arg(long, conflicts_with_all = ["upgrade_from", "etcd"])]
@@ -126,11 +135,13 @@ impl Arguments {
             (self.keep_members, " --keep-members"),
             (self.secure, " --secure"),
             (self.etcd, " --etcd"),
+            (self.app, " --app"),
             (self.degraded, " --degraded"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         let memory = self.memory_mib.map(|mib| format!(" --memory-mib {mib}")).unwrap_or_default();
-        format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}{memory}", self.nodes)
+        let engine = self.engine.as_ref().map(|name| format!(" --engine {name}")).unwrap_or_default();
+        format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}{memory}{engine}", self.nodes)
     }
 
     /// The kinds of faults that replace the usual ones, if any.
@@ -184,6 +195,7 @@ async fn main() -> ExitCode {
         let text = report.violations.join("\n");
         let found = match arguments.degraded {
             true => Probe::ALL.iter().all(|probe| text.contains(&probe.violation())),
+            false if arguments.app => text.contains(app::BALANCES_DIFFER),
             false => !text.is_empty(),
         };
         eprintln!(
@@ -205,9 +217,10 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Result<(), String> {
+    let name = if arguments.app { "chaos-bank" } else { "d-engine" };
     let program = match &arguments.program {
         Some(program) => program.clone(),
-        None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("d-engine"),
+        None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name),
     };
     let mut network = Network::new();
     let mut nodes = Nodes::new(arguments.nodes, &program, directory, &mut network).await?;
@@ -219,6 +232,12 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // History must also reach a replica through a snapshot.
         nodes.need_snapshots();
     }
+    if arguments.app {
+        nodes.bank_versions = nodes.ids().into_iter().map(|id| (id, 1)).collect();
+        // So must timers, events, sessions and the active version.
+        nodes.need_snapshots();
+    }
+    nodes.engine.clone_from(&arguments.engine);
     nodes.memory_mib = arguments.memory_mib;
     nodes.can_delay_fsyncs = arguments.degraded;
     let caller = nodes.caller();
@@ -234,6 +253,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     cluster.until_served().await?;
     if arguments.etcd {
         let workload = ApiServer::new(cluster.nodes.etcd_addresses())?;
+        return rounds(arguments, cluster, workload, upgrade, directory, report).await;
+    }
+    if arguments.app {
+        let workload = Application::new(cluster.nodes.addresses(), &caller)?;
         return rounds(arguments, cluster, workload, upgrade, directory, report).await;
     }
     if arguments.memory_mib.is_some() {
@@ -255,10 +278,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
 }
 
 /// Runs and checks rounds until there are enough of them, or a violation.
-async fn rounds(
+async fn rounds<W: Workload>(
     arguments: &Arguments,
     mut cluster: Cluster,
-    mut workload: impl Workload,
+    mut workload: W,
     mut upgrade: Option<Upgrade>,
     directory: &Path,
     report: &mut Report,
@@ -268,7 +291,7 @@ async fn rounds(
     let minutes = arguments.minutes.unwrap_or(if has_number || upgrade.is_some() { 0 } else { 2 });
     let until = Instant::now() + Duration::from_secs(60 * minutes);
     let least = |report: &Report| report.operations >= arguments.operations && report.fault_count() >= arguments.faults;
-    while report.rounds == 0
+    while report.rounds < W::ROUNDS_MIN
         || upgrade.as_ref().is_some_and(|upgrade| !upgrade.is_done())
         || !least(report)
         || Instant::now() < until

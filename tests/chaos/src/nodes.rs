@@ -46,6 +46,10 @@ pub(crate) struct Nodes {
     pub(crate) can_delay_fsyncs: bool,
     /// The memory limit of each node, in MiB.
     pub(crate) memory_mib: Option<u64>,
+    /// The storage engine, unless it is the default.
+    pub(crate) engine: Option<String>,
+    /// The version of the bank that each node runs from its next start on, if the program is `chaos-bank`.
+    pub(crate) bank_versions: BTreeMap<Id, u32>,
     directory: PathBuf,
     /// Highest resident memory of a node since this was last reset, in bytes.
     pub(crate) resident_max: u64,
@@ -89,6 +93,8 @@ impl Nodes {
             preload,
             can_delay_fsyncs: false,
             memory_mib: None,
+            engine: None,
+            bank_versions: BTreeMap::new(),
             directory,
             resident_max: 0,
         })
@@ -186,6 +192,8 @@ impl Nodes {
         if let Some(address) = self.etcd.get(&id) {
             command.args(["--etcd-listen", address]);
         }
+        command.args(self.engine.iter().flat_map(|engine| ["--engine", engine]));
+        command.envs(self.bank_versions.get(&id).map(|version| ("BANK_VERSION", version.to_string())));
         self.processes.start(id, command)?;
         if let Some(pid) = self.processes.process(id).and_then(|process| process.pid()) {
             network.runs_as(id, pid);

@@ -84,7 +84,7 @@ fn rounds(ids: &[Id]) -> Vec<BTreeSet<Id>> {
 
 impl Cluster {
     /// Stops a node as its operator does, and starts its program in the same directory.
-    async fn restart(&mut self, node: Id) -> Result<(), String> {
+    pub(crate) async fn restart(&mut self, node: Id) -> Result<(), String> {
         self.until_caught_up().await?;
         self.nodes.processes.stop(node, STOP_TIMEOUT).await?;
         self.nodes.start(node, false, &self.network)?;
@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// Transfers leadership to a node until it leads.
-    async fn lead(&mut self, node: Id) -> Result<(), String> {
+    pub(crate) async fn lead(&mut self, node: Id) -> Result<(), String> {
         self.until_caught_up().await?;
         let started = Instant::now();
         while self.leader().await.is_none_or(|(leader, _)| leader != node) {

@@ -7,6 +7,9 @@ use crate::report::Report;
 
 /// Clients that call the cluster during each round of faults.
 pub(crate) trait Workload {
+    /// The rounds that a run needs for all of its checks.
+    const ROUNDS_MIN: u64 = 1;
+
     /// Starts the clients of a round.
     fn start(&mut self) -> Result<(), String>;
 

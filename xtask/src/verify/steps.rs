@@ -204,14 +204,16 @@ pub(super) const STEPS: &[Step] = &[
     built(
         Soak,
         "chaos-long",
-        "60 faults and 200,000 checked operations; TLS, the etcd API, degraded nodes, a memory limit, sabotage",
+        "60 faults and 200,000 checked operations; TLS, the etcd API, an application, degraded nodes, a memory limit, sabotage",
         Programs(&[
             "chaos --json --seed 1 --operations 200000 --faults 60",
             "chaos --json --secure --seed=2 --faults=1 --only=kill,killall,replace",
             "chaos --json --etcd --seed=1 --faults=1 --only=kill,killall,isolate,replace,killsuccessor",
+            "chaos --json --app --seed=1 --faults=1 --only=kill,killall,isolate,replace",
             "chaos --json --degraded --seed=1 --faults=1",
             "chaos --json --memory-mib=256 --seed=1 --faults=1",
             "chaos --json --seed 1 --sabotage",
+            "chaos --json --app --seed=1 --sabotage",
             "chaos --json --degraded --seed=1 --sabotage --progress-within=3",
         ]),
     ),
