@@ -62,9 +62,11 @@ impl<S: KvStore> KvStorageEngine<S> {
         if found.is_none() {
             log.save(ENDS, ends.encode())?;
         }
-        log.remove(0..=ends.purged.index)?;
-        log.remove(ends.last.saturating_add(1)..=u64::MAX)?;
-        Ok(Self(Arc::new(log)))
+        match log.remove(0..=ends.purged.index).and_then(|()| log.remove(ends.last.saturating_add(1)..=u64::MAX)) {
+            // Entries outside the log are harmless, so a full disk does not prevent opening.
+            Err(error) if error.severity() != Severity::Retryable => Err(error),
+            _ => Ok(Self(Arc::new(log))),
+        }
     }
 }
 
