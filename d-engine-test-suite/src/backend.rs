@@ -12,6 +12,9 @@ use crate::directory::{self, OpenEngine, OpenKvStore};
 ///
 /// The optional second argument is a type whose [`directory::Backend`](crate::directory::Backend) constants declare the guarantees
 /// that the backend does not provide.
+///
+/// With an `except` list for each store, a test [passes only if its law holds](crate#laws-that-were-not-checked):
+/// `backend_tests!(B; log except { law: "reason" }; data except {})`.
 #[macro_export]
 macro_rules! backend_tests {
     ($backend:ty $(, $exceptions:ty)?) => {
@@ -20,6 +23,18 @@ macro_rules! backend_tests {
         );
         $crate::kv_store_tests!(
             $crate::directory::InDirectory::<$crate::backend::Stores<$backend $(, $exceptions)?>>::new()
+        );
+    };
+    ($backend:ty $(, $exceptions:ty)?; log except $log:tt; data except $data:tt) => {
+        $crate::storage_engine_tests!(
+            storage_engine_laws,
+            $crate::directory::InDirectory::<$crate::backend::Stores<$backend $(, $exceptions)?>>::new(),
+            except $log
+        );
+        $crate::kv_store_tests!(
+            kv_store_laws,
+            $crate::directory::InDirectory::<$crate::backend::Stores<$backend $(, $exceptions)?>>::new(),
+            except $data
         );
     };
 }
