@@ -130,10 +130,7 @@ enum Command {
 /// Runs the standard `d-engine` binary.
 #[doc(hidden)]
 pub fn main() -> ExitCode {
-    let cli = Cli::named(program::STANDARD_NAME);
-    #[cfg(feature = "redb")]
-    let cli = cli.offer_backend::<d_engine_redb::Redb>();
-    cli.run()
+    Cli::named(program::STANDARD_NAME).run()
 }
 
 /// The commands and flags, under the name of this program.

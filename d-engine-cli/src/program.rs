@@ -30,6 +30,8 @@ impl Cli {
     }
 
     pub(crate) fn named(name: &str) -> Self {
+        #[cfg(feature = "redb")]
+        Engine::register::<d_engine_redb::Redb>();
         Self { name: name.to_owned(), default_engine: Engine::File, steps: Vec::new() }
     }
 
