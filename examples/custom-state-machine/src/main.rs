@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bank::{Bank, Moved, Query, TOTAL, Transfer, VAULT};
-use d_engine::file::FileStorageEngine;
 use d_engine::state_machine::InMemory;
-use d_engine::{ClientError, LocalRouter, Node, NodeBuilder, NodeConfig};
-use tokio::sync::watch;
+use d_engine::{ClientError, LocalRouter, Node, NodeConfig};
 
 const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
 const ACCOUNTS: u64 = 8;
@@ -20,12 +18,10 @@ const TRANSFERS: u64 = 50;
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let router = LocalRouter::new();
-    let (_stop, shutdown) = watch::channel(());
     let mut nodes = Vec::new();
     for (id, _) in PEERS {
         let data = dir.path().join(format!("n{id}"));
-        let node = NodeBuilder::new(NodeConfig::new(id, &data).peers(PEERS), shutdown.clone())
-            .storage_engine(Arc::new(FileStorageEngine::open(data.join("log"))?))
+        let node = Node::builder(NodeConfig::new(id, data).peers(PEERS))
             .state_machine(Arc::new(InMemory::new(Bank::default())))
             .in_process(&router)
             .start()

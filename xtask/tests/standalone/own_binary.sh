@@ -8,8 +8,10 @@ serve() {
     : >serve.log
     "$engine" serve --data "$1" --listen 127.0.0.1:0 >>serve.log 2>&1 &
     node=$!
+    polls=0
     until grep -q "leads in term" serve.log; do
-        kill -0 "$node" || { cat serve.log; exit 1; }
+        polls=$((polls + 1))
+        kill -0 "$node" && [ "$polls" -lt 1200 ] || { cat serve.log; exit 1; }
         sleep 0.1
     done
     address=$(sed -n 's/.*listens on \([^,]*\),.*/\1/p' serve.log)
