@@ -4,6 +4,7 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 
 use crate::common::output::print_bytes;
+use crate::program::{self, STANDARD_NAME};
 
 /// Prints a shell completion script
 #[derive(Debug, Args)]
@@ -14,7 +15,7 @@ To install the script, run the line for your shell, then start a new shell:
   zsh         d-engine completion zsh > \"${fpath[1]}/_d-engine\"
   fish        d-engine completion fish > ~/.config/fish/completions/d-engine.fish
   elvish      d-engine completion elvish >> ~/.config/elvish/rc.elv
-  powershell  d-engine completion powershell >> $PROFILE")]
+  powershell  d-engine completion powershell >> $PROFILE".replace(STANDARD_NAME, program::name()))]
 pub(crate) struct Completion {
     /// Shell to generate the script for
     shell: Shell,

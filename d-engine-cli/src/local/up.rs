@@ -33,7 +33,7 @@ pub(crate) struct Up {
     /// Directory for the nodes' data and logs. If the directory already contains a cluster, that cluster is restarted
     #[arg(long, value_name = "DIR", default_value = "d-engine-cluster")]
     data: PathBuf,
-    /// Storage engine for a new cluster; `file` by default
+    /// Storage engine for a new cluster; the list of values marks the default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
     /// Port of the first node in a new cluster (9081 by default); the other nodes use consecutive ports
@@ -78,7 +78,8 @@ pub(crate) async fn up(arguments: Up) -> Result<(), Failure> {
         return Err(Failure::new(format!("{why}{logs}")).next(format!("d-engine log check {data}/n1")));
     }
     shut_down.or_try(format_args!("d-engine up --data {data}{flags}"))?;
-    print(format_args!("all nodes have stopped; to restart them, run: d-engine up --data {data}{flags}"));
+    let program = crate::program::name();
+    print(format_args!("all nodes have stopped; to restart them, run: {program} up --data {data}{flags}"));
     Ok(())
 }
 
@@ -123,7 +124,8 @@ async fn run(cluster: &mut LocalCluster, is_new: bool) -> Result<(), String> {
     print(format_args!("started {what} of {} in {directory}; node {leader} leads", nodes(cluster.addresses().len())));
     print("");
     cluster.exports().iter().for_each(|line| print(format_args!("  {line}")));
-    print("  d-engine status\n  d-engine put colour blue\n  d-engine get colour\n  d-engine watch\n");
+    let program = crate::program::name();
+    print(format_args!("  {program} status\n  {program} put colour blue\n  {program} get colour\n  {program} watch\n"));
     print(format_args!("Logs are in {directory}/n*.log. Press Ctrl-C to stop the nodes; their data is kept."));
     while !cluster.pids().is_empty() {
         for (id, how) in cluster.ended() {
