@@ -171,6 +171,10 @@ impl KvStore for SweptStore {
         self.write_removing(batch, Vec::new())
     }
 
+    fn delete_range(&self, range: KeyRange<'_>) -> Result<()> {
+        self.inner.delete_range(range)
+    }
+
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         self.inner.replace_all(sorted)
     }
