@@ -112,7 +112,6 @@ fn laws<const FAULT: u8>() -> Laws<Items<FAULT>> {
 #[track_caller]
 fn assert_names(checked: Result<(), Violation>, parts: &[&str]) {
     let message = checked.unwrap_err().to_string();
-    println!("{message}");
     assert!(parts.iter().all(|part| message.contains(part)), "expected {parts:?} in:\n{message}");
 }
 

@@ -125,10 +125,7 @@ async fn upgrade(ledger: &Handle<Ledger<2>>) -> Result<u32, ClientError> {
 #[track_caller]
 fn refusal<T: Debug>(result: Result<T, ClientError>) -> AppError {
     match result {
-        Err(ClientError::Rejected { why: Reason::App(error) }) => {
-            println!("{error}");
-            error
-        }
+        Err(ClientError::Rejected { why: Reason::App(error) }) => error,
         other => panic!("{other:?}"),
     }
 }
