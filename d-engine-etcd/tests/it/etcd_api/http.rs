@@ -187,11 +187,16 @@ async fn closing_the_connection_cancels_a_waiting_lock_but_not_a_put() {
 #[tokio::test]
 async fn probes_and_scrapers_find_etcds_pages() {
     d_engine::metrics::install().unwrap();
-    let etcd = Etcd::start(1).await;
-    etcd.put("a", "").await;
-    assert_eq!(etcd.http("GET /version", "", "").await, r#"{"etcdserver":"3.5.30","etcdcluster":"3.5.0"}"#);
-    assert_eq!(etcd.http("GET /health", "", "").await, r#"{"health":"true","reason":""}"#);
-    let metrics = etcd.http("GET /metrics", "", "").await;
+    // Metrics belong to the process, and a node that stops withdraws the gauges of its id. No other test uses this one.
+    let dir = tempfile::tempdir().unwrap();
+    let node = d_engine::Node::builder(d_engine::NodeConfig::new(41, dir.path())).start().await.unwrap();
+    node.wait_ready(PATIENCE).await.unwrap();
+    let server = d_engine_etcd::serve(&node, "127.0.0.1:0").await.unwrap();
+    let ask = async |line, body| exchange(TcpStream::connect(server.address()).await.unwrap(), line, "", body).await;
+    assert!(ask("POST /v3/kv/put", r#"{"key": "YQ=="}"#).await.contains(r#""revision":"2""#));
+    assert_eq!(ask("GET /version", "").await, r#"{"etcdserver":"3.5.30","etcdcluster":"3.5.0"}"#);
+    assert_eq!(ask("GET /health", "").await, r#"{"health":"true","reason":""}"#);
+    let metrics = ask("GET /metrics", "").await;
     for line in [
         "\netcd_server_has_leader ",
         "\netcd_server_quota_backend_bytes ",
