@@ -83,7 +83,7 @@ pub(crate) fn check(arguments: &Arguments) -> Result<(), Failed> {
     Err(format!("{} failed; the logs are in {}/SUITE/logs", failures.len(), cache()?.display()).into())
 }
 
-fn find_binary(chosen: Option<PathBuf>) -> Result<PathBuf, String> {
+pub(crate) fn find_binary(chosen: Option<PathBuf>) -> Result<PathBuf, String> {
     let binary = chosen.unwrap_or(target()?.join("debug/d-engine"));
     fs::canonicalize(&binary)
         .map_err(|error| format!("finding {}: {error}; to build it: cargo build", binary.display()))

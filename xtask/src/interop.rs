@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::etcd::{has_namespaces, in_namespaces, path};
+use crate::etcd::{find_binary, has_namespaces, in_namespaces, path};
 use crate::package::empty;
 use crate::process::succeeds;
 use crate::{Failed, root, run, target};
@@ -49,9 +49,7 @@ fn missing(programs: &str) -> Failed {
 }
 
 fn check(name: &str, python: &Path, arguments: &Arguments) -> Result<(), Failed> {
-    let binary = arguments.binary.clone().unwrap_or(target()?.join("debug/d-engine"));
-    let binary = fs::canonicalize(&binary)
-        .map_err(|error| format!("finding {}: {error}; to build it: cargo build", binary.display()))?;
+    let binary = find_binary(arguments.binary.clone())?;
     if !has_namespaces() {
         return Err("this check requires Linux, and either root or user namespaces".to_owned().into());
     }
