@@ -35,8 +35,8 @@ pub use compression::Compression;
 pub use engine::Engine;
 pub use key::{Key, key, keys, section_about};
 pub use keys::{
-    ClusterSection, EtcdSection, HttpSection, LimitsSection, NodeSection, RaftSection, SnapshotSection, StorageSection,
-    TlsSection,
+    ClusterSection, EtcdSection, HttpSection, LimitsSection, NodeSection, RaftSection, RepairSection, SnapshotSection,
+    StorageSection, TlsSection,
 };
 pub use load::{Explained, Origin};
 pub use problem::{ConfigErrors, ConfigProblem, Place};
@@ -72,6 +72,8 @@ pub struct NodeConfig {
     pub storage: StorageSection,
     /// Snapshots, which allow the log to be purged and lagging replicas to catch up.
     pub snapshot: SnapshotSection,
+    /// Consistency checks, scrubbing and automatic repair.
+    pub repair: RepairSection,
     /// TLS for peer and client connections.
     pub tls: TlsSection,
     /// HTTP endpoints for probes, metrics scrapers and browsers.
@@ -197,6 +199,13 @@ impl NodeConfig {
     #[must_use]
     pub fn http_listen(mut self, address: impl Into<String>) -> Self {
         self.http.listen = Some(address.into());
+        self
+    }
+
+    /// Sets `repair.automatic`.
+    #[must_use]
+    pub fn automatic_repair(mut self, is_on: bool) -> Self {
+        self.repair.automatic = is_on;
         self
     }
 

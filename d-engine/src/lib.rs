@@ -152,6 +152,8 @@ mod backend;
 mod builder;
 pub mod config;
 mod consensus;
+#[allow(dead_code, reason = "the repairs that use it follow")]
+mod damage;
 mod disk;
 mod error;
 mod event_loop;

@@ -214,6 +214,25 @@ sections! {
         compression: Compression = Compression::None;
     }
 
+    /// Consistency checks, scrubbing and automatic repair.
+    repair: RepairSection {
+        /// Repair this replica automatically if its data is damaged, lost or different from the majority's.
+        ///
+        /// Damaged files are moved to the subdirectory `damaged`, and are never deleted. If this key is false, the node stops or refuses
+        /// to start instead.
+        automatic: bool = false;
+        /// Maximum number of automatic repairs of this replica in one hour; 0 means unlimited.
+        ///
+        /// A further repair waits, so that a failing disk does not fill up with damaged copies.
+        max_per_hour: usize = 10;
+        /// Interval between checks that all replicas have the same state; 0 disables periodic checks.
+        check_interval_ms: u64 = 3_600_000, MS;
+        /// Interval between scrubs, which read the stored data to find damage; 0 disables them.
+        scrub_interval_ms: u64 = 86_400_000, MS;
+        /// Maximum rate at which a check or a scrub reads data.
+        scrub_bytes_per_s: u64 = 32 << 20, BYTES_PER_S.from(1);
+    }
+
     /// TLS for peer and client connections. Files are PEM or DER, and can be replaced while the node is running.
     tls: TlsSection {
         /// Whether connections use TLS; defaults to required if a certificate is set, and to off otherwise.

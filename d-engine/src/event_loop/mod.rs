@@ -26,6 +26,7 @@ use bytes::Bytes;
 use d_engine_core::LogId;
 use d_engine_raft::{Change, Event as CoreEvent, Message, NodeId};
 
+use crate::damage::{Damage, Journal};
 use crate::util::combiner::Combiner;
 use crate::util::spans;
 use crate::util::sync::{lock, unpoisoned};
@@ -188,6 +189,7 @@ pub(crate) struct EventLoop {
     takes_calls: AtomicBool,
     messages: AtomicUsize,
     dropped: AtomicUsize,
+    journal: Journal,
 }
 
 impl EventLoop {
@@ -201,7 +203,26 @@ impl EventLoop {
             takes_calls: AtomicBool::new(true),
             messages: AtomicUsize::new(0),
             dropped: AtomicUsize::new(0),
+            journal: Journal::default(),
         }
+    }
+
+    /// Sets where damage and repairs are recorded.
+    pub(crate) fn with_journal(mut self, journal: Journal) -> Self {
+        self.journal = journal;
+        self
+    }
+
+    #[allow(dead_code, reason = "the repairs that use it follow")]
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Marks the data directory for repair at the next start, and stops the node. Blocks until the marker is durable.
+    #[allow(dead_code, reason = "the repairs that use it follow")]
+    pub(crate) fn report_damage(&self, damage: Damage, why: String) {
+        self.journal.mark(damage, &why);
+        self.report(d_engine_raft::Input::StorageFailed { why });
     }
 
     /// Lets a call of `bytes` be in flight.

@@ -23,6 +23,7 @@ use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
 use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
+use crate::damage::Journal;
 use crate::disk::delay::DiskDelay;
 use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
@@ -85,11 +86,13 @@ async fn run(setup: Setup) -> Started {
     };
     let (core, snapshots, names) = (recovered.core, recovered.snapshots, recovered.names);
     let applied = Arc::new(AtomicU64::new(recovered.applied.at.index));
-    let events = Arc::new(EventLoop::new(Bounds {
+    let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
+    let bounds = Bounds {
         calls: config.limits.max_inflight_proposals,
         bytes: config.limits.max_inflight_bytes,
         messages: config.limits.max_waiting_messages,
-    }));
+    };
+    let events = Arc::new(EventLoop::new(bounds).with_journal(journal));
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
     let work = Arc::new(Work::default());
     let is_networked = listener.is_some();

@@ -1,0 +1,155 @@
+//! What a data directory records about its own damage: the repair that is due, and the repairs that are done.
+
+mod journal;
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+
+use d_engine_core::Result;
+use d_engine_core::command::unix_time_ms;
+
+use crate::util::fs::{create, io_error, sync_dir};
+#[allow(unused_imports, reason = "the node's report uses them")]
+pub(crate) use journal::{Journal, Method, Repair};
+
+/// The name of the [`Marker`]'s file.
+pub(crate) const REPAIR: &str = "REPAIR";
+
+/// What is wrong with a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// Entries up to `through`, or the snapshot that replaces them, cannot be read. The hard state and the log's summary are intact.
+    Log { through: u64 },
+    /// The state machine's stored data cannot be read. The node's own snapshots and log may rebuild it.
+    State,
+    /// The state differs from the majority's, so the node's own snapshots may be wrong too.
+    Diverged,
+    /// A vote or an acknowledged entry may be lost, so this incarnation must never vote again.
+    Lost,
+}
+
+/// How far a repair has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// No step that the next start could rely on is complete.
+    Found(Damage),
+    /// The state was set aside, and the node rebuilds it from its own snapshot and log.
+    Rebuilding,
+    /// A peer's snapshot is ready to be installed.
+    Installing,
+    /// A leader has answered, and the stores are being set aside.
+    SettingAside,
+    /// The stores are new, and the node asks to replace its former incarnation.
+    Rejoining,
+}
+
+/// The file `REPAIR`, which exists from the detection of damage until the end of its repair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Marker {
+    pub(crate) stage: Stage,
+    /// When the damage was found, in seconds since the Unix epoch.
+    pub(crate) at_s: u64,
+    /// Addresses of other members, which the stores may no longer be able to supply.
+    pub(crate) peers: Vec<String>,
+    pub(crate) why: String,
+}
+
+const VERSION: &str = "d-engine repair 1";
+const STAGES: [(&str, Stage); 7] = [
+    ("state", Stage::Found(Damage::State)),
+    ("diverged", Stage::Found(Damage::Diverged)),
+    ("lost", Stage::Found(Damage::Lost)),
+    ("rebuilding", Stage::Rebuilding),
+    ("installing", Stage::Installing),
+    ("setting-aside", Stage::SettingAside),
+    ("rejoining", Stage::Rejoining),
+];
+
+impl Marker {
+    pub(crate) fn new(stage: Stage, why: &str) -> Self {
+        Self { stage, at_s: unix_time_ms() / 1000, peers: Vec::new(), why: why.replace(char::is_control, " ") }
+    }
+
+    /// Reads the marker of `dir`. One that is itself damaged demands the most thorough repair.
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(REPAIR);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(Some(Self::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
+                Self::new(Stage::Found(Damage::Lost), &format!("damaged data: {} cannot be parsed", path.display()))
+            }))),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(io_error("reading", &path)(error)),
+        }
+    }
+
+    /// Replaces the marker of `dir`, atomically and durably.
+    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
+        let (path, unfinished) = (dir.join(REPAIR), dir.join(format!("{REPAIR}.tmp")));
+        create(&unfinished)
+            .and_then(|mut file| file.write_all(self.encode().as_bytes()).and_then(|()| file.sync_all()))
+            .and_then(|()| fs::rename(&unfinished, &path))
+            .map_err(io_error("writing", &path))?;
+        sync_dir(dir)
+    }
+
+    /// Removes the marker of `dir` durably, if there is one.
+    pub(crate) fn remove(dir: &Path) -> Result<()> {
+        let path = dir.join(REPAIR);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("removing", &path)(error)),
+            _ => sync_dir(dir),
+        }
+    }
+
+    fn encode(&self) -> String {
+        let stage = match self.stage {
+            Stage::Found(Damage::Log { through }) => format!("log {through}"),
+            stage => STAGES.iter().filter(|(_, named)| *named == stage).map(|(name, _)| *name).collect(),
+        };
+        format!("{VERSION}\n{stage}\n{}\n{}\n{}\n", self.at_s, self.peers.join(" "), self.why)
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let [VERSION, stage, at_s, peers, why] = text.lines().collect::<Vec<_>>()[..] else { return None };
+        let stage = match stage.strip_prefix("log ") {
+            Some(through) => Stage::Found(Damage::Log { through: through.parse().ok()? }),
+            None => STAGES.iter().find(|(name, _)| *name == stage)?.1,
+        };
+        let peers = peers.split_whitespace().map(str::to_owned).collect();
+        Some(Self { stage, at_s: at_s.parse().ok()?, peers, why: why.to_owned() })
+    }
+}
+
+/// Logs that a repair has reached `step`. In a debug build, fault tests can make the process exit there.
+pub(crate) fn reached(step: &str) {
+    const KILLED: i32 = 137;
+    tracing::warn!("repair step: {step}");
+    if cfg!(debug_assertions) && std::env::var_os("D_ENGINE_TEST_ABORT_AT").is_some_and(|at| at == step) {
+        std::process::exit(KILLED);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marker_is_read_as_written_and_a_damaged_one_demands_a_rejoin() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        assert_eq!(Marker::read(dir).unwrap(), None);
+        for stage in STAGES.map(|(_, stage)| stage).into_iter().chain([Stage::Found(Damage::Log { through: 9 })]) {
+            let marker = Marker { peers: vec!["a:1".into(), "b:2".into()], ..Marker::new(stage, "two\nlines") };
+            marker.write(dir).unwrap();
+            assert_eq!(Marker::read(dir).unwrap(), Some(marker));
+        }
+        for (text, damage) in [("d-engine repair 1\nlog 9\n5\n\nwhy\n", Damage::Log { through: 9 }), ("", Damage::Lost)]
+        {
+            fs::write(dir.join(REPAIR), text).unwrap();
+            assert_eq!(Marker::read(dir).unwrap().unwrap().stage, Stage::Found(damage));
+        }
+        Marker::remove(dir).unwrap();
+        assert_eq!(Marker::read(dir).unwrap(), None);
+    }
+}

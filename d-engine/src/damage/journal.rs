@@ -1,0 +1,166 @@
+//! The file `REPAIRS`, with one line for each completed repair: the time, the method and the reason.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d_engine_core::Result;
+use d_engine_core::command::unix_time_ms;
+
+use super::{Damage, Marker, Stage, reached};
+use crate::util::fs::{io_error, private, sync_dir};
+use crate::util::sync::lock;
+
+const REPAIRS: &str = "REPAIRS";
+/// How many repairs [`Journal::repairs`] returns.
+const LISTED_MAX: usize = 100;
+
+/// The repairs of a data directory. The default one has no directory, and stores nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    dir: Option<PathBuf>,
+    repairs: Mutex<Vec<Repair>>,
+    /// Held while the marker changes.
+    marking: Mutex<()>,
+    is_marked: AtomicBool,
+}
+
+/// A completed repair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Repair {
+    /// When the damage was found, in seconds since the Unix epoch.
+    pub(crate) at_s: u64,
+    pub(crate) method: Method,
+    pub(crate) reason: String,
+}
+
+/// How a replica was repaired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    /// Its own snapshot replaced the damaged entries or an older snapshot.
+    Purge,
+    /// It rebuilt its state, or another file, without copying from a peer.
+    Rebuild,
+    /// It installed a peer's snapshot.
+    Snapshot,
+    /// It became a new incarnation.
+    Rejoin,
+}
+
+impl Method {
+    pub(crate) const ALL: [Self; 4] = [Self::Purge, Self::Rebuild, Self::Snapshot, Self::Rejoin];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Purge => "purge",
+            Self::Rebuild => "rebuild",
+            Self::Snapshot => "snapshot",
+            Self::Rejoin => "rejoin",
+        }
+    }
+}
+
+impl Journal {
+    /// Reads the journal of `dir`. It is only informative, so unreadable lines are skipped.
+    pub(crate) fn open(dir: &Path) -> Self {
+        let parse = |line: &str| {
+            let (at_s, rest) = line.split_once(' ')?;
+            let (name, reason) = rest.split_once(' ')?;
+            let method = Method::ALL.into_iter().find(|method| method.name() == name)?;
+            Some(Repair { at_s: at_s.parse().ok()?, method, reason: reason.to_owned() })
+        };
+        let bytes = fs::read(dir.join(REPAIRS)).unwrap_or_default();
+        let repairs = String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect();
+        Self { dir: Some(dir.to_path_buf()), repairs: Mutex::new(repairs), ..Self::default() }
+    }
+
+    /// Returns the latest repairs, oldest first.
+    pub(crate) fn repairs(&self) -> Vec<Repair> {
+        let repairs = lock(&self.repairs);
+        repairs[repairs.len().saturating_sub(LISTED_MAX)..].to_vec()
+    }
+
+    pub(crate) fn count(&self, method: Method) -> u64 {
+        lock(&self.repairs).iter().filter(|repair| repair.method == method).count() as u64
+    }
+
+    /// Records a repair that needed no marker. Blocks.
+    pub(crate) fn record(&self, method: Method, reason: impl AsRef<str>) {
+        let reason = reason.as_ref().replace(char::is_control, " ");
+        self.add(Repair { at_s: unix_time_ms() / 1000, method, reason });
+    }
+
+    /// Records the repair that `marker` stands for, and removes the marker unless new damage has replaced it. Blocks.
+    pub(crate) fn finish(&self, marker: &Marker, method: Method) -> Result<()> {
+        let _marking = lock(&self.marking);
+        self.add(Repair { at_s: marker.at_s, method, reason: marker.why.clone() });
+        self.dir.as_deref().filter(|_| !self.is_marked()).map_or(Ok(()), Marker::remove)
+    }
+
+    /// Makes the next start repair `damage`. Only the first call counts. Blocks.
+    pub(crate) fn mark(&self, damage: Damage, why: &str) {
+        let _marking = lock(&self.marking);
+        let Some(dir) = self.dir.as_deref().filter(|_| !self.is_marked()) else { return };
+        let mut marker = Marker::new(Stage::Found(damage), why);
+        // A node that does not vote yet must go on asking, which only a rejoin does.
+        if let Ok(Some(Marker { stage: Stage::Rejoining, peers, .. })) = Marker::read(dir) {
+            (marker.stage, marker.peers) = (Stage::Found(Damage::Lost), peers);
+        }
+        match marker.write(dir) {
+            Ok(()) => {
+                self.is_marked.store(true, Ordering::Release);
+                reached("marked");
+            }
+            Err(error) => tracing::error!(%error, "cannot mark the data directory for repair"),
+        }
+    }
+
+    /// Whether damage was marked since the journal was opened.
+    pub(crate) fn is_marked(&self) -> bool {
+        self.is_marked.load(Ordering::Acquire)
+    }
+
+    fn add(&self, repair: Repair) {
+        // A crash between the record and the removal of the marker repeats the record.
+        if lock(&self.repairs).last() == Some(&repair) {
+            return;
+        }
+        let Repair { at_s, method, reason } = &repair;
+        if let Some(dir) = &self.dir {
+            let (path, line) = (dir.join(REPAIRS), format!("{at_s} {} {reason}\n", method.name()));
+            let file = private().append(true).create(true).open(&path);
+            let written = file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
+            if let Err(error) = written.map_err(io_error("writing", &path)).and_then(|()| sync_dir(dir)) {
+                tracing::warn!(%error, "cannot record a repair");
+            }
+        }
+        tracing::warn!(method = method.name(), reason, "this replica was repaired");
+        lock(&self.repairs).push(repair);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repair_is_recorded_once_and_outlives_the_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(dir.path());
+        journal.mark(Damage::Diverged, "first");
+        journal.mark(Damage::State, "second");
+        let marker = Marker::read(dir.path()).unwrap().unwrap();
+        assert_eq!((marker.stage, &*marker.why), (Stage::Found(Damage::Diverged), "first"));
+        for _ in 0..2 {
+            Journal::open(dir.path()).finish(&marker, Method::Snapshot).unwrap();
+        }
+        assert_eq!(Marker::read(dir.path()).unwrap(), None);
+        Journal::open(dir.path()).record(Method::Purge, "a\nsegment");
+        let journal = Journal::open(dir.path());
+        let found: Vec<_> = journal.repairs().into_iter().map(|repair| (repair.method, repair.reason)).collect();
+        assert_eq!(found, [(Method::Snapshot, "first".into()), (Method::Purge, "a segment".into())]);
+        assert_eq!(journal.count(Method::Snapshot), 1);
+    }
+}
