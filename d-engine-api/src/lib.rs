@@ -35,13 +35,14 @@ mod snapshot;
 mod status_json;
 #[doc(hidden)]
 pub mod trace;
+mod upkeep;
 mod watch_queue;
 mod watcher;
 
 pub use access::{AccessList, AccessToken};
 pub use admin::{MembershipError, Operated, Operation};
 pub use app::{AppCallResponse, AppEvent, AppEvents, AppQueryResponse};
-pub use cluster_view::{ClusterLoad, ClusterObserver, ClusterView, NodeAnswer, NodeView};
+pub use cluster_view::{ClusterLoad, ClusterNote, ClusterObserver, ClusterView, NodeAnswer, NodeView, NoteLevel};
 pub use d_engine_core::command::{AccessError, AccessRights, AccessUser, AppError, AppStatus, KeyGrant, KeySpan};
 pub use d_engine_core::command::{KvChange, KvLease, KvOp, KvOpResult, Relation};
 pub use error::{ClientError, LeaderHint, Reason, Result};
@@ -67,6 +68,7 @@ pub use service::{MemberStatus, NodeService, NodeStatus, ReadMode, Reply, Transf
 pub use session::Session;
 pub use snapshot::{SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSink, SnapshotSource};
 pub use trace::{REQUESTS, Trace, TraceContext, TraceIds, Traced, set_trace_ids};
+pub use upkeep::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
 pub use watch_queue::{WatchProgress, watch_begun, watch_queue, watch_queue_with_progress, watch_within};
 pub use watcher::{Watched, Watcher};
 // For d-engine's own clients and servers.

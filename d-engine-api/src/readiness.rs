@@ -44,7 +44,7 @@ impl NodeStatus {
 }
 
 /// `node 3`, or `nodes 1, 2 and 3`.
-fn nodes(nodes: &[u64]) -> String {
+pub(crate) fn nodes(nodes: &[u64]) -> String {
     let names: Vec<_> = nodes.iter().map(u64::to_string).collect();
     match names.split_last() {
         None => "the voters".to_owned(),

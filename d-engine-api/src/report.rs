@@ -1,6 +1,8 @@
 //! A node's status, extended with counters and recent events.
 
-use super::{ListenerStatus, NodeStatus, PartNames, Quota};
+use super::{
+    BackupReport, CheckReport, DigestReport, ListenerStatus, NodeStatus, PartNames, Quota, RepairReport, ScrubReport,
+};
 
 /// A node's status, extended with counters and recent events.
 ///
@@ -32,9 +34,24 @@ pub struct NodeReport {
     pub cluster_quota: Option<Quota>,
     /// The application that the node runs, if any.
     pub app: Option<AppReport>,
+    /// The node's `raft.leader_priority`. `None` for releases without priorities.
+    pub leader_priority: Option<u8>,
+    /// The node's own measurement for the latest consistency check, which may still be running.
+    pub digest: Option<DigestReport>,
+    /// The last finished consistency check that the node knows of.
+    pub check: Option<CheckReport>,
+    /// The node's last scrub.
+    pub scrub: Option<ScrubReport>,
+    /// The node's latest repairs, newest first.
+    pub repairs: Vec<RepairReport>,
+    /// The progress of the continuous backup. `None` if the node runs none.
+    pub backup: Option<BackupReport>,
 }
 
 impl NodeReport {
+    /// The default of `raft.leader_priority`, which also applies to nodes that report none.
+    pub const DEFAULT_LEADER_PRIORITY: u8 = 100;
+
     /// Creates a report that contains only the status.
     pub fn new(status: NodeStatus) -> Self {
         Self { status, ..Self::default() }

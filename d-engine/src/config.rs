@@ -165,6 +165,13 @@ impl NodeConfig {
         self
     }
 
+    /// Sets `raft.leader_priority`. A leader hands over to a healthy voter with a higher priority; the default is 100.
+    #[must_use]
+    pub fn leader_priority(mut self, priority: u8) -> Self {
+        self.raft.leader_priority = priority;
+        self
+    }
+
     /// Sets `tls.cert`, `tls.key` and `tls.ca`: the node's certificate, its private key, and the CA that signs node certificates.
     ///
     /// The node then refuses plaintext connections, unless `tls.mode` allows them.

@@ -222,9 +222,9 @@ pub mod cluster {
     #[cfg(feature = "server")]
     pub use crate::host::inspect_host;
     pub use d_engine_api::{
-        AppReport, ClusterView, Directory, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus,
-        MembershipError, NodeEvent, NodeReport, NodeStatus, NodeView, Operated, Operation, Quota, Reach,
-        TransferProgress,
+        AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory, Host,
+        InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError, NodeEvent, NodeReport, NodeStatus,
+        NodeView, NoteLevel, Operated, Operation, Quota, Reach, RepairReport, ScrubReport, TransferProgress,
     };
     pub use d_engine_core::Membership;
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{
-    ClientError, ClusterView, KeyValue, NodeService, NodeStatus, Operated, Operation, Quota, ReadMode, Reply, Result,
-    SnapshotSource,
+    BackupReport, ClientError, ClusterView, KeyValue, NodeReport, NodeService, NodeStatus, Operated, Operation, Quota,
+    ReadMode, Reply, Result, SnapshotSource,
 };
 use d_engine_core::{KvAnswer, KvQuery, LogId};
 use d_engine_raft::NodeId;
@@ -171,6 +171,18 @@ impl Node {
     /// Returns this node's current view of itself and its cluster, without contacting other nodes.
     pub fn status(&self) -> NodeStatus {
         self.core.status()
+    }
+
+    /// Returns the status together with counters, recent events, and the results of checks, repairs and the backup.
+    pub fn report(&self) -> NodeReport {
+        self.core.node_report()
+    }
+
+    /// Publishes the progress of a continuous backup in this node's report, in its metrics, and in `status`, `doctor` and `/ui`.
+    ///
+    /// `d-engine-backup` calls this; you need it only for a backup of your own. The node computes `lag_ms` from `pending_since_ms`.
+    pub fn report_backup(&self, backup: BackupReport) {
+        self.core.view.note_backup(backup);
     }
 
     /// Returns the size of the data and the quota that limits the cluster, without contacting other nodes.

@@ -2,8 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{ClusterView, NodeView};
-use crate::{CertificateStatus, ListenerStatus, NodeReport, Quota};
+use super::{ClusterNote, ClusterView, NodeView, NoteLevel};
+use crate::{
+    BackupReport, CertificateStatus, CheckReport, DigestReport, ListenerStatus, NodeReport, Quota, RepairReport,
+    ScrubReport,
+};
 
 impl ClusterView {
     /// Returns the JSON that `d-engine status -o json` prints and `/cluster.json` serves.
@@ -25,6 +28,9 @@ impl ClusterView {
             "quorum": self.quorum(),
             "may_fail": self.may_fail(),
             "quota": self.quota().map(quota),
+            "check": self.last_check().map(check),
+            "backup": self.backup().map(backup),
+            "notes": self.notes().iter().map(note).collect::<Vec<_>>(),
             "writes_per_s": self.load.writes_per_s,
             "reads_per_s": self.load.reads_per_s,
             "commit_micros_p50": self.load.commit_micros_p50,
@@ -47,8 +53,62 @@ impl NodeReport {
         fields["commit_micros_p99"] = self.commit_micros_p99.into();
         fields["quota"] = self.quota.map(quota).into();
         fields["listeners"] = self.listeners.iter().map(listener).collect();
+        fields["leader_priority"] = self.leader_priority.into();
+        fields["digest"] = self.digest.as_ref().map(digest).into();
+        fields["check"] = self.check.as_ref().map(check).into();
+        fields["scrub"] = self.scrub.as_ref().map(scrub).into();
+        fields["repairs"] = self.repairs.iter().map(repair).collect();
+        fields["backup"] = self.backup.as_ref().map(backup).into();
         fields
     }
+}
+
+fn note(note: &ClusterNote) -> Value {
+    let level = match note.level {
+        NoteLevel::Info => "info",
+        NoteLevel::Warning => "warning",
+        NoteLevel::Problem => "problem",
+    };
+    json!({ "topic": note.topic, "level": level, "nodes": note.nodes, "text": note.text })
+}
+
+fn digest(digest: &DigestReport) -> Value {
+    let hex = |sha256: [u8; 32]| sha256.map(|byte| format!("{byte:02x}")).concat();
+    json!({
+        "index": digest.index,
+        "running": digest.is_running,
+        "scheme": digest.scheme,
+        "sha256": digest.sha256.map(hex),
+        "error": digest.error,
+    })
+}
+
+fn check(check: &CheckReport) -> Value {
+    json!({
+        "index": check.index,
+        "at_ms": check.at_ms,
+        "verdict": check.verdict.name(),
+        "differing": check.differing,
+        "unchecked": check.unchecked,
+    })
+}
+
+fn scrub(scrub: &ScrubReport) -> Value {
+    json!({ "at_ms": scrub.at_ms, "bytes": scrub.bytes, "damage": scrub.damage })
+}
+
+fn repair(repair: &RepairReport) -> Value {
+    json!({ "at_ms": repair.at_ms, "method": repair.method, "reason": repair.reason })
+}
+
+fn backup(backup: &BackupReport) -> Value {
+    json!({
+        "url": backup.url,
+        "index": backup.index,
+        "uploaded_at_ms": backup.uploaded_at_ms,
+        "lag_ms": backup.lag_ms,
+        "error": backup.error,
+    })
 }
 
 fn quota(quota: Quota) -> Value {

@@ -7,12 +7,14 @@ mod events;
 mod json;
 mod load;
 mod members;
+mod notes;
 mod observer;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{MemberStatus, NodeEvent, NodeReport, NodeStatus, Quota};
 pub use load::ClusterLoad;
+pub use notes::{ClusterNote, NoteLevel};
 pub use observer::ClusterObserver;
 
 /// A certificate that expires within this time is worth a note.

@@ -29,7 +29,7 @@ fn leading(mut answer: NodeAnswer, term: u64) -> NodeAnswer {
 }
 
 /// All three, of which the first leads.
-fn led() -> Vec<NodeAnswer> {
+pub(super) fn led() -> Vec<NodeAnswer> {
     let mut answers = vec![leading(answer("h1:1", 1, 7), 5), answer("h2:1", 2, 7), answer("h3:1", 3, 7)];
     for NodeReport { status, .. } in answers.iter_mut().flat_map(|answer| &mut answer.report) {
         (status.term, status.leader) = (5, Some(1));

@@ -86,6 +86,10 @@ sections! {
         /// A lease read needs no network round trip, but is correct only if clocks never stop and drift by no more than `clock_drift_ppm`.
         /// If this key is false, lease reads are served as linearizable reads.
         lease_reads: bool = false;
+        /// Preference for this node as the leader; a leader hands over to a healthy voter with a higher value.
+        ///
+        /// Any voter can still win an election. A leader with priority 0 hands over as soon as another voter can take over.
+        leader_priority: u8 = d_engine_api::NodeReport::DEFAULT_LEADER_PRIORITY, PLAIN.to(255);
         /// Maximum number of messages in flight to one follower.
         max_inflight_messages: usize = 64, PLAIN.from(1);
         /// Maximum total size of the entries in flight to one follower.

@@ -111,7 +111,7 @@ macro_rules! numbers {
     };
 }
 
-numbers!(u32, u64, usize);
+numbers!(u8, u32, u64, usize);
 
 impl SettingValue for bool {
     fn form() -> &'static str {

@@ -41,6 +41,11 @@ impl Events {
         lock(&self.kept).push(text.into(), None);
     }
 
+    /// Adds an event that already has its time.
+    pub(super) fn add(&self, event: NodeEvent) {
+        lock(&self.kept).add(event);
+    }
+
     /// Notes what every node of the cluster sees: a new leader, a change of the members.
     pub(super) fn note_status(&self, status: &Status) {
         let mut kept = lock(&self.kept);
@@ -66,10 +71,13 @@ impl Events {
 impl Kept {
     fn push(&mut self, text: String, common_at: Option<u64>) {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, milliseconds);
-        let event = match common_at {
+        self.add(match common_at {
             Some(at) => NodeEvent::common(now, text, at),
             None => NodeEvent::new(now, text),
-        };
+        });
+    }
+
+    fn add(&mut self, event: NodeEvent) {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }

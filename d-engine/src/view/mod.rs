@@ -3,6 +3,7 @@
 mod events;
 mod lease_word;
 mod stall;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +18,7 @@ use crate::util::sync::lock;
 use events::Events;
 use lease_word::LeaseWord;
 pub(crate) use stall::Stall;
+pub(crate) use upkeep::Upkeep;
 
 /// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,6 +33,7 @@ pub struct Leadership {
 pub(crate) struct View {
     status: Mutex<Status>,
     stall: Mutex<Option<Stall>>,
+    upkeep: Mutex<Upkeep>,
     leadership: watch::Sender<Leadership>,
     has_failed: watch::Sender<bool>,
     /// The leader's id, 0 if none is known: read by every call.
@@ -59,6 +62,7 @@ impl View {
             hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),
             stall: Mutex::default(),
+            upkeep: Mutex::default(),
             leader_changes: Total::default(),
             transfers: Mutex::default(),
         }

@@ -11,6 +11,7 @@ mod operation;
 mod reasons;
 mod snapshot;
 mod status;
+mod upkeep;
 
 use bytes::Bytes;
 use d_engine_core::LogId;

@@ -3468,6 +3468,107 @@ pub struct NodeStatus {
     /// The application that the node runs, if any.
     #[prost(message, optional, tag = "30")]
     pub app: ::core::option::Option<AppReport>,
+    /// The node's `raft.leader_priority`, from 0 to 255; absent for releases without priorities, which count as 100.
+    #[prost(uint32, optional, tag = "33")]
+    pub leader_priority: ::core::option::Option<u32>,
+    /// The node's own measurement for the latest consistency check, which may still be running.
+    #[prost(message, optional, tag = "34")]
+    pub digest: ::core::option::Option<DigestReport>,
+    /// The last finished consistency check that the node knows of.
+    #[prost(message, optional, tag = "35")]
+    pub check: ::core::option::Option<CheckReport>,
+    /// The node's last scrub.
+    #[prost(message, optional, tag = "36")]
+    pub scrub: ::core::option::Option<ScrubReport>,
+    /// The node's latest repairs, newest first.
+    #[prost(message, repeated, tag = "37")]
+    pub repairs: ::prost::alloc::vec::Vec<RepairReport>,
+    /// The progress of the continuous backup; absent if the node runs none.
+    #[prost(message, optional, tag = "38")]
+    pub backup: ::core::option::Option<BackupReport>,
+}
+/// What one replica measured for a consistency check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DigestReport {
+    /// The log index at which the state was measured.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(bool, tag = "2")]
+    pub is_running: bool,
+    /// Only digests of the same scheme are comparable.
+    #[prost(uint32, tag = "3")]
+    pub scheme: u32,
+    /// 32 bytes; empty if there is no digest.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub sha256: ::prost::bytes::Bytes,
+    /// A checksum of the state machine's responses to the entries after `answers_since`, up to `index`.
+    #[prost(uint64, tag = "5")]
+    pub answers_since: u64,
+    #[prost(uint32, optional, tag = "6")]
+    pub answers_crc: ::core::option::Option<u32>,
+    /// Why there is no digest.
+    #[prost(string, optional, tag = "7")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// The outcome of a consistency check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckReport {
+    /// The log index at which the replicas were compared.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// In milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub at_ms: u64,
+    /// equal, incomplete, diverged, no_majority or answers_differ.
+    #[prost(string, tag = "3")]
+    pub verdict: ::prost::alloc::string::String,
+    /// Node ids, as far as the reporting node knows them.
+    #[prost(uint64, repeated, tag = "4")]
+    pub differing: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub unchecked: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubReport {
+    /// In milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The number of bytes that were read.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Damage that has not been repaired yet.
+    #[prost(string, optional, tag = "3")]
+    pub damage: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairReport {
+    /// In milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// purge, rebuild, snapshot or rejoin.
+    #[prost(string, tag = "2")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupReport {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// The last log index that is known to be in the backup.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// In milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "3")]
+    pub uploaded_at_ms: ::core::option::Option<u64>,
+    /// When the node applied the oldest entry that is not known to be in the backup, and the age of that entry.
+    #[prost(uint64, optional, tag = "4")]
+    pub pending_since_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "5")]
+    pub lag_ms: u64,
+    /// Why the last attempt failed; absent after a success.
+    #[prost(string, optional, tag = "6")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppReport {

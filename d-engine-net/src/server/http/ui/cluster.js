@@ -11,6 +11,7 @@
  *   commit_micros_p50: number | null, commit_micros_p99: number | null,
  *   quota?: { exceeded: boolean, warning: string | null } | null,
  *   nodes: ClusterNode[], events: { at_ms: number, text: string }[],
+ *   notes: { topic: string, level: "info" | "warning" | "problem", text: string }[],
  * }} Cluster
  */
 
@@ -44,6 +45,8 @@ function verdict(cluster) {
   const leads = `Node ${cluster.leader} is the leader in term ${cluster.term}.`;
   const quota = sentence(cluster.quota?.warning ?? "");
   if (cluster.quota?.exceeded) return ["bad", headline, `${quota} Writes that add data are rejected until there is room.`];
+  const problem = cluster.notes.find((note) => note.level === "problem");
+  if (problem) return ["bad", headline, `${leads} ${capital(problem.topic)}: ${problem.text}.`];
   if (quota) return ["warn", headline, `${leads} ${quota}`];
   if (healthy < voters) return ["warn", headline, leads];
   return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs at least 3 voters to tolerate one failure.`];

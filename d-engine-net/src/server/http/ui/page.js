@@ -109,6 +109,23 @@ function showEvents({ events }) {
   list.replaceChildren(...(rows.length ? rows : [element("li", "none", "No events have occurred since the nodes started.")]));
 }
 
+/** @param {Cluster} cluster */
+function showNotes({ notes }) {
+  const list = at("notes");
+  at("safety").hidden = !notes.length;
+  // Ages change every second, so the elements are kept and only their text is replaced.
+  while (list.childElementCount > 2 * notes.length) list.lastElementChild?.remove();
+  while (list.childElementCount < 2 * notes.length) list.append(element("dt"), element("dd"));
+  notes.forEach(({ topic, level, text }, row) => {
+    const [name, value] = [list.children[2 * row], list.children[2 * row + 1]];
+    if (!name || !value) return;
+    setText(name, capital(topic));
+    // A URL keeps its case.
+    setText(value, /^\w+:\//.test(text) ? `${text}.` : sentence(text));
+    value.setAttribute("data-mood", { info: "calm", warning: "warn", problem: "bad" }[level]);
+  });
+}
+
 /** What the plots show, the newest last. @type {Sample[]} */
 let past = [];
 const perSecond = (/** @type {number} */ value) => `${rounded.format(value)}${SPACE}/s`;
@@ -142,6 +159,7 @@ function show(cluster) {
   showQuorum(cluster);
   showNodes(cluster);
   showEvents(cluster);
+  showNotes(cluster);
   plots.writes.show(past, "writes_per_s");
   plots.reads.show(past, "reads_per_s");
   plots.commits.show(past, "commit_micros_p50", "commit_micros_p99");
