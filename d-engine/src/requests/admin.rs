@@ -159,13 +159,15 @@ impl NodeCore {
         }
     }
 
-    /// The voter that takes over best when this node stops leading; `None`: it does not lead, or no voter can.
+    /// Returns the voter that should take over when this node stops: the one with the longest log, and then with the highest
+    /// priority. Returns `None` if this node does not lead, or if no voter can take over.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let status = self.view.status();
         let peers = status.peers.iter().filter(|peer| {
             peer.replicating && self.is_active(peer) && status.membership.voters().any(|node| node == peer.node)
         });
-        let best = peers.max_by_key(|peer| peer.matched)?;
+        let best =
+            self.in_cluster(|cluster| peers.max_by_key(|peer| (peer.matched, cluster.priorities.of(peer.node))))?;
         (status.leader == Some(status.node)).then_some(best.node)
     }
 }

@@ -23,6 +23,7 @@ pub(super) struct ClusterState {
     /// Why this node is not added yet.
     not_added: Option<String>,
     pub(super) addresses: Addresses,
+    pub(super) priorities: super::priority::Priorities,
     /// What peers understand, with their data directories ([`FEATURE_LEVEL`](super::FEATURE_LEVEL)).
     pub(super) versions: BTreeMap<NodeId, (u128, u32)>,
     /// Peers that cannot be reached, with the reasons.
@@ -61,6 +62,7 @@ impl NodeCore {
         let every = Duration::from_millis(self.config.raft.election_timeout_max_ms);
         self.spawn(watch_membership(Arc::downgrade(self), every));
         self.spawn(super::availability::monitor(Arc::downgrade(self)));
+        self.spawn(super::priority::watch(Arc::downgrade(self)));
         self.spawn(super::quota::watch_own(Arc::downgrade(self)));
         self.spawn(super::quota::watch_peers(Arc::downgrade(self)));
         self.start_app();

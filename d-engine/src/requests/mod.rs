@@ -16,6 +16,7 @@ mod leader_task;
 mod listeners;
 mod metrics;
 mod observing;
+mod priority;
 mod promotion;
 mod quota;
 mod relay;

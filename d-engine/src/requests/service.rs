@@ -198,6 +198,7 @@ pub(crate) fn take_peer_event(events: &EventLoop, node: &Weak<NodeCore>, event: 
                 node.in_cluster(|cluster| {
                     cluster.versions.insert(hello.node, (hello.incarnation, hello.feature_level));
                     cluster.addresses.note(hello.node, hello.incarnation, advertised);
+                    cluster.priorities.interrupt(hello.node);
                 });
             }
         }

@@ -16,6 +16,7 @@ mod cut_off;
 mod failing_storage;
 mod key_value;
 mod large_states;
+mod leader_priority;
 mod leader_tasks;
 mod lease_reads;
 mod leases_and_watches;
