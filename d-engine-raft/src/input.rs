@@ -23,6 +23,13 @@ pub enum Input {
         /// The command.
         command: Bytes,
     },
+    /// Append a no-op that carries `data`. It is accepted or rejected like a proposal, but no state machine sees it.
+    Mark {
+        /// The caller's request id, which the answer repeats.
+        id: u64,
+        /// The payload.
+        data: Bytes,
+    },
     /// A client asks for a linearizable read index.
     Read {
         /// The caller's number for it, given back in the answer.
@@ -73,6 +80,21 @@ pub enum Input {
     SnapshotMade {
         /// The last entry whose effects it holds.
         last_included: LogId,
+    },
+    /// Keep the log from `from` on, even if a snapshot covers it. This replaces the previous hold, and does not survive a
+    /// restart. Installing a leader's snapshot and [`Input::PurgeDamaged`] override it.
+    Retain {
+        /// The first index to keep, or `None` to release the hold.
+        from: Option<u64>,
+    },
+    /// Purge unreadable entries, even if a follower or a hold needs them. Followers then get a snapshot instead.
+    ///
+    /// This does nothing unless entry `last` is applied and the snapshot covers it.
+    PurgeDamaged {
+        /// The last damaged entry.
+        last: u64,
+        /// The last entry of a durable, verified snapshot of this node's state.
+        snapshot: LogId,
     },
     /// The transfer of a snapshot ended.
     SnapshotSent {

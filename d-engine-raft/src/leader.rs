@@ -107,7 +107,7 @@ impl Raft {
         id
     }
 
-    pub(crate) fn on_propose(&mut self, id: u64, command: Bytes) {
+    pub(crate) fn on_propose(&mut self, id: u64, kind: EntryKind, command: Bytes) {
         if !matches!(self.role, RoleState::Leader(_)) {
             return self.reject(id, Rejection::NotLeader { leader: self.leader });
         }
@@ -125,7 +125,7 @@ impl Raft {
         if bytes + command.len() > self.config.max_unapplied_bytes || entries >= MAX_UNAPPLIED_ENTRIES {
             return self.reject(id, Rejection::Busy);
         }
-        let at = self.append_own(EntryKind::Command, command);
+        let at = self.append_own(kind, command);
         self.answer(Answer::Accepted { id, at });
     }
 

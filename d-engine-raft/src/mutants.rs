@@ -44,6 +44,8 @@ pub enum Mutant {
     SnapshotKeepsOldMembership,
     /// The log is purged up to what is applied, not to what the snapshot holds.
     PurgeBeyondSnapshot,
+    /// The log is purged although a hold still needs it.
+    PurgeIgnoresHolds,
     /// The log is purged before the state machine has installed the snapshot.
     InstallPurgesBeforeMachine,
     /// A snapshot is installed before the term it came in is durable.

@@ -54,6 +54,10 @@ pub struct Raft {
     pub(crate) offered_levels: BTreeMap<NodeId, (u128, u32)>,
     /// A snapshot on its way into the state machine: nothing is applied meanwhile.
     pub(crate) installing: Option<Installing>,
+    /// The first index that [`Input::Retain`] protects from purging.
+    pub(crate) retain_from: Option<u64>,
+    /// The last index of the newest snapshot, if the hold has kept entries that it covers.
+    pub(crate) deferred_purge: Option<u64>,
     /// Replication stream and end of the newest acknowledgement that waits for the disk, or has waited.
     pub(crate) held_acknowledgement: Option<(u64, u64)>,
     /// Newest confirmation round of the present leader that was answered.
@@ -118,6 +122,8 @@ impl Raft {
             leader_session: 0,
             offered_levels: BTreeMap::new(),
             installing: None,
+            retain_from: None,
+            deferred_purge: None,
             held_acknowledgement: None,
             echoed_round: 0,
             forwarded: ForwardedReads::new(boot.seed),
@@ -162,6 +168,7 @@ impl Raft {
         if let RoleState::Failed(why) = &self.role {
             let why = Rejection::Unavailable { why: why.clone() };
             if let Input::Propose { id, .. }
+            | Input::Mark { id, .. }
             | Input::Read { id, .. }
             | Input::ChangeMembership { id, .. }
             | Input::Transfer { id, .. } = input
@@ -172,7 +179,8 @@ impl Raft {
         }
         match input {
             Input::Message { from, message } => self.on_message(from, message),
-            Input::Propose { id, command } => self.on_propose(id, command),
+            Input::Propose { id, command } => self.on_propose(id, EntryKind::Command, command),
+            Input::Mark { id, data } => self.on_propose(id, EntryKind::Noop, data),
             Input::Read { id, by_lease } => self.on_read(id, by_lease),
             Input::ChangeMembership { id, base, change } => self.on_change(id, base, &change),
             Input::Transfer { id, to } => self.on_transfer(id, to),
@@ -182,6 +190,8 @@ impl Raft {
             Input::StorageFreed => self.on_storage_freed(),
             Input::Applied { index } => self.on_applied(index),
             Input::SnapshotMade { last_included } => self.on_snapshot_made(last_included),
+            Input::Retain { from } => self.on_retain(from),
+            Input::PurgeDamaged { last, snapshot } => self.on_purge_damaged(last, snapshot),
             Input::SnapshotSent { to, session, installed } => self.on_snapshot_sent(to, session, installed),
             Input::SnapshotReceived { from, term, last_included, membership } => {
                 self.on_snapshot_received(from, term, last_included, membership);

@@ -95,13 +95,42 @@ impl Raft {
         self.maybe_apply();
     }
 
-    /// A snapshot of the own state is durable: the log before it may go, but for what healthy followers still need.
+    /// A snapshot of this node's state is durable.
     pub(crate) fn on_snapshot_made(&mut self, last_included: LogId) {
         assert!(last_included.index <= self.applied, "a snapshot must include only applied entries");
-        let needed = self.slowest_healthy_match().unwrap_or(last_included.index);
-        let bound = last_included.index.saturating_sub(self.config.max_entries_behind_snapshot);
-        let pinned = self.pinned_by_snapshots().unwrap_or(last_included.index);
-        let mut up_to = last_included.index.min(needed.max(bound)).min(pinned);
+        self.purge_behind(last_included.index, 0);
+    }
+
+    /// The hold has moved. A purge costs an fsync, so the deferred one waits until the hold has passed the whole snapshot.
+    pub(crate) fn on_retain(&mut self, from: Option<u64>) {
+        self.retain_from = from;
+        if let Some(snapshot) = self.deferred_purge.take_if(|snapshot| from.is_none_or(|from| from > *snapshot)) {
+            self.purge_behind(snapshot, 0);
+        }
+    }
+
+    /// Entry `last` cannot be read, and neither can some before it.
+    pub(crate) fn on_purge_damaged(&mut self, last: u64, snapshot: LogId) {
+        // After a crash, the state machine may be behind the newest snapshot.
+        let covered = snapshot.index.min(self.applied);
+        if self.log.purged().index < last && last <= covered {
+            self.purge_behind(covered, last);
+        }
+    }
+
+    /// Purges the entries that a snapshot covers, except those that followers or the hold still need. Entries up to `damaged` are
+    /// always purged.
+    fn purge_behind(&mut self, snapshot: u64, damaged: u64) {
+        let needed = self.slowest_healthy_match(damaged).unwrap_or(snapshot);
+        let bound = snapshot.saturating_sub(self.config.max_entries_behind_snapshot);
+        let pinned = self.pinned_by_snapshots(damaged).unwrap_or(snapshot);
+        let mut up_to = snapshot.min(needed.max(bound)).min(pinned);
+        if let Some(from) = self.retain_from.filter(|from| *from <= up_to)
+            && !self.config.breaks(Mutant::PurgeIgnoresHolds)
+        {
+            up_to = from.saturating_sub(1).max(damaged);
+            self.deferred_purge = self.deferred_purge.max(Some(snapshot));
+        }
         if self.config.breaks(Mutant::PurgeBeyondSnapshot) {
             up_to = self.applied;
         }
@@ -113,20 +142,21 @@ impl Raft {
         }
     }
 
-    /// What every follower that answers has.
-    fn slowest_healthy_match(&self) -> Option<u64> {
+    /// The lowest match index of the responding followers, except those that need entry `damaged`.
+    fn slowest_healthy_match(&self, damaged: u64) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let healthy = |contact| contact + self.config.election_timeout_max >= self.now;
-        let replicating = leader.peers.values().filter(|p| p.flow != Flow::Snapshot);
+        let replicating = leader.peers.values().filter(|p| p.flow != Flow::Snapshot && p.matched >= damaged);
         replicating.filter(|p| p.has_answered && healthy(p.contact)).map(|p| p.matched).min()
     }
 
-    /// What the receivers of snapshots that are on their way will need next: without it they would need another snapshot,
-    /// and so on. A transfer that fails or whose receiver is silent holds nothing back.
-    fn pinned_by_snapshots(&self) -> Option<u64> {
+    /// The index after which the receivers of snapshots in flight will continue. If it were purged, each would need another snapshot.
+    /// A receiver that is silent, or would need entry `damaged`, holds nothing back.
+    fn pinned_by_snapshots(&self, damaged: u64) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let healthy = |contact| contact + self.config.election_timeout_max >= self.now;
-        leader.peers.values().filter(|p| p.flow == Flow::Snapshot && healthy(p.contact)).map(|p| p.pinned).min()
+        let receiving = leader.peers.values().filter(|p| p.flow == Flow::Snapshot && p.pinned >= damaged);
+        receiving.filter(|p| healthy(p.contact)).map(|p| p.pinned).min()
     }
 
     /// Drops the log up to `up_to`; all of it if it does not hold that entry.

@@ -366,3 +366,14 @@ fn a_leader_whose_followers_lag_refuses_at_once_instead_of_growing() {
     }
     assert_eq!(taken, node.config.max_unapplied_bytes / node.config.max_command_bytes - 1, "with entry headers");
 }
+
+#[test]
+fn only_a_leader_appends_a_mark_and_it_is_a_no_op_with_its_payload() {
+    let mark = || Input::Mark { id: 7, data: "check".into() };
+    let mut leader = Node::leader(3, &[]);
+    let out = leader.input(mark());
+    let entry = &out.writes()[0].entries[0];
+    assert_eq!((entry.kind, &entry.data[..]), (EntryKind::Noop, &b"check"[..]));
+    assert_eq!(out.answers(), [&Answer::Accepted { id: 7, at: entry.id() }]);
+    assert!(matches!(Node::with_log(3, &[1]).input(mark()).rejections()[..], [Rejection::NotLeader { .. }]));
+}

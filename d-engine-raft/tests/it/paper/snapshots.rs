@@ -175,3 +175,54 @@ fn a_restart_uses_the_newest_configuration_of_log_and_snapshot() {
     leader.persist();
     assert_eq!((leader.status().purged, leader.status().membership.members.len()), (id(2, 2), 2));
 }
+
+/// A follower that has applied entries up to 1.5.
+fn applied_follower() -> Node {
+    let mut node = Node::with_log(3, &[1, 1, 1, 1]);
+    node.append(2, 1, append(id(1, 5), &[], 5));
+    node.input(Input::Applied { index: 5 });
+    node
+}
+
+#[test]
+fn a_hold_defers_the_purge_until_it_has_passed_the_snapshot_or_is_released() {
+    for release in [Some(5), None] {
+        let mut node = applied_follower();
+        node.input(Input::Retain { from: Some(3) });
+        node.input(Input::SnapshotMade { last_included: id(1, 4) });
+        assert_eq!(node.status().purged, id(1, 2));
+        assert!(node.input(Input::Retain { from: Some(4) }).writes().is_empty(), "no fsync for each step");
+        node.input(Input::Retain { from: release });
+        assert_eq!(node.status().purged, id(1, 4));
+    }
+}
+
+#[test]
+fn damaged_entries_are_purged_despite_a_hold_but_only_if_applied_and_in_the_snapshot() {
+    let mut node = applied_follower();
+    node.input(Input::Retain { from: Some(2) });
+    for (last, snapshot) in [(4, id(1, 3)), (6, id(1, 9))] {
+        assert!(node.input(Input::PurgeDamaged { last, snapshot }).writes().is_empty());
+    }
+    node.input(Input::PurgeDamaged { last: 3, snapshot: id(1, 5) });
+    assert_eq!(node.status().purged, id(1, 3), "the hold keeps the readable entries");
+}
+
+#[test]
+fn a_follower_that_needs_a_damaged_entry_gets_a_snapshot() {
+    let leader = Node::leader(3, &[]);
+    let mut config = leader.config.clone();
+    config.max_entries_behind_snapshot = 100;
+    let mut node = Node::start(config, leader.disk.clone(), LogId::default());
+    node.lead_and_commit();
+    let before = node.status().last.index;
+    (0..3).for_each(|id| drop(node.propose(id)));
+    node.persist();
+    node.accepts(2, before + 3);
+    node.input(Input::Applied { index: before + 3 });
+    let snapshot = node.status().last;
+    node.input(Input::PurgeDamaged { last: before + 1, snapshot });
+    assert_eq!(node.status().purged, snapshot);
+    node.input(Input::Unreachable { to: 3 });
+    assert!(matches!(node.timeout().snapshots()[..], [SnapshotTask::Send { to: 3, .. }]));
+}
