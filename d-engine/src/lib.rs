@@ -184,6 +184,7 @@ pub use d_engine_raft::NodeId;
 pub use error::StartupError;
 pub use node::Node;
 pub use open::engine_of;
+pub use requests::Committed;
 #[cfg(feature = "embedded")]
 pub use shortcuts::{check_start, file_stores, open, start, stores};
 pub use snapshots::archive;

@@ -15,7 +15,7 @@ use d_engine_raft::NodeId;
 use tokio::sync::watch;
 
 use crate::lifecycle::shutdown::Shutdown;
-use crate::requests::{NodeCore, Service};
+use crate::requests::{Committed, NodeCore, Service};
 use crate::util::fs::size_on_disk;
 use crate::view::Leadership;
 use crate::{NodeConfig, StartupError};
@@ -366,6 +366,18 @@ impl Node {
     /// Returns [`ClientError::Unavailable`] if the snapshot fails, or if `local` is false and no leader has a quorum.
     pub async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
         self.core.fetch_snapshot(local).await
+    }
+
+    /// Opens a stream of this node's committed log entries that starts at index `from`, or at the oldest entry in the log if `from`
+    /// is 0.
+    ///
+    /// The node keeps the entries from `from` on until the stream releases them or is dropped; see [`Committed`]. Any number of streams
+    /// can be open, on the leader or on a follower.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down or was removed. If entry `from` is already purged, [`Committed::next`] reports that.
+    pub fn committed(&self, from: u64) -> Result<Committed> {
+        self.core.committed(from)
     }
 
     /// Waits until the node is ready to serve requests, for at most `deadline`.

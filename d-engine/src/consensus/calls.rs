@@ -2,17 +2,19 @@
 
 use std::collections::VecDeque;
 
+use d_engine_core::LogId;
 use d_engine_raft::Rejection;
 
 use crate::event_loop::{Applied, Refusal, ReplySender};
 
 /// The core's number for every proposal: it answers them in their order, each in the turn in which it takes it.
-const PROPOSAL: u64 = 0;
+pub(super) const PROPOSAL: u64 = 0;
 
 /// An administrator's call.
 enum Order {
     Change(ReplySender<u64>),
     Transfer(ReplySender<()>),
+    Mark(ReplySender<LogId>),
 }
 
 /// A reply that waits until the status shows what it shows.
@@ -20,6 +22,7 @@ enum Reply {
     Write(ReplySender<Applied>, Refusal),
     Done(ReplySender<()>, Result<(), Refusal>),
     Changed(ReplySender<u64>, Result<u64, Refusal>),
+    Marked(ReplySender<LogId>, Result<LogId, Refusal>),
 }
 
 #[derive(Default)]
@@ -52,6 +55,10 @@ impl Calls {
         2 * self.orders.insert(Order::Transfer(reply)) + 2
     }
 
+    pub(super) fn mark(&mut self, reply: ReplySender<LogId>) -> u64 {
+        2 * self.orders.insert(Order::Mark(reply)) + 2
+    }
+
     /// The caller of the next proposal that is answered.
     pub(super) fn next_proposal(&mut self) -> Option<ReplySender<Applied>> {
         self.proposals.pop_front()
@@ -80,6 +87,12 @@ impl Calls {
         }
     }
 
+    pub(super) fn marked(&mut self, id: u64, at: LogId) {
+        if let Some(Order::Mark(reply)) = self.take_order(id) {
+            self.replies.push(Reply::Marked(reply, Ok(at)));
+        }
+    }
+
     pub(super) fn changed(&mut self, id: u64, result: Result<u64, Refusal>) {
         if let Some(Order::Change(reply)) = self.take_order(id) {
             self.replies.push(Reply::Changed(reply, result));
@@ -96,6 +109,7 @@ impl Calls {
             self.take_order(id).map(|order| match order {
                 Order::Transfer(reply) => Reply::Done(reply, Err(why)),
                 Order::Change(reply) => Reply::Changed(reply, Err(why)),
+                Order::Mark(reply) => Reply::Marked(reply, Err(why)),
             })
         };
         self.replies.extend(reply);
@@ -107,6 +121,7 @@ impl Calls {
                 Reply::Write(reply, why) => reply.send(Err(why)),
                 Reply::Done(reply, result) => reply.send(result),
                 Reply::Changed(reply, result) => reply.send(result),
+                Reply::Marked(reply, result) => reply.send(result),
             }
         }
     }

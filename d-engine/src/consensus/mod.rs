@@ -26,6 +26,7 @@ use crate::apply::ApplyJob;
 use crate::apply::recent::RecentResults;
 use crate::apply::worker::ApplyWorker;
 use crate::disk::DiskJob;
+use crate::disk::damage::Purger;
 use crate::disk::log_read::{LogRead, ReadReply};
 use crate::disk::writer::Writer;
 use crate::event_loop::batching::{Groups, Hold};
@@ -37,7 +38,7 @@ use crate::transport::snapshots::Sending;
 use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
-use calls::Calls;
+use calls::{Calls, PROPOSAL};
 use followed::Followed;
 use relay::Relay;
 use round_trips::RoundTrips;
@@ -81,6 +82,8 @@ pub(crate) struct Consensus {
     log_reads: Vec<JoinHandle<()>>,
     /// Snapshots on their way, at most one to each replica.
     sendings: BTreeMap<NodeId, JoinHandle<()>>,
+    /// The hold that the core was last given.
+    retain_from: Option<u64>,
     pruning: Pruning,
     status_age: StatusAge,
     round_trips: RoundTrips,
@@ -94,6 +97,7 @@ pub(crate) struct Consensus {
 
 impl Consensus {
     pub(crate) fn new(parts: Parts) -> Self {
+        parts.view.log.open(&parts.log, parts.tokio.clone());
         Self {
             groups: Groups::new(Arc::clone(&parts.work)),
             relay: Relay::new(Arc::clone(&parts.recent_results)),
@@ -107,6 +111,7 @@ impl Consensus {
             sends: Vec::new(),
             log_reads: Vec::new(),
             sendings: BTreeMap::new(),
+            retain_from: None,
             pruning: Pruning::new(),
             status_age: StatusAge::new(),
             round_trips: RoundTrips::new(),
@@ -170,6 +175,8 @@ impl Consensus {
                 match &*event {
                     CoreEvent::Input(Input::Persisted { seq }) => self.parts.writer.persisted(*seq),
                     CoreEvent::Input(Input::Receiving { from }) => self.stalls.receiving(*from),
+                    // The purge must respect a hold that was taken a moment ago.
+                    CoreEvent::Input(Input::SnapshotMade { .. } | Input::PurgeDamaged { .. }) => self.review_holds(),
                     _ => {}
                 }
                 return Some(*event);
@@ -181,6 +188,7 @@ impl Consensus {
                 Input::ChangeMembership { id: calls.change(reply), base: None, change: *change }
             }
             Event::Transfer { to, reply } => Input::Transfer { id: calls.transfer(reply), to },
+            Event::Mark { data, reply } => Input::Mark { id: calls.mark(reply), data: *data },
             Event::Snapshot { reply } => {
                 self.jobs.push(ApplyJob::Snapshot { reply });
                 return None;
@@ -255,6 +263,7 @@ impl Consensus {
         self.parts.view.lease.publish(commit, lease_until);
         if self.status_age.is_due(&self.parts.core) {
             self.publish();
+            self.review_holds();
         }
         self.calls.send_replies();
         self.hand_over_jobs();
@@ -314,8 +323,21 @@ impl Consensus {
         }
     }
 
+    /// Passes the lowest hold to the core, and starts measuring the held entries if necessary.
+    fn review_holds(&mut self) {
+        let from = self.parts.view.holds.review(self.parts.view.node());
+        if std::mem::replace(&mut self.retain_from, from) != from {
+            self.handle(self.parts.clock.now(), Input::Retain { from }.into());
+        }
+        if self.parts.view.holds.begin_measuring() {
+            let view = Arc::clone(&self.parts.view);
+            self.spawn_log_read(move || view.holds.measure(&view.log));
+        }
+    }
+
     fn pass_on(&mut self, answer: Answer) {
         match answer {
+            Answer::Accepted { id, at } if id != PROPOSAL => self.calls.marked(id, at),
             Answer::Accepted { at, .. } => {
                 if let Some(reply) = self.calls.next_proposal() {
                     self.followed.accepted(at, &reply);
@@ -406,12 +428,21 @@ impl Consensus {
 
     /// Reads entries that are no longer in memory, on tokio's threads for blocking work.
     fn read_log(&mut self, ticket: u64, first: u64, last: u64, max_bytes: usize) {
-        let Parts { events, log, tokio, .. } = &self.parts;
+        let Parts { events, log, tokio, view, snapshots, .. } = &self.parts;
         let reply = ReadReply::new(Arc::clone(events), ticket);
         let read = LogRead { log: Arc::clone(log), range: first..=last, max_bytes, reply };
+        let purger = Purger { events: Arc::clone(events), view: Arc::clone(view), snapshots: Arc::clone(snapshots) };
         let runtime = tokio.clone();
+        self.spawn_log_read(move || {
+            if let Some(damage) = read.run(&runtime) {
+                runtime.spawn(purger.purge_or_fail(first..=last, damage));
+            }
+        });
+    }
+
+    fn spawn_log_read(&mut self, read: impl FnOnce() + Send + 'static) {
         self.log_reads.retain(|read| !read.is_finished());
-        self.log_reads.push(tokio.spawn_blocking(move || read.run(&runtime)));
+        self.log_reads.push(self.parts.tokio.spawn_blocking(read));
     }
 }
 
@@ -432,7 +463,8 @@ impl LoopBody for Consensus {
     fn end(mut self: Box<Self>) {
         self.parts.view.lease.clear();
         self.publish();
-        let Parts { events, writer, applying, tokio, .. } = &self.parts;
+        let Parts { events, writer, applying, tokio, view, .. } = &self.parts;
+        view.log.close();
         applying.queue().append(&mut self.jobs);
         // These threads end while the reads of the log are waited for.
         writer.queue().close();
@@ -440,18 +472,18 @@ impl LoopBody for Consensus {
         // What has arrived stays with the receivers, for the next leader's transfer.
         self.sendings.values().for_each(JoinHandle::abort);
         let until = Instant::now() + LOG_READ_WAIT;
-        for read in self.log_reads.drain(..) {
-            // Polled, because the application's runtime, and its timers, may have ended.
-            let mut is_late = false;
-            while !read.is_finished() {
-                if !is_late && Instant::now() >= until {
-                    is_late = true;
-                    tracing::warn!("a log read is taking too long; the log will remain open until the read finishes");
-                }
-                events.expire_calls();
-                std::thread::sleep(Duration::from_millis(1));
+        let mut is_late = false;
+        // Polled, because the application's runtime, and its timers, may have ended.
+        while view.log.is_being_read() || !self.log_reads.iter().all(JoinHandle::is_finished) {
+            if !is_late && Instant::now() >= until {
+                is_late = true;
+                tracing::warn!("a log read is taking too long; the log will remain open until the read finishes");
             }
-            // It ended, or the tokio runtime did; either way it holds the log no more.
+            events.expire_calls();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        for read in self.log_reads.drain(..) {
+            // Either the read or the tokio runtime has ended, so the read no longer holds the log.
             let _ = tokio.block_on(read);
         }
     }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use d_engine_core::{Entry, Error, LogStore};
-use d_engine_raft::{Event, Input};
+use d_engine_raft::Event;
 use tokio::runtime::Handle;
 
 use crate::event_loop::EventLoop;
@@ -18,20 +18,23 @@ pub(crate) struct LogRead {
 }
 
 impl LogRead {
-    /// Reads and replies; blocks.
-    pub(crate) fn run(self, runtime: &Handle) {
+    /// Reads and replies, blocking the thread. Returns the error if the entries are damaged.
+    pub(crate) fn run(self, runtime: &Handle) -> Option<Error> {
         let Self { log, range, max_bytes, reply } = self;
         let read = runtime.block_on(log.read_limited(range.clone(), max_bytes));
         // Released before the reply: a shutdown waits for both.
         drop(log);
-        if let Err(error) = &read {
-            tracing::warn!(%error, first = range.start(), last = range.end(), "failed to read log entries");
-            if matches!(error, Error::Corrupt { .. }) {
-                // What was durable is damaged: no promise of this node can be trusted.
-                reply.events.report(Input::StorageFailed { why: format!("reading the log: {error}") });
+        match read {
+            Ok(entries) => reply.send(Ok(entries)),
+            Err(error) => {
+                reply.send(Err(error.to_string()));
+                if matches!(error, Error::Corrupt { .. }) {
+                    return Some(error);
+                }
+                tracing::warn!(%error, first = range.start(), last = range.end(), "failed to read log entries");
             }
         }
-        reply.send(read.map_err(|error| error.to_string()));
+        None
     }
 }
 
@@ -105,38 +108,36 @@ mod tests {
         }
     }
 
-    /// What consensus gets for a read of such a log.
-    fn heard(fault: fn() -> Error) -> Vec<Event> {
+    /// What consensus gets for a read of such a log, and the damage that the read found.
+    fn heard(fault: fn() -> Error) -> (Vec<Event>, Option<Error>) {
         let events = Arc::new(EventLoop::new(Bounds { calls: 1, bytes: 1, messages: 1 }));
         let reply = ReadReply::new(Arc::clone(&events), 7);
         let read = LogRead { log: Arc::new(Sick(fault)), range: 1..=9, max_bytes: 100, reply };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let handle = runtime.handle().clone();
-        let _ = runtime.block_on(runtime.spawn_blocking(move || read.run(&handle)));
+        let damage = runtime.block_on(runtime.spawn_blocking(move || read.run(&handle))).unwrap_or(None);
         let mut taken = Vec::new();
         events.take_events(&mut taken);
         let event = |inbound| match inbound {
             LoopEvent::Core(event) => *event,
             _ => panic!("no event"),
         };
-        taken.into_iter().map(event).collect()
+        (taken.into_iter().map(event).collect(), damage)
     }
 
     #[test]
     fn a_read_that_panics_is_answered() {
-        let events = heard(|| panic!("the head of the drive has landed"));
+        let (events, _) = heard(|| panic!("the head of the drive has landed"));
         assert!(matches!(&events[..], [Event::LogRead { ticket: 7, entries: Err(_) }]), "{events:?}");
     }
 
     #[test]
-    fn damage_stops_the_node_and_other_errors_do_not() {
-        let events = heard(|| Error::corrupt("segment 4"));
-        let [Event::Input(Input::StorageFailed { why }), Event::LogRead { ticket: 7, entries: Err(_) }] = &events[..]
-        else {
-            panic!("{events:?}")
-        };
-        assert!(why.contains("segment 4"), "{why}");
-        let events = heard(|| Error::Compacted { first: 5 });
+    fn a_failed_read_is_answered_and_only_corruption_counts_as_damage() {
+        let (events, damage) = heard(|| Error::corrupt("segment 4"));
         assert!(matches!(&events[..], [Event::LogRead { ticket: 7, entries: Err(_) }]), "{events:?}");
+        assert!(damage.unwrap().to_string().contains("segment 4"));
+        let (events, damage) = heard(|| Error::Compacted { first: 5 });
+        assert!(matches!(&events[..], [Event::LogRead { ticket: 7, entries: Err(_) }]), "{events:?}");
+        assert!(damage.is_none());
     }
 }

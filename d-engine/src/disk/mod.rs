@@ -5,6 +5,7 @@
 //! of space, file descriptors or memory is no such error if the store refused the write before its first byte: then this write is
 //! retried, and the later ones wait behind it.
 
+pub(crate) mod damage;
 pub(crate) mod delay;
 pub(crate) mod log_read;
 pub(crate) mod shortage;

@@ -64,6 +64,11 @@ pub(crate) enum Event {
         to: NodeId,
         reply: ReplySender<()>,
     },
+    /// Appends a no-op with a payload. The reply is its id, once the leader has appended it.
+    Mark {
+        data: Box<Bytes>,
+        reply: ReplySender<LogId>,
+    },
     /// The reply is the last entry of the snapshot, once that is durable.
     Snapshot {
         reply: ReplySender<LogId>,
@@ -315,6 +320,12 @@ impl EventLoop {
 
     pub(crate) fn transfer(&self, to: NodeId) -> Result<ReplyReceiver<()>, NotAccepted> {
         self.submit(|reply| Event::Transfer { to, reply })
+    }
+
+    /// Appends a no-op that carries `data`. The reply does not wait for the commit, so another leader may still replace the entry.
+    #[allow(dead_code)]
+    pub(crate) fn mark(&self, data: Bytes) -> Result<ReplyReceiver<LogId>, NotAccepted> {
+        self.submit(|reply| Event::Mark { data: Box::new(data), reply })
     }
 
     pub(crate) fn snapshot(&self) -> Result<ReplyReceiver<LogId>, NotAccepted> {

@@ -1,7 +1,9 @@
 //! What any thread may read without asking the event loop: the status, the leader, the members, the lease.
 
 mod events;
+pub(crate) mod holds;
 mod lease_word;
+pub(crate) mod log;
 mod stall;
 mod upkeep;
 
@@ -16,7 +18,9 @@ use tokio::sync::watch;
 
 use crate::util::sync::lock;
 use events::Events;
+use holds::Holds;
 use lease_word::LeaseWord;
+use log::SharedLog;
 pub(crate) use stall::Stall;
 pub(crate) use upkeep::Upkeep;
 
@@ -40,6 +44,8 @@ pub(crate) struct View {
     leader: AtomicU64,
     /// Commit index and end of the lease, for reads by lease.
     pub(crate) lease: LeaseWord,
+    pub(crate) log: SharedLog,
+    pub(crate) holds: Holds,
     hello: watch::Sender<Hello>,
     /// How often another leader than before has become known.
     pub(crate) leader_changes: Total,
@@ -58,6 +64,8 @@ impl View {
             has_failed: watch::Sender::new(status.role == Role::Failed),
             leader: AtomicU64::new(status.leader.unwrap_or(0)),
             lease: LeaseWord::default(),
+            log: SharedLog::new(&status),
+            holds: Holds::new(&status),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),
@@ -73,6 +81,8 @@ impl View {
         let now = leadership(&status);
         let (identity, has_failed) = (status.identity, status.role == Role::Failed);
         self.events.note_status(&status);
+        self.holds.note_status(&status);
+        self.log.note_status(&status);
         let before = std::mem::replace(&mut *self.lock(), status);
         let moved = leadership(&before) != now;
         if moved {

@@ -10,6 +10,7 @@ mod backends;
 mod backends_agree;
 mod builder;
 mod calls_together;
+mod committed;
 mod credentials;
 mod custom_commands;
 mod cut_off;

@@ -1,0 +1,96 @@
+//! Purges damaged log entries while the node keeps running.
+//!
+//! An applied entry is needed only to restart from an older state and to bring followers up to date. A snapshot that covers the entry
+//! does both, so purging the entry loses nothing that this node has acknowledged.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_core::{Error, LogId};
+use d_engine_raft::{Input, Rejection};
+
+use crate::event_loop::{EventLoop, NotAccepted, Refusal};
+use crate::snapshots::store::SnapshotStore;
+use crate::transport::snapshots::blocking;
+use crate::view::View;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const STOPPED: &str = "the node has stopped";
+
+pub(crate) struct Purger {
+    pub(crate) events: Arc<EventLoop>,
+    pub(crate) view: Arc<View>,
+    pub(crate) snapshots: Arc<SnapshotStore>,
+}
+
+impl Purger {
+    /// Handles the damage that a read of `range` has found. The node fails if it cannot purge the damaged entries.
+    pub(crate) async fn purge_or_fail(self, range: RangeInclusive<u64>, error: Error) {
+        // A leader repeats its read with every heartbeat, so other damage is found again later.
+        let Ok(_purging) = self.view.log.purging.try_lock() else { return };
+        let known = match &error {
+            Error::Corrupt { indexes, .. } => indexes.as_ref().map(|indexes| *indexes.end()),
+            _ => None,
+        };
+        // If the store does not say which entry is damaged, each failed read advances the purge.
+        if let Err(why) = self.run(known.unwrap_or(*range.start()), &error).await
+            && self.events.takes_calls()
+        {
+            tracing::error!(node = self.view.node(), %error, why, "cannot purge the damaged log entries");
+            self.events.report(Input::StorageFailed { why: format!("reading the log: {error}") });
+        }
+    }
+
+    /// Purges the log through at least entry `last`, and waits until the purge is durable.
+    ///
+    /// # Errors
+    /// Returns the reason if no snapshot of this node can cover the entry.
+    pub(crate) async fn purge(&self, last: u64, error: &Error) -> Result<(), String> {
+        let _purging = self.view.log.purging.lock().await;
+        self.run(last, error).await
+    }
+
+    async fn run(&self, last: u64, error: &Error) -> Result<(), String> {
+        let is_purged = || self.view.log.purged().map(|purged| purged >= last).ok_or(STOPPED);
+        if is_purged()? {
+            return Ok(());
+        }
+        let node = self.view.node();
+        tracing::warn!(node, %error, "found damaged log entries; replacing them with a snapshot");
+        let snapshot = self.snapshot_through(last).await?;
+        while !is_purged()? {
+            // Repeated, because the core ignores it until the state machine has applied the entry.
+            self.events.report(Input::PurgeDamaged { last, snapshot });
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        tracing::warn!(node, last, "purged the damaged log entries; no data was lost, but check the disk");
+        self.view.events.note(format!(
+            "node {node} replaced damaged log entries with a snapshot; check its disk. The error was: {error}"
+        ));
+        Ok(())
+    }
+
+    /// Returns an intact snapshot that covers entry `last`, taking a new one if necessary.
+    async fn snapshot_through(&self, last: u64) -> Result<LogId, String> {
+        if let Some(newest) = self.snapshots.newest().map(|record| record.at()).filter(|at| at.index >= last) {
+            let store = Arc::clone(&self.snapshots);
+            if blocking(move || store.check_newest().map_err(|error| error.to_string())).await? {
+                return Ok(newest);
+            }
+        }
+        let taken = loop {
+            match self.events.snapshot() {
+                Ok(taken) => break taken.await,
+                Err(NotAccepted::Busy) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(NotAccepted::Closed) => return Err(STOPPED.into()),
+            }
+        };
+        match taken {
+            Ok(at) if at.index >= last => Ok(at),
+            Ok(at) => Err(format!("a snapshot can cover only the entries up to {}, not entry {last}", at.index)),
+            Err(Refusal::Rejected(Rejection::Unavailable { why }) | Refusal::Unknown(why)) => Err(why),
+            Err(_) => Err(STOPPED.into()),
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Holds on the log: the entries that streams of committed entries still need, and their size.
+//!
+//! The event loop collects the lowest hold whenever it publishes the status, and before each purge. Sizes are measured by reading the
+//! held entries in the background. That costs the write path nothing, and also covers entries from before a restart.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Mutex;
+
+use d_engine_core::{Entry, Error};
+use d_engine_raft::{NodeId, Status};
+
+use super::log::{AppliedRange, SharedLog};
+use crate::util::sync::lock;
+
+const DEFAULT_MAX_BYTES: u64 = 256 << 20;
+/// The bytes that are read at once, and the resolution of the measurement.
+const SPAN_BYTES: usize = 256 << 10;
+/// The number of entries that count as empty after a failed read.
+const SKIPPED_ENTRIES: u64 = 1024;
+
+pub(crate) struct Holds(Mutex<State>);
+
+struct State {
+    holds: BTreeMap<u64, Hold>,
+    next_id: u64,
+    applied: AppliedRange,
+    is_disk_full: bool,
+    /// The sizes of consecutive entries, starting at or before the lowest hold.
+    spans: VecDeque<Span>,
+    is_measuring: bool,
+}
+
+struct Hold {
+    from: u64,
+    max_bytes: u64,
+    is_ignored: bool,
+}
+
+struct Span {
+    first: u64,
+    last: u64,
+    bytes: u64,
+}
+
+impl Holds {
+    pub(super) fn new(status: &Status) -> Self {
+        Self(Mutex::new(State {
+            holds: BTreeMap::new(),
+            next_id: 0,
+            applied: AppliedRange::of(status),
+            is_disk_full: false,
+            spans: VecDeque::new(),
+            is_measuring: false,
+        }))
+    }
+
+    pub(super) fn note_status(&self, status: &Status) {
+        let mut state = lock(&self.0);
+        (state.applied, state.is_disk_full) = (AppliedRange::of(status), status.full.is_some());
+    }
+
+    /// Holds the log from `from` on, and returns the id of the hold.
+    pub(crate) fn add(&self, from: u64) -> u64 {
+        let mut state = lock(&self.0);
+        state.next_id += 1;
+        let id = state.next_id;
+        state.holds.insert(id, Hold { from, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false });
+        id
+    }
+
+    pub(crate) fn remove(&self, id: u64) {
+        lock(&self.0).holds.remove(&id);
+    }
+
+    /// Moves a hold forward to `from`.
+    pub(crate) fn advance(&self, id: u64, from: u64) {
+        lock(&self.0).holds.entry(id).and_modify(|hold| hold.from = hold.from.max(from));
+    }
+
+    pub(crate) fn set_max_bytes(&self, id: u64, bytes: u64) {
+        lock(&self.0).holds.entry(id).and_modify(|hold| hold.max_bytes = bytes);
+    }
+
+    /// The first index that has not been released.
+    pub(crate) fn first_index(&self, id: u64) -> u64 {
+        lock(&self.0).holds.get(&id).map_or(0, |hold| hold.from)
+    }
+
+    pub(crate) fn bytes(&self, id: u64) -> u64 {
+        let state = lock(&self.0);
+        state.holds.get(&id).map_or(0, |hold| bytes_from(&state.spans, hold.from.max(state.applied.first)))
+    }
+
+    /// Returns the first index to keep. Holds above their limit are ignored, and so are all holds while the disk is full.
+    pub(crate) fn review(&self, node: NodeId) -> Option<u64> {
+        let State { holds, applied, is_disk_full, spans, .. } = &mut *lock(&self.0);
+        for hold in holds.values_mut() {
+            let (from, max_bytes) = (hold.from.max(applied.first), hold.max_bytes);
+            let bytes = bytes_from(spans, from);
+            let was_ignored = std::mem::replace(&mut hold.is_ignored, *is_disk_full || bytes > max_bytes);
+            if hold.is_ignored && !was_ignored {
+                let why = if *is_disk_full { "the disk is full" } else { "it has fallen too far behind" };
+                tracing::warn!(
+                    node,
+                    from,
+                    bytes,
+                    max_bytes,
+                    "no longer keeping log entries for a reader of the committed log, because {why}"
+                );
+            }
+        }
+        holds.values().filter(|hold| !hold.is_ignored).map(|hold| hold.from).min()
+    }
+
+    /// Returns true if the caller must run [`measure`](Holds::measure).
+    pub(crate) fn begin_measuring(&self) -> bool {
+        let mut state = lock(&self.0);
+        let begins = !state.is_measuring && state.unmeasured().is_some();
+        state.is_measuring |= begins;
+        begins
+    }
+
+    /// Reads the held entries whose size is unknown, blocking the thread.
+    pub(crate) fn measure(&self, log: &SharedLog) {
+        loop {
+            let Some(range) = lock(&self.0).unmeasured() else { break };
+            let (first, end) = (*range.start(), *range.end());
+            let span = match log.read_blocking(range, SPAN_BYTES) {
+                None | Some(Err(Error::Compacted { .. })) => break,
+                Some(Ok(entries)) if !entries.is_empty() => {
+                    let bytes = entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
+                    Span { first, last: first + entries.len() as u64 - 1, bytes }
+                }
+                // The stream reports the error when it gets there. Later entries must still count towards the limit.
+                Some(_) => Span { first, last: end.min(first + SKIPPED_ENTRIES - 1), bytes: 0 },
+            };
+            lock(&self.0).push(span);
+        }
+        lock(&self.0).is_measuring = false;
+    }
+}
+
+impl State {
+    /// Forgets the sizes that no hold needs, and returns the next entries to measure.
+    fn unmeasured(&mut self) -> Option<RangeInclusive<u64>> {
+        let from = self.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX).max(self.applied.first);
+        while self.spans.pop_front_if(|span| span.last < from).is_some() {}
+        if self.spans.front().is_some_and(|span| span.first > from) {
+            // A new stream starts further back.
+            self.spans.clear();
+        }
+        let first = self.spans.back().map_or(from, |span| span.last + 1);
+        (first <= self.applied.last).then_some(first..=self.applied.last)
+    }
+
+    fn push(&mut self, span: Span) {
+        match self.spans.back_mut() {
+            Some(back) if back.bytes + span.bytes <= SPAN_BYTES as u64 => {
+                (back.last, back.bytes) = (span.last, back.bytes + span.bytes);
+            }
+            _ => self.spans.push_back(span),
+        }
+    }
+}
+
+/// The size of the entries from `from` on, assuming that the entries in a span are equally large.
+fn bytes_from(spans: &VecDeque<Span>, from: u64) -> u64 {
+    let share = |span: &Span| span.bytes * (span.last + 1 - from.max(span.first)) / (span.last + 1 - span.first);
+    spans.iter().rev().take_while(|span| span.last >= from).map(share).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Entries 1 to 30 are applied. Each of the first 20 has been measured at a tenth of a span.
+    fn holds() -> Holds {
+        let span = |first| Span { first, last: first + 9, bytes: SPAN_BYTES as u64 };
+        Holds(Mutex::new(State {
+            holds: BTreeMap::new(),
+            next_id: 0,
+            applied: AppliedRange { first: 1, last: 30 },
+            is_disk_full: false,
+            spans: [span(1), span(11)].into(),
+            is_measuring: false,
+        }))
+    }
+
+    #[test]
+    fn a_hold_is_ignored_while_it_is_too_large_or_the_disk_is_full() {
+        let holds = holds();
+        let (slow, fast) = (holds.add(1), holds.add(16));
+        assert_eq!((holds.bytes(slow), holds.bytes(fast)), (2 * SPAN_BYTES as u64, SPAN_BYTES as u64 / 2));
+        assert_eq!(holds.review(1), Some(1));
+        holds.set_max_bytes(slow, SPAN_BYTES as u64);
+        assert_eq!(holds.review(1), Some(16));
+        holds.advance(slow, 11);
+        assert_eq!(holds.review(1), Some(11));
+        lock(&holds.0).is_disk_full = true;
+        assert_eq!(holds.review(1), None);
+    }
+
+    #[test]
+    fn only_held_entries_are_measured() {
+        let holds = holds();
+        let unmeasured = || lock(&holds.0).unmeasured();
+        let first = holds.add(15);
+        assert_eq!(unmeasured(), Some(21..=30));
+        let second = holds.add(5);
+        assert_eq!(unmeasured(), Some(5..=30));
+        holds.remove(second);
+        holds.advance(first, 31);
+        assert_eq!(unmeasured(), None);
+    }
+}

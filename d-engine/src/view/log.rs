@@ -1,0 +1,110 @@
+//! The log as other threads read it while the node runs.
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, RwLock, Weak};
+
+use d_engine_core::sync::{read_lock, write_lock};
+use d_engine_core::{Entry, Error, LogStore};
+use d_engine_raft::{Role, Status};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+/// Read access to the log that does not keep the data directory open after a shutdown.
+pub(crate) struct SharedLog {
+    store: Arc<Store>,
+    /// `None` once the node has failed or shut down.
+    applied: watch::Sender<Option<AppliedRange>>,
+    /// Held while damaged entries are being purged.
+    pub(crate) purging: tokio::sync::Mutex<()>,
+}
+
+/// The applied entries in the log. They are committed and durable, so only a purge can affect them.
+///
+/// Both indexes come from one status of the consensus core. The state machine's own index would not do: while a snapshot is being
+/// installed, it is ahead of a log that may still contain another leader's uncommitted entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AppliedRange {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+impl AppliedRange {
+    pub(super) fn of(status: &Status) -> Self {
+        Self { first: status.purged.index + 1, last: status.applied }
+    }
+}
+
+/// Each read holds the lock, so that a shutdown can wait for it.
+#[derive(Default)]
+struct Store(RwLock<Option<(Weak<dyn LogStore>, Handle)>>);
+
+impl SharedLog {
+    pub(super) fn new(status: &Status) -> Self {
+        let applied = watch::Sender::new(Some(AppliedRange::of(status)));
+        Self { store: Arc::default(), applied, purging: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn open(&self, log: &Arc<dyn LogStore>, runtime: Handle) {
+        *write_lock(&self.store.0) = Some((Arc::downgrade(log), runtime));
+    }
+
+    pub(super) fn note_status(&self, status: &Status) {
+        let now = (status.role != Role::Failed).then(|| AppliedRange::of(status));
+        self.applied.send_if_modified(|shown| shown.is_some() && std::mem::replace(shown, now) != now);
+    }
+
+    /// Tracks the applied entries. The value is `None` once the node has failed or shut down.
+    pub(crate) fn applied(&self) -> watch::Receiver<Option<AppliedRange>> {
+        self.applied.subscribe()
+    }
+
+    /// Returns the last index that the store has purged, or `None` if the node has stopped.
+    pub(crate) fn purged(&self) -> Option<u64> {
+        self.store.with(&self.applied(), |log, _| log.purged().index)
+    }
+
+    /// Calls [`LogStore::read_limited`] on the blocking pool. Returns `None` if the node has stopped.
+    pub(crate) async fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Option<Result<Vec<Entry>, Error>> {
+        let runtime = self.store.with(&self.applied(), |_, runtime| runtime.clone())?;
+        let (store, applied) = (Arc::clone(&self.store), self.applied());
+        let read = move || store.with(&applied, |log, runtime| runtime.block_on(log.read_limited(range, max_bytes)));
+        match runtime.spawn_blocking(read).await {
+            Ok(read) => read,
+            Err(error) => error.is_panic().then(|| Err(Error::backend(format!("reading the log: {error}")))),
+        }
+    }
+
+    /// Like [`read`](SharedLog::read), on the calling thread.
+    pub(crate) fn read_blocking(
+        &self,
+        range: RangeInclusive<u64>,
+        max_bytes: usize,
+    ) -> Option<Result<Vec<Entry>, Error>> {
+        self.store.with(&self.applied(), |log, runtime| runtime.block_on(log.read_limited(range, max_bytes)))
+    }
+
+    /// Ends the streams and refuses new reads.
+    pub(crate) fn close(&self) {
+        self.applied.send_replace(None);
+    }
+
+    /// Whether a read that began before [`close`](SharedLog::close) is still in progress.
+    pub(crate) fn is_being_read(&self) -> bool {
+        matches!(self.store.0.try_write(), Err(std::sync::TryLockError::WouldBlock))
+    }
+}
+
+impl Store {
+    fn with<T>(
+        &self,
+        applied: &watch::Receiver<Option<AppliedRange>>,
+        call: impl FnOnce(&dyn LogStore, &Handle) -> T,
+    ) -> Option<T> {
+        let store = read_lock(&self.0);
+        // Checked under the lock, so that no read begins after the shutdown has found the lock free.
+        let is_open = applied.borrow().is_some();
+        let (log, runtime) = store.as_ref().filter(|_| is_open)?;
+        let log = log.upgrade()?;
+        Some(call(&*log, runtime))
+    }
+}
