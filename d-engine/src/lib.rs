@@ -260,7 +260,7 @@ pub mod storage {
 
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
-    pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore};
+    pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, replay, restore};
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
 }
 

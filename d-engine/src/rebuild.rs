@@ -5,7 +5,9 @@
 //! last, belongs to the new cluster. The new cluster has another id, so that nodes of the old one are refused by name.
 
 mod recover;
+mod replay;
 mod restore;
+mod scratch;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, Survivor};
+pub use replay::replay;
 pub use restore::{NewCluster, Restore, restore};
 
 /// The open storage engine and state machine of one data directory.

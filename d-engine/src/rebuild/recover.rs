@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use d_engine_api::{PartNames, SnapshotSource};
 use d_engine_core::{
-    Entry, EntryKind, Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore,
-    SnapshotChecksum, SnapshotMetadata, StateMachine,
+    Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore, SnapshotMetadata,
+    StateMachine,
 };
 use tokio::runtime::Handle;
 
+use super::replay::{Replayer, snapshot_of, write_snapshot};
 use super::{Making, NodeStores, OpenStores, RebuildError, abandon, blocking, claim};
 use crate::lifecycle::marker::{self, REPLACED, RESTORING};
 use crate::lifecycle::recovery::{Stores, boot, recover};
-use crate::snapshots::store::{Configuration, SnapshotStore, settle_data};
-use crate::transport::snapshots::source;
+use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
 use crate::util::fs::{create_dir, exchange, io_error, parent, rename_new, sync_dir};
 use crate::{NodeConfig, NodeId, StartupError};
@@ -188,20 +188,12 @@ impl Survivor {
         let configuration =
             configuration.ok_or_else(|| Error::invalid("no entries have been applied in this directory yet"))?;
         // Under this name the next start removes it, should it stay.
-        let place = SnapshotStore::temporary(self.dir.join("snapshots").join("building"), 1);
-        let sum = self.write_snapshot(&place.begin_build()?)?;
-        place.keep_built(self.applied, configuration, sum)?;
-        let newest = place.open_newest()?;
-        let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
-        Ok(source(self.node(), self.names.clone(), &record, file, u64::MAX))
+        let place = self.dir.join("snapshots").join("building");
+        snapshot_of(self.machine(), &self.runtime, &configuration.membership, place, self.node(), self.names.clone())
     }
 
-    fn write_snapshot(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
-        let machine = self.machine.as_ref().expect("the state machine is closed only after its last snapshot");
-        match machine.begin_snapshot()? {
-            Some(view) => view.write(dir),
-            None => self.runtime.block_on(machine.generate_snapshot_data(dir.to_path_buf(), self.applied)),
-        }
+    fn machine(&self) -> &dyn StateMachine {
+        self.machine.as_deref().expect("the state machine is closed only after its last snapshot")
     }
 
     /// Converts the directory into a new single-node cluster, applying every entry in its log.
@@ -262,7 +254,7 @@ impl Survivor {
             self.hand_over(&handover, membership, &*machine)?;
             fs::remove_dir_all(&handover).map_err(io_error("removing", &handover))?;
         }
-        self.apply_rest(&*machine)?;
+        self.apply_rest(Arc::clone(&machine))?;
         if self.access_off {
             making.turn_access_off()?;
         }
@@ -281,7 +273,7 @@ impl Survivor {
 
     /// Moves the applied state to another state machine. The old one is closed first, so that only one state is in memory.
     fn hand_over(&mut self, dir: &Path, membership: &Membership, to: &dyn StateMachine) -> Result<(), Error> {
-        let sum = self.write_snapshot(dir)?;
+        let sum = write_snapshot(self.machine(), &self.runtime, dir)?;
         self.close_machine()?;
         let path = settle_data(dir)?;
         let size = fs::metadata(&path).map_err(io_error("reading", &path))?.len();
@@ -290,22 +282,18 @@ impl Survivor {
     }
 
     /// Applies what the log holds beyond the applied state.
-    fn apply_rest(&self, machine: &dyn StateMachine) -> Result<(), Error> {
-        let (log, runtime) = (&self.log, &self.runtime);
-        let mut next = self.applied.index + 1;
-        while next <= self.last.index {
-            let entries = runtime.block_on(log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
-            let Some(last) = entries.last().map(|entry| entry.index) else {
+    fn apply_rest(&self, machine: Arc<dyn StateMachine>) -> Result<(), Error> {
+        let mut replayer = Replayer::new(machine, self.runtime.clone(), self.applied, self.membership.clone());
+        while replayer.last.index < self.last.index {
+            let next = replayer.last.index + 1;
+            let entries = self.runtime.block_on(self.log.read_limited(next..=self.last.index, CHUNK_BYTES))?;
+            if entries.is_empty() {
                 return Err(Error::corrupt(format!(
                     "the log is missing entry {next}; the log should end at entry {}",
                     self.last
                 )));
-            };
-            let commands: Vec<Entry> = entries.into_iter().filter(|entry| entry.kind == EntryKind::Command).collect();
-            if !commands.is_empty() {
-                runtime.block_on(machine.apply(commands))?;
             }
-            next = last + 1;
+            replayer.apply(entries)?;
         }
         Ok(())
     }

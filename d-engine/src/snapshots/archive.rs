@@ -31,6 +31,7 @@ use d_engine_core::{
 
 use crate::util::clock::milliseconds;
 use crate::util::fs::io_error;
+pub(crate) use writer::check_place;
 pub use writer::{SaveOptions, save, write_to};
 
 const MAGIC: [u8; 8] = *b"dengarch";

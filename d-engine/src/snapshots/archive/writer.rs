@@ -208,7 +208,7 @@ fn remove_abandoned(dir: &Path, beginning: &str) {
 }
 
 /// Refuses early what would be refused at the end.
-fn check_place(path: &Path, options: SaveOptions) -> Result<()> {
+pub(crate) fn check_place(path: &Path, options: SaveOptions) -> Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => Err(named(path, Error::invalid("the path is a directory; specify a file name"))),
         Ok(_) if !options.replace => Err(taken(path)),

@@ -1,0 +1,241 @@
+//! Applies log entries to a state machine outside a running node.
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+
+use d_engine_api::{PartNames, SnapshotSource};
+use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotChecksum, StateMachine, UNNAMED_MACHINE};
+use futures_util::future::try_join;
+use futures_util::{Stream, StreamExt as _};
+use tokio::runtime::Handle;
+
+use super::scratch::Scratch;
+use super::{NodeStores, RebuildError, blocking};
+use crate::NodeId;
+use crate::lifecycle::names;
+use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
+use crate::snapshots::store::{Configuration, SnapshotStore};
+use crate::transport::snapshots::source;
+use crate::util::fs::{create, io_error, parent};
+
+/// Applies `entries` to the state in `base`, and saves the result as a new archive at `out`.
+///
+/// The entries must be committed entries of the archive's cluster, including no-ops and membership changes, without a gap after the
+/// archive's last entry. Those that the archive already includes are skipped. The new archive's last entry is the last *command* that was
+/// applied, and its membership is the one at that entry. No time passes for the state machine, so nothing expires unless an entry says so.
+///
+/// `open` must open the cluster's kind of state machine in the empty directory that it is given, on any backend. That directory is created
+/// next to `out` and removed afterwards. The archive is durable when this returns.
+///
+/// # Errors
+/// Fails if `out` exists, if the stream yields an error, if an entry is missing or belongs to another history, if a different state machine
+/// wrote the archive, or on an I/O error. Nothing is left at `out` then.
+///
+/// # Cancel safety
+/// Dropping the future never leaves a partial archive at `out`.
+pub async fn replay(
+    base: Archive,
+    entries: impl Stream<Item = Result<Vec<Entry>, Error>> + Send + 'static,
+    open: impl FnOnce(&Path) -> Result<NodeStores, Error> + Send + 'static,
+    out: &Path,
+) -> Result<ArchiveHead, RebuildError> {
+    let (path, runtime) = (out.to_path_buf(), Handle::current());
+    let mut loaded = blocking(move || Loaded::new(base, open, &path, runtime)).await?;
+    let mut entries = pin!(entries);
+    let mut next = entries.next().await;
+    while let Some(chunk) = next {
+        let applying = blocking(move || {
+            chunk.and_then(|chunk| loaded.replayer.apply(chunk)).map_err(failed)?;
+            Ok(loaded)
+        });
+        (loaded, next) = try_join(applying, async { Ok(entries.next().await) }).await?;
+    }
+    let snapshot = blocking(move || loaded.into_snapshot().map_err(failed)).await?;
+    let archive = save(snapshot, out, SaveOptions::default(), |_, _| {}).await.map_err(failed)?;
+    Ok(archive.head().clone())
+}
+
+fn failed(error: Error) -> RebuildError {
+    RebuildError::storage("replaying the log")(error)
+}
+
+/// The state of an archive, loaded into a state machine in a working directory.
+struct Loaded {
+    replayer: Replayer,
+    node: NodeId,
+    names: PartNames,
+    _stores: NodeStores,
+    /// Declared last, so that the stores are closed before it is removed.
+    scratch: Scratch,
+}
+
+impl Loaded {
+    fn new(
+        mut base: Archive,
+        open: impl FnOnce(&Path) -> Result<NodeStores, Error>,
+        out: &Path,
+        runtime: Handle,
+    ) -> Result<Self, RebuildError> {
+        check_place(out, SaveOptions::default()).map_err(failed)?;
+        let head = base.head().clone();
+        check_level(&head.metadata.membership).map_err(failed)?;
+        let scratch = Scratch::create(parent(out)).map_err(failed)?;
+        let dir = scratch.subdirectory("node").map_err(failed)?;
+        let stores = open(&dir).map_err(failed)?;
+        stores.machine.start().map_err(failed)?;
+        let names = names::of(&dir, &*stores.machine)?;
+        let other_machine = |base: &Archive, found: &str| RebuildError::OtherMachine {
+            archive: base.path().display().to_string(),
+            found: found.to_owned(),
+            wanted: names.state_machine.clone(),
+        };
+        if let Some(found) = head.names.as_ref().filter(|found| !names.may_read(&found.state_machine)) {
+            return Err(other_machine(&base, &found.state_machine));
+        }
+        let file = extract(&mut base, &scratch).map_err(failed)?;
+        match runtime.block_on(stores.machine.apply_snapshot_from_file(&head.metadata, file.clone())) {
+            // The checksums show that these are the bytes that some state machine wrote.
+            Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(&base, UNNAMED_MACHINE)),
+            installed => installed.map_err(failed)?,
+        }
+        // This only frees space early; the working directory is removed in any case.
+        let _ = std::fs::remove_file(file);
+        let (at, membership) = (head.metadata.last_included, head.metadata.membership);
+        let replayer = Replayer::new(Arc::clone(&stores.machine), runtime, at, membership);
+        Ok(Self { replayer, node: head.node, names, _stores: stores, scratch })
+    }
+
+    fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, Error> {
+        let Replayer { machine, runtime, membership, .. } = &self.replayer;
+        let place = self.scratch.subdirectory("result")?;
+        let snapshot = snapshot_of(&**machine, runtime, membership, place, self.node, self.names.clone())?;
+        machine.stop()?;
+        Ok(snapshot)
+    }
+}
+
+/// Copies the archive's snapshot into a file of its own.
+fn extract(base: &mut Archive, scratch: &Scratch) -> Result<PathBuf, Error> {
+    let path = scratch.subdirectory("base")?.join("snapshot.bin");
+    let mut file = create(&path).map_err(io_error("creating", &path))?;
+    std::io::copy(&mut base.snapshot()?, &mut file).map_err(io_error("writing", &path))?;
+    Ok(path)
+}
+
+/// Passes the commands among consecutive log entries to a state machine.
+pub(super) struct Replayer {
+    machine: Arc<dyn StateMachine>,
+    runtime: Handle,
+    /// The entry that the state machine had applied at the beginning.
+    base: LogId,
+    /// The last entry of any kind.
+    pub(super) last: LogId,
+    /// The membership at the last command, which is the one that belongs in a snapshot.
+    pub(super) membership: Membership,
+    /// The newest membership after the last command.
+    pub(super) later_membership: Option<Membership>,
+}
+
+impl Replayer {
+    /// Continues after `base`, the state machine's last applied entry, at which the cluster had `membership`.
+    pub(super) fn new(machine: Arc<dyn StateMachine>, runtime: Handle, base: LogId, membership: Membership) -> Self {
+        Self { machine, runtime, base, last: base, membership, later_membership: None }
+    }
+
+    /// Applies the next entries. Blocks.
+    pub(super) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+        let mut commands = Vec::with_capacity(entries.len());
+        for entry in entries {
+            if self.last == self.base && (entry.index < self.base.index || entry.id() == self.base) {
+                continue;
+            }
+            self.check_follows(&entry)?;
+            self.last = entry.id();
+            match entry.kind {
+                EntryKind::Noop => {}
+                EntryKind::Membership => self.later_membership = Some(self.decode_membership(&entry)?),
+                EntryKind::Command => {
+                    if let Some(membership) = self.later_membership.take() {
+                        self.membership = membership;
+                    }
+                    commands.push(entry);
+                }
+            }
+        }
+        if !commands.is_empty() {
+            self.runtime.block_on(self.machine.apply(commands))?;
+        }
+        Ok(())
+    }
+
+    fn check_follows(&self, entry: &Entry) -> Result<(), Error> {
+        let (next, id) = (self.last.index + 1, entry.id());
+        if entry.index > next {
+            let place = format!("these entries are missing; entry {id} follows entry {}", self.last);
+            return Err(Error::Corrupt { place, indexes: Some(next..=entry.index - 1) });
+        }
+        if entry.index < next || entry.term < self.last.term {
+            return Err(Error::corrupt(format!(
+                "entry {id} cannot follow entry {}; the entries are out of order or belong to another history",
+                self.last
+            )));
+        }
+        Ok(())
+    }
+
+    fn decode_membership(&self, entry: &Entry) -> Result<Membership, Error> {
+        let membership = Membership::decode(&entry.data)?;
+        if membership.cluster != self.membership.cluster {
+            return Err(Error::invalid(format!(
+                "entry {} belongs to cluster {:032x}, but the state belongs to cluster {:032x}",
+                entry.id(),
+                membership.cluster,
+                self.membership.cluster
+            )));
+        }
+        check_level(&membership)?;
+        Ok(membership)
+    }
+}
+
+/// Refuses a history whose commands this build may apply differently.
+fn check_level(membership: &Membership) -> Result<(), Error> {
+    let (found, known) = (membership.settings.feature_level, d_engine_raft::FEATURE_LEVEL);
+    if found <= known {
+        return Ok(());
+    }
+    Err(Error::unsupported(format!(
+        "the cluster is at feature level {found}, but this build supports only levels up to {known}; use a newer version of \
+         d-engine"
+    )))
+}
+
+/// Takes a snapshot of a state machine in the directory `place`, which is removed at once; the open file stays readable.
+pub(super) fn snapshot_of(
+    machine: &dyn StateMachine,
+    runtime: &Handle,
+    membership: &Membership,
+    place: PathBuf,
+    node: NodeId,
+    names: PartNames,
+) -> Result<Box<dyn SnapshotSource>, Error> {
+    let (at, place) = (machine.last_applied(), SnapshotStore::temporary(place, 1));
+    let sum = write_snapshot(machine, runtime, &place.begin_build()?)?;
+    place.keep_built(at, &Configuration { index: at.index, membership: membership.clone() }, sum)?;
+    let newest = place.open_newest()?;
+    let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
+    Ok(source(node, names, &record, file, u64::MAX))
+}
+
+/// Writes the current state into `dir`.
+pub(super) fn write_snapshot(
+    machine: &dyn StateMachine,
+    runtime: &Handle,
+    dir: &Path,
+) -> Result<SnapshotChecksum, Error> {
+    match machine.begin_snapshot()? {
+        Some(view) => view.write(dir),
+        None => runtime.block_on(machine.generate_snapshot_data(dir.to_path_buf(), machine.last_applied())),
+    }
+}
