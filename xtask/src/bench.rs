@@ -23,6 +23,8 @@ pub(crate) enum Benchmark {
     App(Options),
     /// The latency of one request to three nodes, stage by stage
     Budget(Options),
+    /// Latency on slow networks and disks, compared with etcd and with the physical limit; requires strace
+    Conditions(Options),
     /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
     Scale(Options),
     /// The cost of a node rejoining, restarting or catching up, and of a leadership transfer
@@ -68,6 +70,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Grpc(options) => measure(&[Program::Cluster("grpc")], options),
         Benchmark::App(options) => measure(&[Program::Cluster("app")], options),
         Benchmark::Budget(options) => measure(&[Program::Cluster("budget")], options),
+        Benchmark::Conditions(options) => measure(&[Program::Cluster("conditions")], options),
         Benchmark::Scale(options) => measure(&[Program::Cluster("scale")], options),
         Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),

@@ -1,5 +1,6 @@
 //! The etcd API of d-engine: its rates beside etcd's, and the cost of watchers, leases and history.
 
+pub(crate) mod calls;
 mod history;
 mod leases;
 mod rates;

@@ -9,6 +9,7 @@
 
 mod app;
 mod budget;
+mod conditions;
 mod etcd;
 mod growth;
 mod large;
@@ -48,6 +49,8 @@ enum Benchmark {
     App(app::Typed),
     /// How long each part of a call takes, between trace points
     Budget(budget::Budget),
+    /// Latency on slow networks and disks, compared with etcd and with the physical limit
+    Conditions(conditions::Comparison),
     /// How cost grows with nodes, idle connections, keys and the size of values
     Scale(scale::Scale),
     /// The cost of a node that rejoins, restarts or lags behind, and of a transfer of leadership
@@ -128,6 +131,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
         Benchmark::App(typed) => typed.measure().await?,
         Benchmark::Budget(budget) => budget.measure().await?,
+        Benchmark::Conditions(comparison) => comparison.measure().await?,
         Benchmark::Scale(scale) => scale.measure().await?,
         Benchmark::Living(living) => living.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,

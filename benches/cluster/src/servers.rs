@@ -2,6 +2,10 @@
 
 #![allow(clippy::missing_errors_doc, reason = "every error ends the benchmark")]
 
+mod conditions;
+
+pub use conditions::Conditions;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -16,6 +20,8 @@ use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use conditions::SlowLink;
+
 const NODES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Calls in flight while keys or leases are made.
@@ -27,6 +33,7 @@ pub struct Servers {
     pub nodes: LocalCluster,
     /// In the order of the nodes' ids.
     endpoints: Vec<Endpoint>,
+    _links: Vec<SlowLink>,
 }
 
 /// The server that is the leader.
@@ -42,7 +49,12 @@ pub struct Leader {
 impl Servers {
     /// Starts d-engine.
     pub async fn of_d_engine(program: &Path, dir: &Path) -> Result<Self> {
-        Self::start(dir, |nodes, id, address| {
+        Self::of_d_engine_under(Conditions::default(), program, dir).await
+    }
+
+    /// Starts d-engine on a slow network and slow disks.
+    pub async fn of_d_engine_under(conditions: Conditions, program: &Path, dir: &Path) -> Result<Self> {
+        Self::start(conditions, dir, |nodes, id, address| {
             let mut command = nodes.serve(program, id, false);
             command.args(["--etcd-listen", address]);
             command
@@ -52,12 +64,18 @@ impl Servers {
 
     /// Starts etcd.
     pub async fn of_etcd(program: &Path, dir: &Path) -> Result<Self> {
-        let started = Self::start(dir, |nodes, id, address| {
-            let (clients, peer) = (format!("http://{address}"), |id| format!("http://{}", nodes.address(id)));
+        Self::of_etcd_under(Conditions::default(), program, dir).await
+    }
+
+    /// Starts etcd on a slow network and slow disks.
+    pub async fn of_etcd_under(conditions: Conditions, program: &Path, dir: &Path) -> Result<Self> {
+        let started = Self::start(conditions, dir, |nodes, id, address| {
+            let (clients, peer) = (format!("http://{address}"), |id| format!("http://{}", nodes.advertised(id)));
             let mut command = Command::new(program);
             command.args(["--name", &id.to_string(), "--data-dir"]).arg(nodes.data(id));
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-            command.args(["--listen-peer-urls", &peer(id), "--initial-advertise-peer-urls", &peer(id)]);
+            command.args(["--listen-peer-urls", &format!("http://{}", nodes.address(id))]);
+            command.args(["--initial-advertise-peer-urls", &peer(id)]);
             command.args(["--initial-cluster", &peers(nodes.ids().into_iter().map(|id| (id, peer(id))))]);
             command.args(["--logger", "zap", "--log-outputs", "stderr", "--log-level", "warn"]);
             command.args(["--quota-backend-bytes", "8589934592"]);
@@ -73,11 +91,21 @@ impl Servers {
     }
 
     /// Waits until all nodes serve. `command` gets the id of a node and the address for its etcd API.
-    async fn start(dir: &Path, command: impl Fn(&LocalCluster, u64, &str) -> Command) -> Result<Self> {
+    async fn start(
+        conditions: Conditions,
+        dir: &Path,
+        command: impl Fn(&LocalCluster, u64, &str) -> Command,
+    ) -> Result<Self> {
         let (mut nodes, mut endpoints) = (LocalCluster::new(dir, NODES)?, Vec::new());
+        let mut links = Vec::new();
+        for id in nodes.ids().into_iter().filter(|_| !conditions.round_trip.is_zero()) {
+            let link = SlowLink::to(nodes.address(id).to_owned(), conditions.round_trip)?;
+            nodes.advertise(id, link.address.to_string());
+            links.push(link);
+        }
         for (id, port) in (1..).zip(free_ports(NODES)?) {
             let address = format!("127.0.0.1:{port}");
-            nodes.start(id, command(&nodes, id, &address))?;
+            nodes.start(id, conditions.slow_disk(command(&nodes, id, &address)))?;
             endpoints.push(Endpoint::from_shared(format!("http://{address}"))?);
         }
         let started = Instant::now();
@@ -91,7 +119,7 @@ impl Servers {
                 sleep(Duration::from_millis(50)).await;
             }
         }
-        Ok(Self { nodes, endpoints })
+        Ok(Self { nodes, endpoints, _links: links })
     }
 
     /// Asks the servers which of them is the leader.
@@ -103,6 +131,12 @@ impl Servers {
             }
         }
         Err("none of the nodes leads".into())
+    }
+
+    /// Returns the etcd API of a server that is not the leader.
+    pub async fn follower(&self) -> Result<Endpoint> {
+        let after_leader = usize::try_from(self.leader().await?.id)? % NODES;
+        Ok(self.endpoints[after_leader].clone())
     }
 
     /// Divides the numbers `1..=count` among `connections` new connections at most, which go to all nodes in turn.

@@ -263,6 +263,12 @@ impl Figures {
         (self.quantiles[0], self.quantiles[1])
     }
 
+    /// CPU time per call in microseconds, of this process and of those added with [`Round::add_cost`].
+    #[must_use]
+    pub fn cpu_us_per_call(&self) -> f64 {
+        self.processor_us_per_call
+    }
+
     /// One line of a table, in the columns of [`Figures::HEADINGS`].
     #[must_use]
     pub fn line(&self) -> String {

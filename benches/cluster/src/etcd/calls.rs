@@ -1,0 +1,56 @@
+//! Puts and linearizable gets as unary calls of the etcd API, which are the same for d-engine and etcd.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster_bench::servers::Servers;
+use cluster_bench::{Work, key_of};
+use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
+use d_engine_etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
+use d_engine_harness::load::{Cost, Load, Round};
+use three_nodes::Result;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+const VALUE: &[u8] = &[b'v'; 256];
+/// The clients share this many connections.
+const CONNECTIONS: usize = 10;
+
+/// Writes each of `keys` keys once.
+pub(crate) async fn fill(servers: &Servers, keys: u32) -> Result<()> {
+    servers.prepare(keys, |channel, number| call(channel, Work::Put, u64::from(number % keys))).await
+}
+
+/// Runs one round against `node`. Also returns what it cost the servers.
+pub(crate) async fn round(
+    servers: &Servers,
+    node: &Endpoint,
+    work: Work,
+    keys: u32,
+    load: &Load,
+) -> Result<(Round, Cost)> {
+    let mut channels = Vec::new();
+    for _ in 0..CONNECTIONS.min(load.clients) {
+        channels.push(node.connect().await?);
+    }
+    let channels = Arc::new(channels);
+    let before: Vec<(u32, Cost)> = servers.nodes.pids().into_values().map(|pid| (pid, Cost::of(pid))).collect();
+    let any = move |random| call(channels[fastrand::usize(..channels.len())].clone(), work, random % u64::from(keys));
+    let (round, mut cost) = (load.round(any).await?, Cost::default());
+    before.into_iter().for_each(|(pid, before)| cost += Cost::of(pid).since(before));
+    Ok((round, cost))
+}
+
+async fn call(channel: Channel, work: Work, number: u64) -> std::result::Result<(), Status> {
+    let (mut client, key) = (KvClient::new(channel), key_of(number));
+    if work == Work::Put {
+        return client
+            .put(PutRequest { key, value: Bytes::from_static(VALUE), ..PutRequest::default() })
+            .await
+            .map(drop);
+    }
+    match &client.range(RangeRequest { key, ..RangeRequest::default() }).await?.get_ref().kvs[..] {
+        [found] if found.value == VALUE => Ok(()),
+        _ => Err(Status::data_loss("a key that was written is missing or has another value")),
+    }
+}
