@@ -202,9 +202,14 @@ impl Driver {
         matches!(self.raft.role, RoleState::Leader(_)).then(|| (self.raft.log.last().index, self.raft.commit))
     }
 
-    /// Whether a question of who leads is under way, which no read that comes now can join.
+    /// Whether a confirmation round or a read index request is in flight. A read that arrives now needs the next one.
     pub fn is_asking(&self) -> bool {
         self.raft.is_asking()
+    }
+
+    /// When that next one may be sent if no response arrives first. `None` if none is in flight, or too many are.
+    pub fn next_read_round_at(&self) -> Option<Duration> {
+        self.raft.next_read_round_at()
     }
 
     /// Whether something that was handed to the state machine is not known to be applied.

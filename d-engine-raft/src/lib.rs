@@ -31,6 +31,7 @@ mod read;
 mod reconfigure;
 mod rejection;
 mod replicate;
+mod rounds;
 #[cfg(feature = "simulator")]
 pub mod simulator;
 mod snapshot;

@@ -136,6 +136,12 @@ pub enum Mutant {
     PartialMessageIsSilence,
     /// A follower's response to a partial message confirms the leader's latest round.
     PartialMessageConfirmsReads,
+    /// An echo of one confirmation round also confirms the later ones in flight.
+    EchoConfirmsLaterRounds,
+    /// The response to one read index request also answers the later ones in flight.
+    ResponseAnswersLaterRequests,
+    /// A read index request replaces the confirmation round although its sender and the leader are not a quorum.
+    RequestConfirmsWithoutQuorum,
 }
 
 impl Mutant {
@@ -173,6 +179,9 @@ impl Mutant {
         Self::TermAndVoteSavedApart,
         Self::RejectionMovesMatch,
         Self::ReadJoinsRoundUnderWay,
+        Self::EchoConfirmsLaterRounds,
+        Self::ResponseAnswersLaterRequests,
+        Self::RequestConfirmsWithoutQuorum,
         Self::AcceptStaleTerm,
         Self::StrangerAcceptsWelcome,
         Self::PromisesOvertakeFullDisk,

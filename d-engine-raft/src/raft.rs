@@ -235,10 +235,10 @@ impl Raft {
         match &self.role {
             RoleState::Failed(_) => None,
             RoleState::Unformed(formation) => Some(formation.probe_at),
-            RoleState::Leader(leader) => Some(leader.heartbeat_at),
+            RoleState::Leader(leader) => leader.reads.rounds.due_at().into_iter().chain([leader.heartbeat_at]).min(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 let election = (self.may_campaign() || self.leader.is_some()).then_some(self.election_at);
-                [election, self.forwarded.resend_at()].into_iter().flatten().min()
+                [election, self.forwarded.timeout()].into_iter().flatten().min()
             }
         }
     }
@@ -303,7 +303,7 @@ impl Raft {
         match body {
             Body::RequestVote(request) => self.on_request_vote(from, term, request),
             Body::Append(append) => self.on_append(from, term, append),
-            Body::ReadIndex { nonce, counter } => self.on_read_index(from, nonce, counter),
+            Body::ReadIndex { nonce, counter } => self.on_read_index(from, nonce, counter, counts && term == self.term),
             Body::TimeoutNow { session } => self.on_timeout_now(from, term, session),
             // The asker's configuration decides which answers count (raft §4.1).
             _ if !counts && !self.config.breaks(crate::Mutant::CountStrangerIncarnation) => {

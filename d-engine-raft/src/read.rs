@@ -1,7 +1,8 @@
-//! Linearizable reads by read index (§6.4): which index, and whether this leader still leads.
+//! Linearizable reads with a read index (§6.4).
 //!
-//! A read waits for the *next* confirmation round, opened at once if none is under way, never for one already sent. Many
-//! reads share a round. A follower asks the leader for the index and answers from its own copy.
+//! The leader returns its commit index once a quorum has shown that it was still in the leader's term *after* the read arrived. A
+//! follower asks the leader for that index, and then reads its own copy of the state. Its request shows the same as a response to a
+//! round, so if the leader and that follower form a quorum, the leader needs no round.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use crate::leader::Leader;
 use crate::lease::LeaseTerms;
 use crate::membership::quorum_value;
 use crate::raft::{Raft, RoleState};
+use crate::rounds::Rounds;
 use crate::status::Bad;
 use crate::{Answer, Body, Mutant, NodeId, Rejection};
 
@@ -22,67 +24,44 @@ pub(crate) enum Asker {
 /// Reads at a leader.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaderReads {
-    /// Before this term's no-op has committed the read index is not known.
+    /// The read index is unknown until this term's no-op is committed.
     held: Vec<Asker>,
-    /// For the next round.
-    waiting: Vec<Asker>,
-    /// For the round under way, with its read index.
-    confirming: Vec<Asker>,
-    index: u64,
-    round: u64,
+    pub(crate) rounds: Rounds<Asker>,
 }
 
 impl LeaderReads {
-    /// Opens the next round if somebody waits for it and none is under way. True: it must be sent.
-    pub(crate) fn open_round(&mut self, newest: &mut u64, commit: u64) -> bool {
-        if self.waiting.is_empty() || !self.confirming.is_empty() {
-            return false;
-        }
-        std::mem::swap(&mut self.waiting, &mut self.confirming);
-        *newest += 1;
-        self.round = *newest;
-        self.index = commit;
-        true
-    }
-
-    /// Whether this question is being answered already.
-    fn knows(&self, asker: Asker) -> bool {
-        [&self.held, &self.waiting, &self.confirming].iter().any(|askers| askers.contains(&asker))
+    fn contains(&self, asker: Asker) -> bool {
+        self.held.contains(&asker) || self.rounds.readers().contains(&asker)
     }
 
     fn len(&self) -> usize {
-        self.held.len() + self.waiting.len() + self.confirming.len()
+        self.held.len() + self.rounds.readers().len()
     }
 }
 
-/// Reads at a follower: one question to the leader at a time, for all who wait.
+/// Reads at a follower. Each round is one request to the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct ForwardedReads {
-    /// Random number of this start: answers to questions of an earlier life are not ours.
+    /// Differs after every restart, so that responses to earlier requests are ignored.
     nonce: u64,
+    /// The number of the latest request.
     counter: u64,
-    waiting: Vec<u64>,
-    asked: Vec<u64>,
+    rounds: Rounds<u64>,
     resend_at: Duration,
-    /// When the reads that still wait are refused.
-    until: Duration,
 }
 
 impl ForwardedReads {
     pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            nonce: seed,
-            counter: 0,
-            waiting: Vec::new(),
-            asked: Vec::new(),
-            resend_at: Duration::ZERO,
-            until: Duration::ZERO,
-        }
+        Self { nonce: seed, counter: 0, rounds: Rounds::default(), resend_at: Duration::ZERO }
     }
 
-    /// When a question that is under way should be asked again.
-    pub(crate) fn resend_at(&self) -> Option<Duration> {
-        (!self.asked.is_empty()).then_some(self.resend_at)
+    /// When a request must be sent or sent again.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        [self.resend_at(), self.rounds.due_at()].into_iter().flatten().min()
+    }
+
+    fn resend_at(&self) -> Option<Duration> {
+        self.rounds.oldest().map(|_| self.resend_at)
     }
 }
 
@@ -91,7 +70,7 @@ impl Raft {
         let limit = self.config.max_pending_reads;
         let waiting = match &self.role {
             RoleState::Leader(leader) => leader.reads.len(),
-            _ => self.forwarded.waiting.len() + self.forwarded.asked.len(),
+            _ => self.forwarded.rounds.readers().len(),
         };
         if waiting >= limit {
             return self.reject(id, Rejection::Busy);
@@ -105,7 +84,7 @@ impl Raft {
         if !matches!(self.role, RoleState::Follower) || self.leader.is_none() || self.membership().is_none() {
             return self.reject(id, Rejection::NotLeader { leader: self.leader });
         }
-        self.forwarded.waiting.push(id);
+        self.forwarded.rounds.push(id);
     }
 
     /// The read index, if this leader's lease is valid now.
@@ -123,23 +102,35 @@ impl Raft {
         leader.lease.until(LeaseTerms::new(&self.log, self.commit, &self.config).length)
     }
 
-    /// Whether a round, or a follower's question, is under way.
+    /// Whether a confirmation round or a read index request is in flight.
     pub(crate) fn is_asking(&self) -> bool {
         match &self.role {
-            RoleState::Leader(leader) => !leader.reads.confirming.is_empty(),
-            _ => !self.forwarded.asked.is_empty(),
+            RoleState::Leader(leader) => leader.reads.rounds.oldest().is_some(),
+            _ => self.forwarded.rounds.oldest().is_some(),
         }
     }
 
+    /// When another round or request may join those in flight.
+    pub(crate) fn next_read_round_at(&self) -> Option<Duration> {
+        match &self.role {
+            RoleState::Leader(leader) => leader.reads.rounds.next_at(),
+            _ => self.forwarded.rounds.next_at(),
+        }
+    }
+
+    fn knows_read_index(&self) -> bool {
+        self.own_term_has_committed() || self.config.breaks(Mutant::ReadBeforeNoop)
+    }
+
     fn take_read(&mut self, asker: Asker) {
-        let is_held = !self.own_term_has_committed() && !self.config.breaks(Mutant::ReadBeforeNoop);
+        let is_held = !self.knows_read_index();
         let RoleState::Leader(leader) = &mut self.role else { return };
         if is_held {
-            leader.reads.held.push(asker);
-        } else if self.config.breaks(Mutant::ReadJoinsRoundUnderWay) && !leader.reads.confirming.is_empty() {
-            leader.reads.confirming.push(asker);
-        } else {
-            leader.reads.waiting.push(asker);
+            return leader.reads.held.push(asker);
+        }
+        leader.reads.rounds.push(asker);
+        if self.config.breaks(Mutant::ReadJoinsRoundUnderWay) {
+            leader.reads.rounds.join_newest();
         }
     }
 
@@ -153,14 +144,14 @@ impl Raft {
             return;
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let held = std::mem::take(&mut leader.reads.held);
-        leader.reads.waiting.extend(held);
+        let LeaderReads { held, rounds } = &mut leader.reads;
+        held.drain(..).for_each(|asker| rounds.push(asker));
     }
 
-    /// Answers the round under way once a quorum has echoed it.
+    /// Answers the reads of every round that a quorum has echoed. An echo also confirms all earlier rounds.
     pub(crate) fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if leader.reads.confirming.is_empty() && !self.config.lease {
+        if leader.reads.rounds.oldest().is_none() && !self.config.lease {
             return;
         }
         let Some(membership) = self.log.membership() else { return };
@@ -178,17 +169,17 @@ impl Raft {
             let round = confirmed_by(leader, since);
             leader.lease.confirmed(round, self.now, terms.length, &self.config);
         }
-        let confirmed = confirmed_by(leader, 0);
-        if leader.reads.confirming.is_empty() {
-            return;
+        let Some(oldest) = leader.reads.rounds.oldest() else { return };
+        let mut confirmed = confirmed_by(leader, 0);
+        if self.config.breaks(Mutant::ReadWithoutRound)
+            || self.config.breaks(Mutant::EchoConfirmsLaterRounds) && confirmed >= oldest.number
+        {
+            confirmed = leader.round;
         }
-        if confirmed < leader.reads.round && !self.config.breaks(Mutant::ReadWithoutRound) {
-            return;
-        }
-        let index = leader.reads.index;
-        let confirmed = std::mem::take(&mut leader.reads.confirming);
-        for asker in confirmed {
-            self.answer_read(asker, Some(index));
+        while let RoleState::Leader(leader) = &mut self.role
+            && let Some((asker, round)) = leader.reads.rounds.pop(|round| round.number <= confirmed)
+        {
+            self.answer_read(asker, Some(round.commit));
         }
     }
 
@@ -202,85 +193,97 @@ impl Raft {
         }
     }
 
-    /// A forwarded read counts from its arrival here.
-    pub(crate) fn on_read_index(&mut self, from: NodeId, nonce: u64, counter: u64) {
+    /// Handles a follower's request. `confirms`: the sender is a member, and was in this node's term when it sent the request.
+    pub(crate) fn on_read_index(&mut self, from: NodeId, nonce: u64, counter: u64, confirms: bool) {
         let asker = Asker::Remote { node: from, nonce, counter };
         match &self.role {
-            RoleState::Leader(leader) if leader.reads.knows(asker) => {}
+            RoleState::Leader(_) if confirms && self.knows_read_index() && self.forms_quorum_with(from) => {
+                self.answer_read(asker, Some(self.commit));
+            }
+            RoleState::Leader(leader) if leader.reads.contains(asker) => {}
             RoleState::Leader(leader) if leader.reads.len() < self.config.max_pending_reads => self.take_read(asker),
             _ => self.answer_read(asker, None),
         }
     }
 
-    /// Asks the leader for everybody who waits, if no question is under way.
+    fn forms_quorum_with(&self, other: NodeId) -> bool {
+        let is_quorum =
+            |membership| quorum_value(membership, |node| u64::from(node == other || node == self.config.node)) > 0;
+        self.membership().is_some_and(is_quorum) || self.config.breaks(Mutant::RequestConfirmsWithoutQuorum)
+    }
+
+    /// Sends one request for all waiting reads, if it is due.
     pub(crate) fn forward_reads(&mut self) {
         let Some(leader) = self.leader.filter(|_| matches!(self.role, RoleState::Follower)) else { return };
-        let reads = &mut self.forwarded;
-        if reads.waiting.is_empty() || !reads.asked.is_empty() {
+        let is_first = self.forwarded.rounds.oldest().is_none();
+        if !self.forwarded.rounds.start(self.forwarded.counter + 1, self.commit, self.now) {
             return;
         }
-        std::mem::swap(&mut reads.waiting, &mut reads.asked);
-        reads.counter += 1;
-        reads.until = self.now + self.config.election_timeout_max * 2;
+        self.forwarded.counter += 1;
+        if is_first {
+            self.restart_resend_timer();
+        }
         self.ask_read_index(leader);
     }
 
-    /// Question or answer may be lost: ask the same again, so that a late answer still counts. A leader that has not been
-    /// heard for long answers nobody; and of one that this node's configuration does not hold yet no answer counts.
+    /// Repeats the latest request, whose response also serves the earlier ones, and rejects the reads that have waited too long. A
+    /// leader that this node still hears may never respond validly: it may be missing from this node's membership.
     pub(crate) fn resend_forwarded_reads(&mut self) {
         if self.forwarded.resend_at().is_none_or(|at| self.now < at) {
             return;
         }
-        if self.now >= self.forwarded.until {
-            for id in std::mem::take(&mut self.forwarded.asked) {
-                self.reject(id, Rejection::NotLeader { leader: None });
-            }
+        let (now, patience) = (self.now, self.config.election_timeout_max * 2);
+        while let Some((id, _)) = self.forwarded.rounds.pop(|round| round.sent_at + patience <= now) {
+            self.reject(id, Rejection::NotLeader { leader: None });
+        }
+        if self.forwarded.rounds.oldest().is_none() {
             return;
         }
-        let is_silent = self.heard_at.is_none_or(|heard| heard + self.config.election_timeout_max * 2 < self.now);
+        self.restart_resend_timer();
+        let is_silent = self.heard_at.is_none_or(|heard| heard + patience < now);
         match self.leader.filter(|_| !is_silent) {
             Some(leader) => self.ask_read_index(leader),
             None => self.follow(None),
         }
     }
 
-    fn ask_read_index(&mut self, leader: NodeId) {
-        let reads = &mut self.forwarded;
-        reads.resend_at = self.now + self.config.heartbeat_interval * 2;
-        let body = Body::ReadIndex { nonce: reads.nonce, counter: reads.counter };
-        self.send(leader, body);
+    fn restart_resend_timer(&mut self) {
+        self.forwarded.resend_at = self.now + self.config.heartbeat_interval * 2;
     }
 
-    /// Answers to questions that are not under way are dropped.
+    fn ask_read_index(&mut self, leader: NodeId) {
+        self.send(leader, Body::ReadIndex { nonce: self.forwarded.nonce, counter: self.forwarded.counter });
+    }
+
+    /// Answers the reads of request `counter` and of all earlier ones. Ignores the response if that request is not in flight.
     pub(crate) fn on_read_index_reply(&mut self, nonce: u64, counter: u64, index: Option<u64>) {
-        let any_nonce = self.config.breaks(Mutant::ForeignNonceCounts);
-        let reads = &mut self.forwarded;
-        if nonce != reads.nonce && !any_nonce || counter != reads.counter || reads.asked.is_empty() {
+        let reads = &self.forwarded;
+        let is_in_flight =
+            reads.rounds.oldest().is_some_and(|oldest| (oldest.number..=reads.counter).contains(&counter));
+        if nonce != reads.nonce && !self.config.breaks(Mutant::ForeignNonceCounts) || !is_in_flight {
             return self.bad_message(Bad::Stale);
         }
-        let asked = std::mem::take(&mut reads.asked);
-        for id in asked {
+        let answered = if self.config.breaks(Mutant::ResponseAnswersLaterRequests) { reads.counter } else { counter };
+        while let Some((id, _)) = self.forwarded.rounds.pop(|round| round.number <= answered) {
             match index {
                 Some(index) => self.answer(Answer::ReadReady { id, index }),
                 None => self.reject(id, Rejection::NotLeader { leader: None }),
             }
         }
+        self.restart_resend_timer();
         if let Some(index) = index {
-            // The leader has committed `index`, and up to `verified` the logs are equal.
+            // The leader has committed `index`, and the logs are equal up to `verified`.
             self.follow_commit(index.min(self.verified));
         }
     }
 
-    /// Leadership is another now: nobody will confirm these.
+    /// Rejects all reads, because the leader has changed.
     pub(crate) fn reject_waiting_reads(&mut self, leader: Option<NodeId>) {
         let mut askers = Vec::new();
         if let RoleState::Leader(leading) = &mut self.role {
-            let reads = std::mem::take(&mut leading.reads);
-            askers.extend(reads.held.into_iter().chain(reads.waiting).chain(reads.confirming));
+            askers.extend(leading.reads.held.drain(..).chain(leading.reads.rounds.take()));
         }
-        let forwarded = std::mem::take(&mut self.forwarded.waiting);
-        let asked = std::mem::take(&mut self.forwarded.asked);
-        askers.extend(forwarded.into_iter().chain(asked).map(|id| Asker::Local { id }));
+        askers.extend(self.forwarded.rounds.take().into_iter().map(|id| Asker::Local { id }));
         for asker in askers {
             match asker {
                 Asker::Local { id } => self.reject(id, Rejection::NotLeader { leader }),

@@ -16,7 +16,8 @@ impl Raft {
         let header = self.message(Body::FormationProbe);
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Leader { peers, reads, round, lease, .. } = &mut **leader;
-        if reads.open_round(round, self.commit) {
+        if reads.rounds.start(*round + 1, self.commit, self.now) {
+            *round += 1;
             lease.sent(*round, self.now);
             peers.values_mut().for_each(|progress| progress.must_send = true);
         }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use d_engine_raft::simulator::{Violation, World};
 use d_engine_raft::{Body, Message, Mutant, Role};
 
+use crate::directed::a_director_notices;
 use crate::world::*;
 
 type Checked = Result<(), Box<Violation>>;
@@ -129,6 +130,16 @@ fn a_read_that_comes_while_a_round_is_under_way_is_not_confirmed_by_it() {
     for seed in 0..20 {
         scenario(calm(seed, 3)).unwrap_or_else(|violation| panic!("{violation:?}"));
     }
+}
+
+#[test]
+fn an_echo_confirms_no_later_round() {
+    a_director_notices(Mutant::EchoConfirmsLaterRounds);
+}
+
+#[test]
+fn a_request_from_the_leaders_minority_confirms_no_read() {
+    a_director_notices(Mutant::RequestConfirmsWithoutQuorum);
 }
 
 #[test]

@@ -238,7 +238,8 @@ impl Consensus {
     fn hold(&mut self) -> Hold {
         let (proposals_min, proposals_until) = self.next_group();
         let core = &self.parts.core;
-        let timeout = core.poll_timeout().map(|at| at.saturating_sub(self.parts.clock.now()));
+        let (clock, now) = (self.parts.clock.now(), Instant::now());
+        let timeout = core.poll_timeout().map(|at| at.saturating_sub(clock));
         // What was applied is looked for although nothing else happens.
         let applied = core.is_applying().then_some(STATUS_AGE_MAX);
         let next_turn = [timeout, self.status_age.due_in(), applied].into_iter().flatten().min();
@@ -246,8 +247,9 @@ impl Consensus {
             proposals_min,
             proposals_until,
             reads: core.is_asking(),
+            reads_until: core.next_read_round_at().map(|at| now + at.saturating_sub(clock)),
             applied: !core.is_apply_full(),
-            next_turn: next_turn.map(|time| Instant::now() + time),
+            next_turn: next_turn.map(|time| now + time),
         }
     }
 

@@ -15,9 +15,11 @@ pub(crate) struct Hold {
     pub(crate) proposals_min: usize,
     /// or until then.
     pub(crate) proposals_until: Option<Instant>,
-    /// Reads wait: they could not join the round of confirmations under way. They do not wait for each other as proposals do: with that,
-    /// gets of a hundred callers were slower by a fifth.
+    /// Reads wait, because they cannot join the confirmation round in flight. Unlike proposals, they do not wait for each other, which
+    /// would cost 100 clients a fifth of their throughput.
     pub(crate) reads: bool,
+    /// When the next round may start although that one is still in flight.
+    pub(crate) reads_until: Option<Instant>,
     /// Reports of applied entries wait: nothing more is to be handed to the state machine.
     pub(crate) applied: bool,
     /// When to take a turn although nothing has come.
@@ -26,8 +28,14 @@ pub(crate) struct Hold {
 
 impl Hold {
     /// Nothing waits.
-    pub(super) const NONE: Self =
-        Self { proposals_min: 0, proposals_until: None, reads: false, applied: false, next_turn: None };
+    pub(super) const NONE: Self = Self {
+        proposals_min: 0,
+        proposals_until: None,
+        reads: false,
+        reads_until: None,
+        applied: false,
+        next_turn: None,
+    };
 }
 
 /// With this many calls in flight, the first caller that could run the loop yields once, so that the callers about to call join

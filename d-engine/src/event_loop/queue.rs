@@ -96,8 +96,9 @@ impl Queue {
             }
             // By a lease it may be answered at once.
             Event::Read { by_lease, .. } => {
-                self.has_reads = true;
-                self.hold.reads && !by_lease
+                let is_first = !std::mem::replace(&mut self.has_reads, true);
+                let is_late = is_first && self.hold.reads_until.is_some_and(|until| Instant::now() >= until);
+                self.hold.reads && !by_lease && !is_late
             }
             Event::Core(event) if matches!(**event, CoreEvent::Input(Input::Applied { .. })) => {
                 self.has_applied = true;
@@ -158,8 +159,12 @@ impl Queue {
     /// When the loop's own thread takes its next turn.
     pub(super) fn next_turn(&self) -> Option<Instant> {
         let proposals_until = self.hold.proposals_until.filter(|_| !self.proposals.is_empty());
+        let reads_until = self.hold.reads_until.filter(|_| self.has_reads);
         let expires = self.expires.map(|(_, at)| at);
-        [self.hold.next_turn, proposals_until, self.batches.open_until(), expires].into_iter().flatten().min()
+        [self.hold.next_turn, proposals_until, reads_until, self.batches.open_until(), expires]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether the loop's own thread sleeps longer than the events may wait; says so once, since that thread then looks itself.

@@ -124,7 +124,8 @@ fn messages_beyond_the_bound_are_dropped_and_results_never() {
     assert_eq!(taken.len(), 2, "taking makes room");
 }
 
-const WAITS: Hold = Hold { proposals_min: 0, proposals_until: None, reads: true, applied: true, next_turn: None };
+const WAITS: Hold =
+    Hold { proposals_min: 0, proposals_until: None, reads: true, reads_until: None, applied: true, next_turn: None };
 
 #[test]
 fn what_may_wait_is_urgent_once_it_may_wait_no_longer() {

@@ -1,6 +1,7 @@
 //! Scenarios for rules whose breach needs a director: the tests run them, and so does `cargo xtask mutants`.
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
+mod reads;
 pub(crate) mod slow_disks;
 mod slow_links;
 
@@ -23,7 +24,19 @@ pub(crate) struct Directed {
 }
 
 /// Every rule whose breach random seeds do not find.
-pub(crate) const DIRECTED: [Directed; 17] = [
+pub(crate) const DIRECTED: [Directed; 19] = [
+    Directed {
+        breaks: Mutant::EchoConfirmsLaterRounds,
+        name: "an_echo_confirms_no_later_round",
+        nodes: 3,
+        run: reads::only_the_first_of_two_rounds_is_echoed,
+    },
+    Directed {
+        breaks: Mutant::RequestConfirmsWithoutQuorum,
+        name: "a_request_from_the_leaders_minority_confirms_no_read",
+        nodes: 5,
+        run: reads::a_follower_reads_in_the_leaders_minority,
+    },
     Directed {
         breaks: Mutant::NoStickiness,
         name: "a_voter_that_hears_the_leader_refuses_its_challenger_so_that_leases_hold",

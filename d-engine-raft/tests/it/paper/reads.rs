@@ -65,7 +65,7 @@ fn a_read_waits_for_the_next_round_never_for_one_already_sent() {
     let mut node = Node::leader(3, &[]);
     read(&mut node, 1);
     let late = read(&mut node, 2);
-    assert_eq!(rounds(&late), [], "one round at a time");
+    assert_eq!(rounds(&late), [], "the first round has just left");
     node.propose(9);
     node.persist();
     let out = node.accepts(2, 3);
@@ -84,6 +84,37 @@ fn reads_that_wait_together_are_answered_by_one_round() {
     let out = echo(&mut node, 2, 1);
     assert_eq!(rounds(&out), [2, 2]);
     assert_eq!(ready(&echo(&mut node, 2, 2)).len(), 98);
+}
+
+/// On a slow network, rounds overlap. An echo confirms its own round and the earlier ones, but no later one.
+#[test]
+fn a_read_does_not_wait_for_a_round_that_started_before_it() {
+    let mut node = Node::leader(3, &[]);
+    read(&mut node, 1);
+    assert_eq!(rounds(&read(&mut node, 2)), []);
+    let sent = node.now;
+    assert_eq!(rounds(&node.timeout()), [2, 2]);
+    assert_eq!(node.now, sent + millis(1));
+    for id in [3, 4] {
+        node.now += millis(5);
+        assert_eq!(rounds(&read(&mut node, id)), [id, id], "without delay");
+    }
+    assert_eq!(ready(&echo(&mut node, 2, 1)), [(1, 2)]);
+    assert_eq!(ready(&echo(&mut node, 3, 3)), [(2, 2), (3, 2)], "the echo of round 2 was lost");
+    assert_eq!(ready(&echo(&mut node, 3, 4)), [(4, 2)]);
+}
+
+#[test]
+fn rounds_in_flight_are_bounded() {
+    let mut node = Node::leader(3, &[]);
+    let mut sent = 0;
+    for id in 0..300 {
+        node.now += millis(1);
+        sent += rounds(&read(&mut node, id)).len();
+    }
+    assert_eq!(sent, 2 * 256);
+    assert_eq!(rounds(&echo(&mut node, 2, 1)), [257, 257]);
+    assert_eq!(ready(&echo(&mut node, 2, 257)).len(), 299);
 }
 
 /// §6.4: a leader alone in its cluster needs nobody's confirmation.
@@ -151,26 +182,75 @@ fn a_follower_asks_the_leader_once_for_all_who_wait() {
     let mut node = follower();
     let asked = questions(&read(&mut node, 1));
     let [(nonce, counter)] = asked[..] else { panic!("{asked:?}") };
-    assert_eq!(questions(&read(&mut node, 2)), [], "one question at a time");
+    assert_eq!(questions(&read(&mut node, 2)), [], "the first request has just left");
     let out = node.hear(2, 1, Body::ReadIndexReply { nonce, counter, index: Some(3) });
     assert_eq!(ready(&out), [(1, 3)]);
     assert_eq!((node.status().commit, out.applies()), (3, Some(3)), "what the leader says is committed");
     assert_eq!(questions(&out), [(nonce, counter + 1)], "the next question, for the second read");
 }
 
-/// §6.4: a leader answers a forwarded read after a round that began when it arrived.
+/// On a slow network, requests overlap. A response answers its own request and the earlier ones, but no later one.
+#[test]
+fn a_follower_keeps_several_requests_in_flight() {
+    let mut node = follower();
+    let (nonce, first) = questions(&read(&mut node, 1))[0];
+    for id in [2, 3] {
+        node.now += millis(5);
+        assert_eq!(questions(&read(&mut node, id)), [(nonce, first + id - 1)]);
+    }
+    let mut respond = |counter| ready(&node.hear(2, 1, Body::ReadIndexReply { nonce, counter, index: Some(2) }));
+    assert_eq!(respond(first + 1), [(1, 2), (2, 2)]);
+    assert_eq!(respond(first), [], "already answered");
+    assert_eq!(respond(first + 2), [(3, 2)]);
+}
+
+#[test]
+fn new_reads_do_not_keep_an_unanswered_read_waiting() {
+    let mut node = follower();
+    read(&mut node, 0);
+    let end = node.now + node.config.election_timeout_max * 2 + node.config.heartbeat_interval * 3;
+    let mut refused = 0;
+    while node.now < end {
+        node.append(2, 1, append(id(1, 3), &[], 2));
+        let next = node.now.as_millis() as u64;
+        read(&mut node, next);
+        refused += node.wait(node.config.heartbeat_interval).refusals().len();
+    }
+    assert!(refused > 0);
+}
+
+fn replies(out: &Out) -> Vec<(u64, Body)> {
+    let replies = out.messages().into_iter().filter(|(_, body)| matches!(body, Body::ReadIndexReply { .. }));
+    replies.map(|(to, body)| (to, body.clone())).collect()
+}
+
+/// The request shows that its sender had not voted in a later term when the read arrived.
+#[test]
+fn a_request_replaces_the_round_if_its_sender_and_the_leader_form_a_quorum() {
+    let request = Body::ReadIndex { nonce: 7, counter: 1 };
+    let out = Node::leader(3, &[]).hear(2, 2, request.clone());
+    let response = Body::ReadIndexReply { nonce: 7, counter: 1, index: Some(2) };
+    assert_eq!((replies(&out), rounds(&out)), (vec![(2, response)], vec![]));
+
+    assert_eq!(replies(&Node::leader(4, &[]).hear(2, 2, request.clone())), [], "two of four");
+    assert_eq!(replies(&Node::leader(3, &[]).hear(9, 2, request.clone())), [], "not a member");
+    assert_eq!(replies(&Node::leader(3, &[]).hear(2, 1, request.clone())), [], "an earlier term");
+    let mut new_leader = Node::with_log(3, &[1]);
+    new_leader.lead();
+    let term = new_leader.status().term;
+    assert_eq!(replies(&new_leader.hear(2, term, request)), [], "the no-op is not committed");
+}
+
+/// §6.4: otherwise, a leader answers a forwarded read after a round that began when it arrived.
 #[test]
 fn a_forwarded_read_counts_from_its_arrival_at_the_leader() {
-    let mut node = Node::leader(3, &[]);
+    let mut node = Node::leader(5, &[]);
     read(&mut node, 1);
     node.hear(2, 2, Body::ReadIndex { nonce: 7, counter: 1 });
     node.hear(2, 2, Body::ReadIndex { nonce: 7, counter: 1 });
-    let replies = |out: &Out| {
-        let mut replies = out.messages();
-        replies.retain(|(_, body)| matches!(body, Body::ReadIndexReply { .. }));
-        replies.iter().map(|(to, body)| (*to, (*body).clone())).collect::<Vec<_>>()
-    };
+    echo(&mut node, 4, 1);
     assert_eq!(replies(&echo(&mut node, 3, 1)), []);
+    echo(&mut node, 4, 2);
     let answer = Body::ReadIndexReply { nonce: 7, counter: 1, index: Some(2) };
     assert_eq!(replies(&echo(&mut node, 3, 2)), [(2, answer)], "asked twice, answered once");
 }
