@@ -61,6 +61,7 @@ const fn is_name(name: &str) -> bool {
 }
 
 /// An open log and hard state.
+#[derive(Clone)]
 #[allow(missing_docs, reason = "documented on StorageEngine")]
 pub struct Storage {
     pub log: Arc<dyn LogStore>,

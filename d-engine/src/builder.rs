@@ -11,10 +11,9 @@ use tokio::sync::watch;
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
 use crate::disk::delay::DiskDelay;
-use crate::lifecycle::marker;
 use crate::lifecycle::start::{Setup, start};
 use crate::node::Node;
-use crate::open::Parts;
+use crate::open::{Parts, repair};
 use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
 use crate::{NodeConfig, StartupError};
@@ -112,7 +111,7 @@ impl NodeBuilder {
     /// If the engine is volatile and no backend is selected, the key-value data is volatile too.
     #[must_use]
     pub fn storage_engine(mut self, engine: Arc<impl StorageEngine>) -> Self {
-        self.parts.storage = Some(Storage::of(&*engine));
+        self.parts.give_storage(Storage::of(&*engine));
         self
     }
 
@@ -121,8 +120,13 @@ impl NodeBuilder {
     /// Both stores must be durable: the node assumes that they survive a power failure.
     #[must_use]
     pub fn storage_parts(mut self, log: Arc<dyn LogStore>, meta: Arc<dyn MetaStore>) -> Self {
-        self.parts.storage =
-            Some(Storage { log, meta, is_volatile: false, never_waits: false, survives_power_loss: true });
+        self.parts.give_storage(Storage {
+            log,
+            meta,
+            is_volatile: false,
+            never_waits: false,
+            survives_power_loss: true,
+        });
         self
     }
 
@@ -139,14 +143,14 @@ impl NodeBuilder {
     /// Like [`state_machine`](NodeBuilder::state_machine), for a machine that is stored on disk.
     ///
     /// Once the data directory has been accepted, the node calls `open` with the path of its subdirectory `state`, which may not exist
-    /// yet. `open` may block.
+    /// yet. `open` may block. An automatic repair sets that subdirectory aside and calls `open` again.
     #[must_use]
     pub fn open_state_machine<M: StateMachine>(
         mut self,
-        open: impl FnOnce(&Path) -> Result<M, Error> + Send + Sync + 'static,
+        open: impl Fn(&Path) -> Result<M, Error> + Send + Sync + 'static,
     ) -> Self {
         self.parts.machine = None;
-        self.parts.open_machine = Some(Box::new(|dir| Ok(Arc::new(open(dir)?).into_dyn())));
+        self.parts.open_machine = Some(Arc::new(move |dir| Ok(Arc::new(open(dir)?).into_dyn())));
         self.has_defaults = true;
         self
     }
@@ -156,9 +160,9 @@ impl NodeBuilder {
     #[must_use]
     pub fn extend_machine(
         mut self,
-        extend: impl FnOnce(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync + 'static,
+        extend: impl Fn(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync + 'static,
     ) -> Self {
-        self.parts.extend = Some(Box::new(extend));
+        self.parts.extend = Some(Arc::new(extend));
         self.has_defaults = true;
         self
     }
@@ -183,8 +187,9 @@ impl NodeBuilder {
     /// log, the node it belongs to and whether it is in use. A log in files is read completely.
     #[cfg(feature = "embedded")]
     pub async fn check(self) -> Vec<StartupError> {
-        let found =
-            blocking("running the startup checks", move || Ok(crate::open::problems(&self.parts, &self.config)));
+        let found = crate::error::blocking("running the startup checks", move || {
+            Ok(crate::open::problems(&self.parts, &self.config))
+        });
         found.await.unwrap_or_else(|error| vec![error])
     }
 
@@ -216,29 +221,9 @@ impl NodeBuilder {
 
     /// Opens the stores that the builder was not given.
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
-        if self.parts.is_complete() {
-            return Ok(self);
-        }
-        let open = move || {
-            // Opening commits a new directory to its backend, so an unsuitable backend is refused first.
-            self.parts.check_voter(&self.config)?;
-            marker::check(&self.config.node.data_dir)?;
-            self.parts.open_missing(&self.config)?;
-            // The open log may guarantee less than its backend has declared.
-            self.parts.check_voter(&self.config)?;
-            Ok(self)
-        };
-        blocking("opening the data directory", open).await
+        self.parts = repair::open(self.parts, &self.config, self.router.as_ref()).await?;
+        Ok(self)
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    doing: &'static str,
-    work: impl FnOnce() -> Result<T, StartupError> + Send + 'static,
-) -> Result<T, StartupError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
 }
 
 /// A validated node that has not been started yet. Returned by [`NodeBuilder::build`].
@@ -254,6 +239,8 @@ impl Assembled {
     /// Fails if the listen address is in use, the storage cannot be read, or the data directory is in use, is inconsistent, or belongs
     /// to another node or backend.
     /// Nothing is left running after an error.
+    ///
+    /// With `repair.automatic`, a damaged directory is repaired first. After [`StartupError::RepairPending`], start the node again.
     pub async fn start(self) -> Result<Node, StartupError> {
         self.launch().await
     }
@@ -262,13 +249,37 @@ impl Assembled {
     #[inline(never)]
     fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
         Box::pin(async move {
-            let NodeBuilder { mut config, parts, shutdown, router, clock, disk_delay, .. } =
-                self.0.open_missing().await?;
-            config.storage.engine = config.storage.engine.or(parts.backend.map(|backend| Engine::named(backend.name)));
-            let (storage, machine) = parts.finish(&config)?;
-            let (core, shutdown) =
-                start(Setup { config, shutdown, storage, machine, router, clock, disk_delay }).await?;
-            Ok(Node::new(core, shutdown))
+            let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
+            let mut attempts = 0;
+            loop {
+                parts = repair::open(parts, &config, router.as_ref()).await?;
+                repair::check_founder(&parts, &config, router.as_ref()).await?;
+                let engine = parts.backend.map(|backend| Engine::named(backend.name));
+                config.storage.engine = config.storage.engine.or(engine);
+                let closed = parts.closed();
+                let (storage, machine) = parts.finish(&config)?;
+                let started = start(Setup {
+                    config: config.clone(),
+                    shutdown: shutdown.clone(),
+                    storage,
+                    machine,
+                    router: router.clone(),
+                    clock: Arc::clone(&clock),
+                    disk_delay: disk_delay.clone(),
+                });
+                attempts += 1;
+                let error = match started.await {
+                    Err(error) if attempts <= repair::ATTEMPTS => error,
+                    started => return started.map(|(core, shutdown)| Node::new(core, shutdown)),
+                };
+                let damage = error.to_string();
+                repair::after(error, &closed, &config, router.as_ref()).await?;
+                if closed.is_machine_given() {
+                    let why = "a state machine can be started only once; start the node again with a new one".into();
+                    return Err(StartupError::RepairPending { damage, why });
+                }
+                parts = closed;
+            }
         })
     }
 }

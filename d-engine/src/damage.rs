@@ -3,14 +3,14 @@
 mod journal;
 
 use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
-use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
+use d_engine_core::{Error, Result};
 
-use crate::util::fs::{create, io_error, sync_dir};
-#[allow(unused_imports, reason = "the node's report uses them")]
+use crate::util::fs::{io_error, replace, sync_dir};
+use crate::util::threads::catch;
 pub(crate) use journal::{Journal, Method, Repair};
 
 /// The name of the [`Marker`]'s file.
@@ -71,6 +71,11 @@ impl Marker {
         Self { stage, at_s: unix_time_ms() / 1000, peers: Vec::new(), why: why.replace(char::is_control, " ") }
     }
 
+    /// The marker of an empty directory whose cluster has members at `peers`.
+    pub(crate) fn emptied(peers: Vec<String>) -> Self {
+        Self { peers, ..Self::new(Stage::Rejoining, "the data directory was empty") }
+    }
+
     /// Reads the marker of `dir`. One that is itself damaged demands the most thorough repair.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(REPAIR);
@@ -85,12 +90,7 @@ impl Marker {
 
     /// Replaces the marker of `dir`, atomically and durably.
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {
-        let (path, unfinished) = (dir.join(REPAIR), dir.join(format!("{REPAIR}.tmp")));
-        create(&unfinished)
-            .and_then(|mut file| file.write_all(self.encode().as_bytes()).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&unfinished, &path))
-            .map_err(io_error("writing", &path))?;
-        sync_dir(dir)
+        replace(&dir.join(REPAIR), &self.encode())
     }
 
     /// Removes the marker of `dir` durably, if there is one.
@@ -119,6 +119,12 @@ impl Marker {
         let peers = peers.split_whitespace().map(str::to_owned).collect();
         Some(Self { stage, at_s: at_s.parse().ok()?, peers, why: why.to_owned() })
     }
+}
+
+/// Runs `read` on the files at `path`. Some databases panic on damaged files, so a panic counts as damage.
+pub(crate) fn unless_panic<T>(path: &Path, read: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch(read)
+        .unwrap_or_else(|what| Err(Error::corrupt(format!("{}: the storage engine panicked: {what}", path.display()))))
 }
 
 /// Logs that a repair has reached `step`. In a debug build, fault tests can make the process exit there.

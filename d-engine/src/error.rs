@@ -7,7 +7,7 @@ use crate::config::Engine;
 
 /// An error from starting a node, waiting for it to become ready, or shutting it down.
 ///
-/// If a start fails, nothing is left running and the stored data is unchanged.
+/// If a start fails, nothing is left running. The stored data is unchanged, unless an automatic repair has begun.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartupError {
@@ -127,6 +127,20 @@ pub enum StartupError {
         /// The data directory.
         path: String,
     },
+    /// The data directory is damaged or has diverged, and needs an operator.
+    #[error("{why}")]
+    Damaged {
+        /// The damage and its remedy.
+        why: String,
+    },
+    /// The data directory is damaged, and its automatic repair cannot continue yet. Start the node again after a pause.
+    #[error("this node is damaged ({damage}), and cannot be repaired yet: {why}")]
+    RepairPending {
+        /// What was found.
+        damage: String,
+        /// What the repair is waiting for, and what to do if that never happens.
+        why: String,
+    },
     /// The node cannot bind its listen address.
     #[error(
         "cannot listen on {address}: {source}{}",
@@ -209,6 +223,16 @@ impl StartupError {
     pub(crate) fn system(doing: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::System { doing, source }
     }
+}
+
+/// Runs `work` on a thread that may block.
+pub(crate) async fn blocking<T: Send + 'static>(
+    doing: &'static str,
+    work: impl FnOnce() -> Result<T, StartupError> + Send + 'static,
+) -> Result<T, StartupError> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
 }
 
 /// Allows `?` on a [`StartupError`] in functions that return the storage error type.

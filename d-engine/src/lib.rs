@@ -152,7 +152,6 @@ mod backend;
 mod builder;
 pub mod config;
 mod consensus;
-#[allow(dead_code, reason = "the repairs that use it follow")]
 mod damage;
 mod disk;
 mod error;
@@ -260,6 +259,7 @@ pub mod storage {
 
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
+    pub use crate::open::open_repaired;
     pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, replay, restore};
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
 }

@@ -395,7 +395,9 @@ impl Node {
                 match self.core.confirm_read(false).await {
                     Ok(()) => return Ok(()),
                     Err(ClientError::ShuttingDown) => return Err(ClientError::ShuttingDown.to_string()),
-                    Err(error) if self.core.view.failure().is_some() => return Err(error.to_string()),
+                    Err(error) if self.core.view.failure().is_some() && !self.core.will_rejoin() => {
+                        return Err(error.to_string());
+                    }
                     // No leader within a call's deadline; this one's may be longer.
                     Err(_) => tokio::time::sleep(ASK_AGAIN).await,
                 }
@@ -420,6 +422,13 @@ impl Node {
     /// This method is cancel safe.
     pub async fn failed(&self) -> StartupError {
         StartupError::Failed { why: self.core.view.failed().await }
+    }
+
+    /// Returns whether the node has failed because its data is damaged or differs from the majority's.
+    ///
+    /// With `repair.automatic`, the next start repairs the data directory.
+    pub fn needs_repair(&self) -> bool {
+        self.core.events.journal().is_marked()
     }
 
     /// Ends the node as kill -9 would. Calls under way end as with [`shutdown`](Node::shutdown).

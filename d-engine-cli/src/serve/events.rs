@@ -121,7 +121,7 @@ fn remedy(status: &NodeStatus, warnings: &Warnings) -> String {
     let failure = status.failure.as_deref().unwrap_or_default().to_ascii_lowercase();
     match status.role.as_str() {
         "failed" if failure.contains("no space left") => "; free up disk space, then restart the node".to_owned(),
-        "unformed" => warnings.way_back(&failure).unwrap_or_default(),
+        "unformed" if !failure.contains("rejoin automatically") => warnings.way_back(&failure).unwrap_or_default(),
         _ => String::new(),
     }
 }

@@ -14,6 +14,7 @@ mod ipv6;
 mod log;
 #[cfg(feature = "otel")]
 mod otel;
+mod repair;
 mod supervisor;
 mod warnings;
 
@@ -151,7 +152,6 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let (mut config, is_id_given) = arguments.load()?;
     ipv6::fall_back_if_unsupported(&mut config);
     let id = config.node.id;
-    let listen = config.node.listen.clone().unwrap_or_default();
     let is_default = arguments.data.is_none() && config.node.data_dir == NodeConfig::default().node.data_dir;
     if is_default && arguments.config.is_none() && !config.storage.engine.is_some_and(is_volatile) {
         warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
@@ -161,41 +161,57 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     if arguments.check {
         return check::check(&config).await;
     }
-    let parent_gone = parent_gone(arguments.exit_with_parent);
+    let mut parent_gone = std::pin::pin!(parent_gone(arguments.exit_with_parent));
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
-    let etcd_port = etcd::bind(&config).await?;
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
     let mut interrupted = std::pin::pin!(interrupted());
-    let node = tokio::select! {
-        biased;
-        () = &mut interrupted => {
-            info(format_args!("node {id} received a signal while it was starting and has stopped"));
-            return Ok(());
+    loop {
+        // A repair may take long. Clients try another node sooner if the port is closed meanwhile.
+        let etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
+        let node = tokio::select! {
+            biased;
+            () = &mut interrupted => {
+                info(format_args!("node {id} received a signal while it was starting and has stopped"));
+                return Ok(());
+            }
+            started = async {
+                supervisor::report_start();
+                repair::start(&config).await
+            } => started.map_err(|error| start_failure(&error, &config))?,
+        };
+        // With port 0 the system has chosen one, which a restart keeps.
+        config.node.listen = node.listen_address().map(str::to_owned).or(config.node.listen);
+        config.http.listen = node.http_address().map(str::to_owned).or(config.http.listen);
+        let listen = config.node.listen.as_deref().unwrap_or_default();
+        let warnings = Warnings::new(&config, is_id_given);
+        let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
+        info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
+        let etcd_port = match etcd_port {
+            Some(port) => port,
+            None => etcd::bind(&config).await?,
+        };
+        let etcd_server = etcd::serve(etcd_port, &node)?;
+        let mut restarts = false;
+        tokio::select! {
+            () = &mut interrupted => info(format_args!("node {id} received a signal and is shutting down")),
+            () = &mut parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
+            () = repair::until_due(&node) => restarts = true,
+            () = events::log_until_end(&node, &warnings) => {}
+            () = warnings.if_join_has_no_effect(&node) => {}
+            () = exposure::warn_if_open(&node) => {}
+            () = supervisor::report(&node, request_timeout) => {}
         }
-        started = async {
-            supervisor::report_start();
-            program::builder(config.clone()).start().await
-        } => started.map_err(|error| start_failure(&error, &config))?,
-    };
-    // With port 0 the system has chosen one.
-    let listen = node.listen_address().unwrap_or(&listen);
-    let warnings = Warnings::new(&config.listen(listen), is_id_given);
-    let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
-    info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
-    let etcd_server = etcd::serve(etcd_port, &node)?;
-    tokio::select! {
-        () = interrupted => info(format_args!("node {id} received a signal and is shutting down")),
-        () = parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
-        () = events::log_until_end(&node, &warnings) => {}
-        () = warnings.if_join_has_no_effect(&node) => {}
-        () = exposure::warn_if_open(&node) => {}
-        () = supervisor::report(&node, request_timeout) => {}
+        if !restarts {
+            supervisor::report_end();
+        }
+        etcd::stop(etcd_server).await;
+        let ended = node.shutdown().await;
+        // The stores must be closed before a repair can move them.
+        if !restarts || matches!(ended, Err(StartupError::StillRunning { .. })) {
+            info(format_args!("node {id} has stopped"));
+            return ended.or_try(RETRY);
+        }
     }
-    supervisor::report_end();
-    etcd::stop(etcd_server).await;
-    let ended = node.shutdown().await;
-    info(format_args!("node {id} has stopped"));
-    ended.or_try(RETRY)
 }
 
 impl Serve {
@@ -278,9 +294,9 @@ fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {
         StartupError::HalfMade { .. } => "d-engine snapshot restore FILE --dir EMPTY_DIR …",
         StartupError::Replaced { path } => &format!("d-engine recover --force-new-cluster {path}"),
         // Not with another directory: that would found another cluster. First see what state this one is in.
-        StartupError::Directory(_) | StartupError::Storage { source: Error::Corrupt { .. }, .. } => {
-            "d-engine status --endpoints ANOTHER_NODE"
-        }
+        StartupError::Directory(_)
+        | StartupError::Damaged { .. }
+        | StartupError::Storage { source: Error::Corrupt { .. }, .. } => "d-engine status --endpoints ANOTHER_NODE",
         _ => RETRY,
     };
     Failure::new(error).next(next)

@@ -34,6 +34,22 @@ pub(super) fn report_start() {
     tell(&[NotifyState::Status("loading data")]);
 }
 
+/// Ends the service manager's wait for the start, because the node's repair depends on other nodes.
+pub(super) fn report_waiting(why: &str) {
+    tell(&[NotifyState::Ready, NotifyState::Status(&format!("unhealthy: {why}"))]);
+}
+
+/// Sends signs of life during a start that includes a repair. The watchdog is already running if the node has restarted.
+pub(super) async fn report_life_while_starting() -> std::convert::Infallible {
+    let Some(within) = sd_notify::watchdog_enabled().filter(|within| !within.is_zero()) else {
+        return std::future::pending().await;
+    };
+    loop {
+        tell(&[NotifyState::Watchdog]);
+        tokio::time::sleep(within / 3).await;
+    }
+}
+
 /// The node ends from now on.
 pub(super) fn report_end() {
     tell(&[NotifyState::Stopping, NotifyState::Status("shutting down")]);

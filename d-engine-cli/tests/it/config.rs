@@ -15,9 +15,10 @@ fn a_commented_file_has_no_mistakes_and_is_never_replaced() {
     run(&["config", "init", "--set", "node.id=3", file]).ok();
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains("\nid = 3\n") && text.contains("\n#heartbeat_interval_ms = 100\n"), "{text}");
+    assert!(text.contains("\nautomatic = true\n"), "{text}");
     run(&["config", "init", file]).failed(1, "already exists");
     assert_eq!(fs::read_to_string(file).unwrap(), text);
-    assert!(run(&["config", "check", file]).ok().contains("is valid: it sets 1 of "));
+    assert!(run(&["config", "check", file]).ok().contains("is valid: it sets 2 of "));
 
     let printed = run(&["config", "init"]).ok();
     assert_eq!(printed.replace("#id = 1", "id = 3").trim_end(), text.trim_end());

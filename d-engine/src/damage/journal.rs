@@ -92,6 +92,12 @@ impl Journal {
         self.add(Repair { at_s: unix_time_ms() / 1000, method, reason });
     }
 
+    /// Writes the marker of a repair that the running node performs. Blocks.
+    pub(crate) fn begin(&self, marker: &Marker) -> Result<()> {
+        let _marking = lock(&self.marking);
+        self.dir.as_deref().filter(|_| !self.is_marked()).map_or(Ok(()), |dir| marker.write(dir))
+    }
+
     /// Records the repair that `marker` stands for, and removes the marker unless new damage has replaced it. Blocks.
     pub(crate) fn finish(&self, marker: &Marker, method: Method) -> Result<()> {
         let _marking = lock(&self.marking);

@@ -218,13 +218,11 @@ impl EventLoop {
         self
     }
 
-    #[allow(dead_code, reason = "the repairs that use it follow")]
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
     }
 
     /// Marks the data directory for repair at the next start, and stops the node. Blocks until the marker is durable.
-    #[allow(dead_code, reason = "the repairs that use it follow")]
     pub(crate) fn report_damage(&self, damage: Damage, why: String) {
         self.journal.mark(damage, &why);
         self.report(d_engine_raft::Input::StorageFailed { why });

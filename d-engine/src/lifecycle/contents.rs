@@ -10,8 +10,8 @@ use super::names::MACHINE;
 use crate::StartupError;
 use crate::util::text::is_utf16;
 
-/// Subdirectories that a node rebuilds from its log, and one that the file system owns.
-const SKIPPED: &[&str] = &["kv", "kv.damaged", "snapshots", "lost+found"];
+/// Subdirectories that a node rebuilds from its log or has set aside, and one that the file system owns.
+const SKIPPED: &[&str] = &[super::aside::DAMAGED, "kv", "kv.damaged", "snapshots", "lost+found"];
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
     "archive", "bz2", "cer", "crl", "crt", "deb", "der", "gpg", "gz", "jks", "key", "keystore", "log", "p12", "pdf",
@@ -97,6 +97,7 @@ mod tests {
     fn what_people_keep_in_a_data_directory_is_not_unknown_contents() {
         let files: &[(&str, &[u8])] = &[
             ("lost+found/#12", b"\0\0"),
+            ("damaged/1/log/raft.redb", b"\0\0"),
             (".DS_Store", b"\0\0"),
             ("node.toml", b"[node]\r\nid = 1\r\n"),
             ("notes", b"caf\xe9"),

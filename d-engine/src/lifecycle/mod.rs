@@ -1,6 +1,9 @@
 //! Start, recovery and shutdown of a node.
 
+pub(crate) mod aside;
 pub(crate) mod contents;
+#[cfg(feature = "server")]
+pub(crate) mod lobby;
 pub(crate) mod marker;
 pub(crate) mod names;
 pub(crate) mod recovery;

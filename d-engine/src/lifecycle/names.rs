@@ -4,7 +4,7 @@
 //! decide, and the name is recorded at the first start that succeeds.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read, Write as _};
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 use d_engine_api::PartNames;
@@ -16,10 +16,10 @@ use tokio::runtime::Handle;
 use crate::StartupError;
 use crate::apply::machine::answers_key_value_queries;
 use crate::snapshots::store::SnapshotStore;
-use crate::util::fs::{create, io_error, sync_dir};
+use crate::util::fs::{io_error, replace};
 use crate::util::text;
 
-pub(super) const MACHINE: &str = "MACHINE_NAME";
+pub(crate) const MACHINE: &str = "MACHINE_NAME";
 const NAME_LEN_MAX: usize = 64;
 /// How much of the log is read to classify a directory without a name.
 const SAMPLE_BYTES: usize = 64 << 10;
@@ -106,12 +106,7 @@ pub(super) fn try_to_record(dir: &Path, name: &str) {
 
 /// Records the name atomically and durably.
 pub(crate) fn record(dir: &Path, name: &str) -> Result<(), Error> {
-    let (path, unfinished) = (dir.join(MACHINE), dir.join(format!("{MACHINE}.tmp")));
-    create(&unfinished)
-        .and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()).and_then(|()| file.sync_all()))
-        .and_then(|()| fs::rename(&unfinished, &path))
-        .map_err(io_error("writing", &path))?;
-    sync_dir(dir)
+    replace(&dir.join(MACHINE), &format!("{name}\n"))
 }
 
 /// Reads a file that holds one name, which an operator may have edited.

@@ -1,6 +1,6 @@
 //! Reads what survived the last run and makes the consensus core from it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d_engine_api::PartNames;
@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 
 use super::names;
 use crate::apply::snapshots::Label;
+use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
 use crate::{NodeConfig, StartupError};
@@ -23,6 +24,8 @@ pub(crate) struct Recovered {
     pub(crate) names: PartNames,
     /// The data directory belongs to this state machine, but does not record its name yet.
     pub(crate) is_name_missing: bool,
+    /// The repair that is in progress.
+    pub(crate) repair: Option<Marker>,
 }
 
 /// What a node keeps its state in.
@@ -43,10 +46,14 @@ pub(crate) fn recover(
     clock: &dyn Clock,
     runtime: &Handle,
 ) -> Result<Recovered, StartupError> {
-    let hard_state = stores.meta.load_hard_state().map_err(StartupError::storage("reading the hard state"))?;
+    let dir = &config.node.data_dir;
+    let repair = if stores.is_volatile { Ok(None) } else { Marker::read(dir) };
+    let repair = repair.map_err(StartupError::storage("opening the data directory"))?;
+    let stage = repair.as_ref().map(|marker| marker.stage);
+    let hard_state = unless_panic(dir, || stores.meta.load_hard_state());
+    let hard_state = hard_state.map_err(StartupError::storage("reading the hard state"))?;
     stores.machine.start().map_err(StartupError::storage("starting the state machine"))?;
     let recover = || -> Result<Recovered, StartupError> {
-        let dir = &config.node.data_dir;
         let mut names = names::of(dir, stores.machine)?;
         if let Some(engine) = config.storage.engine {
             names.backend = engine.to_string();
@@ -58,11 +65,16 @@ pub(crate) fn recover(
             None if stores.is_volatile => false,
             None => names::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
         };
-        let restored = restore(stores, hard_state, &snapshots, runtime)
+        let restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupError::storage("restoring the state from the log and snapshots"))?;
         let applied = label(&restored);
-        let core = Driver::new(config.raft_config(), restored, boot()?, clock.now())?;
-        Ok(Recovered { core, snapshots, applied, names, is_name_missing })
+        let mut raft = config.raft_config();
+        if stage == Some(Stage::Rejoining) {
+            // A cluster exists, so this directory must not found another one.
+            (raft.join, raft.founders) = (true, Vec::new());
+        }
+        let core = Driver::new(raft, restored, boot()?, clock.now())?;
+        Ok(Recovered { core, snapshots, applied, names, is_name_missing, repair })
     };
     recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {
@@ -90,24 +102,35 @@ fn restore(
     stores: Stores<'_>,
     hard_state: Option<HardState>,
     snapshots: &SnapshotStore,
+    (dir, stage): (&Path, Option<Stage>),
     runtime: &Handle,
 ) -> Result<Restored, Error> {
     let Stores { log, machine, .. } = stores;
-    let summary = || runtime.block_on(log.summary());
+    let summary = || unless_panic(dir, || runtime.block_on(log.summary()));
     let mut restored =
         Restored { hard_state, log: summary()?, last_applied: machine.last_applied(), ..Restored::default() };
     if let Some((record, path)) = snapshots.marked() {
         let at = record.at();
         let step = restored.resume(at);
         tracing::info!(index = at.index, ?step, "found an interrupted snapshot installation");
+        let is_repair = stage == Some(Stage::Installing);
         let is_installed = match step {
+            // The state may be wrong, so it is replaced however far it has advanced.
+            _ if is_repair => {
+                runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
+                reached("installed");
+                true
+            }
             Resume::Discard => false,
             Resume::Install => install_marked(machine, &record, path, runtime)?,
             Resume::Purge => true,
         };
         if is_installed {
             snapshots.installed(at);
-            runtime.block_on(log.purge(at))?;
+            unless_panic(dir, || runtime.block_on(log.purge(at)))?;
+            if is_repair {
+                reached("purged");
+            }
             snapshots.purged(at);
             restored.log = summary()?;
         } else {
@@ -149,9 +172,22 @@ fn reinstall(
             index = record.at().index,
             "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
         );
-        runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
+        let installed = runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path.clone()));
+        // A state machine may take a damaged file for an invalid or a newer one.
+        if let Err(error) = &installed
+            && !matches!(error, Error::Corrupt { .. })
+            && !is_forbidden(error)
+            && !snapshots.check_newest()?
+        {
+            return Err(Error::corrupt(format!("{}: {error}", path.display())));
+        }
+        installed?;
     }
     Ok(())
+}
+
+fn is_forbidden(error: &Error) -> bool {
+    matches!(error, Error::Io { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 /// The last applied entry with the configuration as of it.
@@ -179,8 +215,6 @@ pub(crate) fn boot() -> Result<Boot, StartupError> {
 #[cfg(feature = "embedded")]
 mod tests {
     use super::*;
-
-    use std::path::Path;
 
     use d_engine_core::{ClusterSettings, Entry, EntryKind, Identity, KvCommand, Member, MemberKind, Membership};
     use d_engine_core::{SnapshotChecksum, StorageEngine as _};

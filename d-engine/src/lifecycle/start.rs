@@ -23,7 +23,7 @@ use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
 use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
-use crate::damage::Journal;
+use crate::damage::{Journal, Marker, Method, Stage};
 use crate::disk::delay::DiskDelay;
 use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
@@ -31,6 +31,7 @@ use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
 use crate::requests::{self, NodeCore, Service};
 use crate::transport::in_process::{InProcess, LocalRouter};
+use crate::transport::others::Others;
 #[cfg(feature = "server")]
 use crate::transport::tcp::{self, Tcp};
 use crate::transport::{Alone, Transport};
@@ -68,7 +69,7 @@ async fn run(setup: Setup) -> Started {
         super::marker::check(&config.node.data_dir)?;
     }
     let listener = listen(&mut config, router.is_none()).await?;
-    let recovered = {
+    let (recovered, journal) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         // Reads the log, which may take a while.
@@ -78,7 +79,9 @@ async fn run(setup: Setup) -> Started {
             if recovered.is_name_missing {
                 super::names::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
             }
-            Ok::<_, StartupError>(recovered)
+            let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
+            finish_repair(&journal, recovered.repair.as_ref());
+            Ok::<_, StartupError>((recovered, journal))
         };
         tokio::task::spawn_blocking(recover)
             .await
@@ -86,7 +89,6 @@ async fn run(setup: Setup) -> Started {
     };
     let (core, snapshots, names) = (recovered.core, recovered.snapshots, recovered.names);
     let applied = Arc::new(AtomicU64::new(recovered.applied.at.index));
-    let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
     let bounds = Bounds {
         calls: config.limits.max_inflight_proposals,
         bytes: config.limits.max_inflight_bytes,
@@ -96,6 +98,9 @@ async fn run(setup: Setup) -> Started {
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
     let work = Arc::new(Work::default());
     let is_networked = listener.is_some();
+    let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
+    let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
+    let others = may_rejoin.then(|| Others::new(&config, router.clone())).transpose()?;
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(requests::Parts {
             transport: connect(node, &events, &view, router, &config, names.clone(), listener),
@@ -168,13 +173,28 @@ async fn run(setup: Setup) -> Started {
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
     node.watch_cluster(is_networked);
+    if let Some(others) = others {
+        node.rejoin(others, rejoining);
+    }
     node.report_regularly(is_volatile);
     node.maintain_credentials(is_volatile);
     Ok((node, ending))
 }
 
+/// Records a repair that is complete once the state has been restored.
+fn finish_repair(journal: &Journal, marker: Option<&Marker>) {
+    let finished = match marker {
+        Some(marker) if marker.stage == Stage::Rebuilding => journal.finish(marker, Method::Rebuild),
+        Some(marker) if marker.stage == Stage::Installing => journal.finish(marker, Method::Snapshot),
+        _ => Ok(()),
+    };
+    if let Err(error) = finished {
+        tracing::warn!(%error, "cannot remove the marker of a completed repair; will retry at the next start");
+    }
+}
+
 /// The handshake with peers, but for the identity.
-fn hello(config: &NodeConfig) -> Hello {
+pub(super) fn hello(config: &NodeConfig) -> Hello {
     Hello {
         address: config.advertised(),
         is_advertised: config.node.advertise.is_some(),
@@ -209,7 +229,7 @@ async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener
 
 /// Takes an address; gives it with the port that the system has chosen, if any could be chosen.
 #[cfg(feature = "server")]
-async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
+pub(super) async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
     let failed = |source| StartupError::Listen { address: address.to_owned(), source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?.to_string();

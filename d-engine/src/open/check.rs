@@ -26,6 +26,9 @@ pub(crate) fn problems(parts: &Parts, config: &NodeConfig) -> Vec<StartupError> 
 fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     let dir = &config.node.data_dir;
     crate::lifecycle::marker::check(dir)?;
+    if !parts.is_volatile(config) {
+        super::repair::check_allowed(config)?;
+    }
     if parts.is_complete() {
         return Ok(());
     }

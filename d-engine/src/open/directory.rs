@@ -9,9 +9,9 @@ use std::path::Path;
 use d_engine_core::{Error, Result};
 
 use crate::config::Engine;
-use crate::util::fs::{io_error, make_dir_all, private, sync_dir};
+use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir};
 
-const ENGINE: &str = "ENGINE";
+pub(super) const ENGINE: &str = "ENGINE";
 /// The subdirectories of `log` that identify the engine of a directory without a label.
 const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine::Sled), ("wal", Engine::File)];
 
@@ -59,6 +59,11 @@ pub(super) fn label(dir: &Path, engine: &str) -> Result<()> {
     made.and_then(|mut file| file.write_all(format!("{engine}\n").as_bytes()).and_then(|()| file.sync_all()))
         .map_err(io_error("writing", &path))?;
     sync_dir(dir)
+}
+
+/// Replaces the label atomically and durably.
+pub(super) fn replace_label(dir: &Path, engine: &str) -> Result<()> {
+    replace(&dir.join(ENGINE), &format!("{engine}\n"))
 }
 
 #[cfg(test)]

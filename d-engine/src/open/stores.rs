@@ -10,6 +10,7 @@ use d_engine_kv::KvStateMachine;
 use super::directory::{engine_of, label, label_of, name_of, unknown_engine};
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
+use crate::damage::unless_panic;
 use crate::lifecycle::contents::check_unused;
 use crate::lifecycle::names;
 use crate::lifecycle::renewed::open_renewed;
@@ -18,8 +19,8 @@ use crate::{NodeConfig, StartupError};
 /// The default size of the key-value machine's watch buffer.
 const WATCH_BUFFER_BYTES: u64 = 16 << 20;
 
-type OpenMachine = Box<dyn FnOnce(&Path) -> Result<Arc<dyn StateMachine>, Error> + Send + Sync>;
-type Extend = Box<dyn FnOnce(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync>;
+type OpenMachine = Arc<dyn Fn(&Path) -> Result<Arc<dyn StateMachine>, Error> + Send + Sync>;
+type Extend = Arc<dyn Fn(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync>;
 
 /// What a builder has been given, or has opened so far.
 #[derive(Default)]
@@ -29,7 +30,7 @@ pub(crate) struct Parts {
     pub(crate) storage: Option<Storage>,
     /// A machine that replaces the built-in one.
     pub(crate) machine: Option<Arc<dyn StateMachine>>,
-    /// Opens `machine` later.
+    /// Opens `machine`.
     pub(crate) open_machine: Option<OpenMachine>,
     /// The caller may still replace the built-in machine after it has been opened.
     pub(crate) may_replace_machine: bool,
@@ -38,11 +39,58 @@ pub(crate) struct Parts {
     built_in: Option<KvStateMachine>,
     /// The name of the backend that has opened the missing stores.
     opened_by: Option<&'static str>,
+    /// The program has opened `storage`, so the node can neither close nor move it.
+    is_storage_given: bool,
 }
 
 impl Parts {
     pub(crate) fn has_machine(&self) -> bool {
-        self.open_machine.is_none() && (self.machine.is_some() || self.built_in.is_some())
+        self.machine.is_some() || self.open_machine.is_none() && self.built_in.is_some()
+    }
+
+    pub(crate) fn is_machine_given(&self) -> bool {
+        self.machine.is_some() && self.open_machine.is_none()
+    }
+
+    pub(crate) fn give_storage(&mut self, storage: Storage) {
+        (self.storage, self.is_storage_given) = (Some(storage), true);
+    }
+
+    /// Returns what the builder was given, without the stores that were opened for it.
+    pub(crate) fn closed(&self) -> Self {
+        Self {
+            backend: self.backend,
+            storage: self.storage.clone().filter(|_| self.is_storage_given),
+            machine: self.machine.clone().filter(|_| self.is_machine_given()),
+            open_machine: self.open_machine.clone(),
+            may_replace_machine: self.may_replace_machine,
+            extend: self.extend.clone(),
+            built_in: None,
+            opened_by: None,
+            is_storage_given: self.is_storage_given,
+        }
+    }
+
+    /// Returns the subdirectory in which the node opens the state machine, if it does.
+    pub(super) fn machine_files(&self) -> Vec<String> {
+        match self.open_machine {
+            Some(_) => vec!["state".to_owned()],
+            None if self.machine.is_some() => Vec::new(),
+            None => vec!["kv".to_owned()],
+        }
+    }
+
+    pub(super) fn is_volatile(&self, config: &NodeConfig) -> bool {
+        self.guarantees(config).0
+    }
+
+    /// Returns whether the storage is volatile, and whether it survives a power failure.
+    fn guarantees(&self, config: &NodeConfig) -> (bool, bool) {
+        let by_name = || config.storage.engine.or_else(|| engine_of(&config.node.data_dir).ok()?)?.backend();
+        match &self.storage {
+            Some(storage) => (storage.is_volatile, storage.survives_power_loss),
+            None => self.backend.or_else(by_name).map_or((false, true), |it| (it.is_volatile, it.survives_power_loss)),
+        }
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -70,11 +118,7 @@ impl Parts {
 
     /// Refuses storage that can forget a voter's promises, unless the configuration allows it.
     pub(crate) fn check_voter(&self, config: &NodeConfig) -> Result<(), StartupError> {
-        let by_name = || config.storage.engine.or_else(|| engine_of(&config.node.data_dir).ok()?)?.backend();
-        let (is_volatile, survives_power_loss) = match &self.storage {
-            Some(storage) => (storage.is_volatile, storage.survives_power_loss),
-            None => self.backend.or_else(by_name).map_or((false, true), |it| (it.is_volatile, it.survives_power_loss)),
-        };
+        let (is_volatile, survives_power_loss) = self.guarantees(config);
         // A node that joins votes with at least one other.
         let joined = if config.cluster.join.is_some() { 2 } else { 0 };
         let members = config.cluster.peers.len().max(joined);
@@ -91,7 +135,7 @@ impl Parts {
 
     /// Opens the missing stores, and returns the storage and the machine that the node will run. Blocks if a store is missing.
     pub(crate) fn finish(mut self, config: &NodeConfig) -> Result<(Storage, Arc<dyn StateMachine>), StartupError> {
-        self.open_missing(config)?;
+        self.open_missing(config, false)?;
         let machine = match (self.machine, self.built_in, self.extend) {
             (Some(machine), ..) => machine,
             (None, Some(machine), Some(extend)) => {
@@ -103,7 +147,9 @@ impl Parts {
     }
 
     /// Opens the missing stores, and creates the data directory if necessary. Blocks.
-    pub(crate) fn open_missing(&mut self, config: &NodeConfig) -> Result<(), StartupError> {
+    ///
+    /// If the caller `repairs`, all damage is left to it, and a panic of the backend counts as damage.
+    pub(super) fn open_missing(&mut self, config: &NodeConfig, repairs: bool) -> Result<(), StartupError> {
         if self.is_complete() {
             return Ok(());
         }
@@ -124,17 +170,18 @@ impl Parts {
             label(dir, backend.name).map_err(StartupError::storage("creating the data directory"))?;
         }
         if self.storage.is_none() {
-            let log = (backend.open_log)(&dir.join("log"), &options);
-            self.storage = Some(log.map_err(StartupError::storage("opening the log"))?);
+            self.storage = Some(Self::open_log(backend, &config, repairs)?);
         }
         self.opened_by = Some(backend.name);
-        if let Some(open) = self.open_machine.take() {
+        if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
             self.machine = Some(open(&dir.join("state")).map_err(StartupError::storage("opening the state machine"))?);
         }
         if !self.has_machine() {
-            let data = open_renewed(&dir.join("kv"), |dir| (backend.open_data)(dir, &options));
+            let (kv, open) = (dir.join("kv"), |dir: &Path| (backend.open_data)(dir, &options));
+            let data = if repairs { unless_panic(&kv, || open(&kv)) } else { open_renewed(&kv, open) };
             let data = data.map_err(StartupError::storage("opening the key-value store"))?;
-            let machine = KvStateMachine::from_arc(data).map_err(StartupError::storage("opening the state machine"))?;
+            let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
+            let machine = machine.map_err(StartupError::storage("opening the state machine"))?;
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             self.built_in = Some(match memory.map(|memory| memory / 128) {
                 Some(bytes) if bytes < WATCH_BUFFER_BYTES => machine.with_watch_history(bytes as usize),
@@ -144,15 +191,38 @@ impl Parts {
         Ok(())
     }
 
+    pub(super) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
+        let (dir, options) = (config.node.data_dir.join("log"), config.storage.backend_options());
+        let open = || (backend.open_log)(&dir, &options);
+        if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupError::storage("opening the log"))
+    }
+
     /// Returns the backend for the missing stores, unless the data directory belongs to another backend, state machine or program.
     /// Writes nothing.
     pub(crate) fn admit(&self, config: &NodeConfig) -> Result<AnyBackend, StartupError> {
+        let dir = &config.node.data_dir;
+        let (backend, creates_log) = self.select_backend(config)?;
+        if backend.is_volatile {
+            return Ok(backend);
+        }
+        // A name that is not known yet is checked once the state machine has started.
+        if let Some(machine) = self.machine_name() {
+            names::check(dir, &PartNames::new(backend.name, machine))?;
+        }
+        if creates_log {
+            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
+        }
+        Ok(backend)
+    }
+
+    /// Returns the backend, unless the data directory belongs to another one, and whether the directory has no log yet.
+    pub(super) fn select_backend(&self, config: &NodeConfig) -> Result<(AnyBackend, bool), StartupError> {
         let dir = &config.node.data_dir;
         let wanted = self.backend.map(|backend| Engine::named(backend.name)).or(config.storage.engine);
         // Data that outlives its log would prevent the next start.
         #[cfg(feature = "embedded")]
         if wanted.is_none() && self.storage.as_ref().is_some_and(|storage| storage.is_volatile) {
-            return Ok(AnyBackend::of::<d_engine_mem::Memory>());
+            return Ok((AnyBackend::of::<d_engine_mem::Memory>(), false));
         }
         let opening = || StartupError::storage("opening the data directory");
         // A log that the caller has opened says nothing about the backend for the data.
@@ -171,17 +241,7 @@ impl Parts {
             },
         };
         let backend = self.backend.or_else(|| engine.backend()).ok_or(StartupError::NoEngine { engine })?;
-        if backend.is_volatile {
-            return Ok(backend);
-        }
-        // A name that is not known yet is checked once the state machine has started.
-        if let Some(machine) = self.machine_name() {
-            names::check(dir, &PartNames::new(backend.name, machine))?;
-        }
-        if creates_log {
-            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
-        }
-        Ok(backend)
+        Ok((backend, creates_log))
     }
 
     /// Returns the name of the state machine that the node will run, if it is known before anything is opened.

@@ -22,6 +22,8 @@ pub(super) struct ClusterState {
     removed: Option<String>,
     /// Why this node is not added yet.
     not_added: Option<String>,
+    /// Why this node has not replaced its former incarnation yet.
+    pub(super) not_rejoined: Option<String>,
     pub(super) addresses: Addresses,
     pub(super) priorities: super::priority::Priorities,
     /// What peers understand, with their data directories ([`FEATURE_LEVEL`](super::FEATURE_LEVEL)).
@@ -54,7 +56,9 @@ impl NodeCore {
 
     /// Why this node does not serve although consensus has not failed.
     pub(super) fn trouble(&self) -> Option<String> {
-        self.in_cluster(|cluster| cluster.removed.clone().or_else(|| cluster.not_added.clone()))
+        self.in_cluster(|cluster| {
+            cluster.removed.as_ref().or(cluster.not_rejoined.as_ref()).or(cluster.not_added.as_ref()).cloned()
+        })
     }
 
     /// Starts the tasks that watch over the membership. With `asks_to_join` the node asks for its own addition.

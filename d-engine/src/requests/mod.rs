@@ -20,6 +20,7 @@ mod observing;
 mod priority;
 mod promotion;
 mod quota;
+mod rejoin;
 mod relay;
 mod service;
 mod snapshots;

@@ -136,6 +136,12 @@ impl LocalRouter {
         node.events.upgrade().filter(|events| events.takes_calls()).map(|_| Arc::clone(&node.service))
     }
 
+    /// The other nodes that `from` can ask.
+    pub(super) fn reach_all(&self, from: NodeId) -> Vec<Arc<dyn NodeService>> {
+        let others: Vec<NodeId> = self.read().nodes.keys().copied().filter(|node| *node != from).collect();
+        others.into_iter().filter_map(|node| self.reach(from, node)).collect()
+    }
+
     /// Reports to `to` that part of a message from `from` has arrived.
     #[cfg(feature = "testing")]
     pub(crate) fn report_receiving(&self, from: NodeId, to: NodeId) {

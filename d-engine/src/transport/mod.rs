@@ -2,6 +2,7 @@
 
 mod deposed;
 pub(crate) mod in_process;
+pub(crate) mod others;
 pub(crate) mod snapshots;
 #[cfg(feature = "server")]
 pub(crate) mod tcp;

@@ -45,6 +45,16 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
     private().write(true).create(true).truncate(true).open(path)
 }
 
+/// Creates or replaces a small file, atomically and durably.
+pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
+    let unfinished = path.with_added_extension("tmp");
+    create(&unfinished)
+        .and_then(|mut file| io::Write::write_all(&mut file, text.as_bytes()).and_then(|()| file.sync_all()))
+        .and_then(|()| fs::rename(&unfinished, path))
+        .map_err(io_error("writing", path))?;
+    sync_dir(parent(path))
+}
+
 /// Makes a directory. Not durable before the one above it is synced.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     #[allow(unused_mut, reason = "elsewhere than on Unix")]

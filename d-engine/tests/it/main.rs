@@ -28,6 +28,7 @@ mod overload;
 mod quota;
 mod rebuild;
 mod released_data;
+mod repair;
 mod replay;
 mod single_node_file;
 mod slow_disks;

@@ -23,7 +23,9 @@ pub(super) struct Init {
 }
 
 pub(super) fn init(arguments: Init) -> Result<(), Failure> {
-    let config = NodeConfig::load(None, [], arguments.settings);
+    // Off by default only for compatibility. As a variable, it yields to --set.
+    let repair = ("D_ENGINE__REPAIR__AUTOMATIC".to_owned(), "true".to_owned());
+    let config = NodeConfig::load(None, [repair], arguments.settings);
     let text = config.map_err(|errors| Failure::usage(errors).next("d-engine config explain"))?.to_commented_toml();
     let Some(path) = arguments.file.filter(|path| path.as_os_str() != "-") else {
         print_bytes(text.as_bytes());

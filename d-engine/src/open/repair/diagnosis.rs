@@ -1,0 +1,81 @@
+//! Tells damage from the other reasons why a start fails.
+//!
+//! A wrong configuration, a missing permission, a full disk and a newer format are never damage.
+
+use std::io::ErrorKind;
+
+use d_engine_core::Error;
+use d_engine_raft::StartError;
+
+use crate::StartupError;
+use crate::damage::Damage;
+
+/// Returns the damage that `error` proves.
+pub(super) fn of(error: &StartupError) -> Option<Damage> {
+    const SNAPSHOT: Damage = Damage::Log { through: 0 };
+    match error {
+        StartupError::Storage { doing, source } if is_damage(source) => match *doing {
+            "opening the log" | "reading the hard state" | "opening the stores" => Some(Damage::Lost),
+            "opening the key-value store" | "opening the state machine" | "starting the state machine" => {
+                Some(Damage::State)
+            }
+            // If the log is the cause, the repair finds that out.
+            "reading the snapshots" | "restoring the state from the log and snapshots" => Some(SNAPSHOT),
+            _ => None,
+        },
+        StartupError::Directory(
+            StartError::HardStateLost { .. }
+            | StartError::HardStateUnformed { .. }
+            | StartError::HardStateOld { .. }
+            | StartError::LogLost { .. }
+            | StartError::LogBehindState { .. },
+        ) => Some(Damage::Lost),
+        StartupError::Directory(
+            StartError::StateBehindLog { .. } | StartError::SnapshotLost { .. } | StartError::NoMembership,
+        ) => Some(SNAPSHOT),
+        _ => None,
+    }
+}
+
+/// Returns the message of `error` without the advice for a manual repair.
+pub(super) fn cause(error: &StartupError) -> String {
+    let text = error.to_string();
+    text.split(". Nothing was changed").next().unwrap_or_default().to_owned()
+}
+
+pub(super) fn is_damage(error: &Error) -> bool {
+    /// `EIO`, and on Linux the `EBADMSG` and `EUCLEAN` of a file system that has found a wrong checksum.
+    const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
+    match error {
+        Error::Corrupt { .. } => true,
+        Error::Io { source, .. } => {
+            matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+                || cfg!(unix) && source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unreadable_data_is_damage() {
+        let opening = |error| of(&StartupError::storage("opening the log")(error));
+        let io = |kind: ErrorKind| Error::refused("reading f", kind.into());
+        assert_eq!(opening(Error::corrupt("f")), Some(Damage::Lost));
+        assert_eq!(opening(io(ErrorKind::UnexpectedEof)), Some(Damage::Lost));
+        for error in [
+            io(ErrorKind::PermissionDenied),
+            io(ErrorKind::StorageFull),
+            io(ErrorKind::ReadOnlyFilesystem),
+            io(ErrorKind::OutOfMemory),
+            Error::unsupported("format version 9"),
+            Error::Locked { path: "f".into() },
+        ] {
+            assert_eq!(opening(error), None);
+        }
+        assert_eq!(of(&StartError::OtherNode { found: 1, expected: 2 }.into()), None);
+    }
+}

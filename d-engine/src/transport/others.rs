@@ -1,0 +1,221 @@
+//! Finds and calls the other nodes on behalf of a replica that cannot rely on its own membership.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+#[cfg(feature = "server")]
+use std::time::Duration;
+
+use d_engine_api::{MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource};
+#[cfg(feature = "server")]
+use d_engine_net::{Client, ClientOptions, Connection, NodeTls};
+use futures_util::future::join_all;
+#[cfg(feature = "server")]
+use tokio::time::Instant;
+
+use super::in_process::LocalRouter;
+use crate::{NodeConfig, StartupError};
+
+#[cfg(feature = "server")]
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The nodes that a replica can ask for help.
+pub(crate) struct Others {
+    config: NodeConfig,
+    router: Option<LocalRouter>,
+    #[cfg(feature = "server")]
+    tls: Option<NodeTls>,
+    /// Grows with every member that a node reports.
+    addresses: BTreeSet<String>,
+}
+
+/// A node that belongs to a cluster and has responded.
+pub(crate) struct Other {
+    pub(crate) report: NodeReport,
+    link: Link,
+}
+
+enum Link {
+    Local(Arc<dyn NodeService>),
+    #[cfg(feature = "server")]
+    Remote {
+        connection: Connection,
+        tls: Option<NodeTls>,
+        timeout: Duration,
+    },
+}
+
+impl Others {
+    /// Starts with the addresses in the configuration.
+    pub(crate) fn new(config: &NodeConfig, router: Option<LocalRouter>) -> Result<Self, StartupError> {
+        let founders = config.cluster.peers.iter().filter(|(node, _)| *node != config.node.id);
+        Ok(Self {
+            #[cfg(feature = "server")]
+            tls: config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?,
+            addresses: founders.map(|(_, address)| address).chain(&config.cluster.join).cloned().collect(),
+            config: config.clone(),
+            router,
+        })
+    }
+
+    pub(crate) fn add(&mut self, addresses: impl IntoIterator<Item = String>) {
+        self.addresses.extend(addresses.into_iter().filter(|address| !address.is_empty()));
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.addresses.iter().cloned().collect()
+    }
+
+    pub(crate) fn is_in_process(&self) -> bool {
+        self.router.is_some()
+    }
+
+    /// Asks every known node for its report, and then the members that those reports add.
+    pub(crate) async fn survey(&mut self) -> Vec<Other> {
+        let (id, mut asked, mut found) = (self.config.node.id, BTreeSet::new(), Vec::<Other>::new());
+        if let Some(router) = &self.router {
+            let local = |node: Arc<dyn NodeService>| Other { report: node.report(), link: Link::Local(node) };
+            found.extend(router.reach_all(id).into_iter().map(local));
+        }
+        loop {
+            found.retain(|other| other.status().cluster != 0 && other.status().node != id);
+            let members = found.iter().flat_map(|other| &other.status().members).filter(|member| member.node != id);
+            self.add(members.map(|member| member.address.clone()));
+            let new: Vec<String> = self.addresses.difference(&asked).cloned().collect();
+            if new.is_empty() || self.router.is_some() {
+                return found;
+            }
+            found.extend(join_all(new.iter().map(|address| self.ask(address))).await.into_iter().flatten());
+            asked.extend(new);
+        }
+    }
+
+    #[cfg(feature = "server")]
+    async fn ask(&self, address: &str) -> Option<Other> {
+        let connection = match &self.tls {
+            Some(tls) => Connection::between_nodes(address, tls),
+            None => Connection::of_node(address),
+        };
+        let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
+        let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;
+        let link = Link::Remote { connection, tls: self.tls.clone(), timeout: self.config.request_timeout() };
+        Some(Other { report, link })
+    }
+
+    #[cfg(not(feature = "server"))]
+    async fn ask(&self, _address: &str) -> Option<Other> {
+        None
+    }
+
+    /// Returns the leader among `found` and its entry for this node's id, or explains why this node cannot rejoin now.
+    pub(crate) fn leader<'a>(&self, found: &'a [Other]) -> Result<(&'a Other, &'a MemberStatus), String> {
+        let id = self.config.node.id;
+        let leaders = found.iter().filter(|other| other.status().role == "leader");
+        let Some(leader) = leaders.max_by_key(|other| other.status().term) else {
+            return Err(format!(
+                "the other members ({}) have no leader, which requires a majority of the voters without this node. \
+                 Start the members that are down. If a majority has lost its data, run `d-engine recover` on the \
+                 member with the most recent data",
+                self.addresses().join(", ")
+            ));
+        };
+        let (node, cluster) = (leader.status().node, leader.status().cluster);
+        match leader.status().members.iter().find(|member| member.node == id) {
+            None => Err(format!(
+                "node {id} is not a member of cluster {cluster:032x}, which node {node} leads; check node.id and \
+                 cluster.peers, or add this node with `d-engine member add`"
+            )),
+            Some(member) if !is_own_address(&self.config, &member.address) => Err(format!(
+                "the cluster has node {id} at {}, but this node is at {own}; check node.id and node.advertise. If the \
+                 member has moved, start it with an empty data directory and run `d-engine member replace {id} {id} \
+                 {own}`",
+                member.address,
+                own = self.config.advertised()
+            )),
+            Some(member) => Ok((leader, member)),
+        }
+    }
+}
+
+/// Whether the membership may mean this node by `address`. Host names are not resolved.
+fn is_own_address(config: &NodeConfig, address: &str) -> bool {
+    let is_listed = config.cluster.peers.iter().any(|(node, listed)| *node == config.node.id && listed == address);
+    let listen = config.node.listen.as_ref().and_then(|listen| listen.parse::<std::net::SocketAddr>().ok());
+    let may_lead_here = listen.filter(|_| config.node.advertise.is_none()).is_some_and(|listen| {
+        let is_name = address.parse::<std::net::SocketAddr>().is_err();
+        address.ends_with(&format!(":{}", listen.port())) && (is_name || listen.ip().is_unspecified())
+    });
+    address == config.advertised() || is_listed || may_lead_here
+}
+
+impl Other {
+    pub(crate) fn status(&self) -> &NodeStatus {
+        &self.report.status
+    }
+
+    /// Asks the node for its current term.
+    pub(crate) async fn term(&self) -> Result<u64> {
+        match &self.link {
+            Link::Local(node) => Ok(node.status().term),
+            #[cfg(feature = "server")]
+            Link::Remote { connection, timeout, .. } => Ok(connection.status(Instant::now() + *timeout).await?.term),
+        }
+    }
+
+    /// Succeeds if a quorum confirms that the node is the leader.
+    pub(crate) async fn confirm(&self) -> Result<()> {
+        match &self.link {
+            Link::Local(node) => node.confirmed_status().await.map(drop),
+            #[cfg(feature = "server")]
+            Link::Remote { connection, timeout, .. } => {
+                connection.confirmed_status(Instant::now() + *timeout).await.map(drop)
+            }
+        }
+    }
+
+    pub(crate) async fn operate(&self, operation: Operation) -> Result<Operated> {
+        match &self.link {
+            Link::Local(node) => node.operate(operation, false).await,
+            #[cfg(feature = "server")]
+            Link::Remote { connection, timeout, .. } => {
+                connection.operate(operation, false, Instant::now() + *timeout).await
+            }
+        }
+    }
+
+    /// Makes the node take a snapshot of its own state, which needs no quorum.
+    pub(crate) async fn snapshot(&self) -> Result<Box<dyn SnapshotSource>> {
+        match &self.link {
+            Link::Local(node) => node.fetch_snapshot(true).await,
+            #[cfg(feature = "server")]
+            Link::Remote { connection, tls, .. } => {
+                let (addresses, options) = ([connection.address()], ClientOptions::default().without_session());
+                let client = match tls {
+                    Some(tls) => Client::between_nodes(addresses, options, tls)?,
+                    None => Client::with_options(addresses, options)?.of_node(),
+                };
+                Ok(Box::new(client.download_snapshot(true).await?))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_recognises_only_addresses_that_can_lead_to_it() {
+        let at = |listen: &str| NodeConfig::new(1, "n1").listen(listen);
+        for (config, address, is_own) in [
+            (at("10.0.0.1:1"), "10.0.0.1:1", true),
+            (at("10.0.0.1:1"), "10.0.0.2:1", false),
+            (at("10.0.0.1:1"), "10.0.0.1:11", false),
+            (at("10.0.0.1:1"), "n1:1", true),
+            (at("0.0.0.0:1"), "10.0.0.2:1", true),
+            (at("0.0.0.0:1").advertise("n1:1"), "n2:1", false),
+            (at("10.0.0.1:1").peers([(1, "proxy:2"), (2, "n2:1")]), "proxy:2", true),
+        ] {
+            assert_eq!(is_own_address(&config, address), is_own, "{address} for {:?}", config.node);
+        }
+    }
+}

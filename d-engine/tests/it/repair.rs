@@ -1,0 +1,233 @@
+//! Automatic repair: every kind of damage, and the cases in which nothing may be touched.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine::file::FileStorageEngine;
+use d_engine::recovery::open_repaired;
+use d_engine::{LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{OverTcp, WITHIN, builder, digests_are_equal, eventually, in_process, shut_down, until};
+
+/// Three nodes on files in this process, with one acknowledged write.
+struct Three {
+    root: tempfile::TempDir,
+    router: LocalRouter,
+}
+
+impl Three {
+    fn new() -> Self {
+        Self { root: tempfile::tempdir().unwrap(), router: LocalRouter::new() }
+    }
+
+    async fn start_all(&self) -> Vec<Node> {
+        let nodes = vec![self.start(1).await, self.start(2).await, self.start(3).await];
+        eventually(|| nodes[0].put("acknowledged", "yes")).await;
+        digests_are_equal(&nodes).await;
+        nodes
+    }
+
+    fn dir(&self, id: u64) -> PathBuf {
+        self.root.path().join(id.to_string())
+    }
+
+    fn config(&self, id: u64) -> NodeConfig {
+        let peers = (1..=3).map(|node| (node, in_process(node)));
+        quick(NodeConfig::new(id, self.dir(id)).peers(peers).advertise(in_process(id)))
+    }
+
+    fn builder(&self, id: u64) -> NodeBuilder {
+        builder(self.config(id)).in_process(&self.router)
+    }
+
+    async fn start(&self, id: u64) -> Node {
+        start(|| async { self.builder(id).start().await }).await
+    }
+}
+
+fn quick(config: NodeConfig) -> NodeConfig {
+    config.automatic_repair(true).heartbeat_interval_ms(20).election_timeout_ms(100, 200)
+}
+
+/// The loop of an embedding program.
+async fn start<F: Future<Output = Result<Node, StartupError>>>(attempt: impl Fn() -> F) -> Node {
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Err(StartupError::RepairPending { .. }) => sleep(Duration::from_millis(20)).await,
+                started => return started.unwrap(),
+            }
+        }
+    };
+    timeout(WITHIN, attempts).await.expect("the node starts in time")
+}
+
+/// Stops the last of `nodes`, and returns its incarnation.
+async fn stop_last(nodes: &mut Vec<Node>) -> u128 {
+    let node = nodes.pop().unwrap();
+    node.shutdown().await.unwrap();
+    node.status().incarnation
+}
+
+fn methods(dir: &Path) -> Vec<String> {
+    let journal = fs::read_to_string(dir.join("REPAIRS")).unwrap_or_default();
+    journal.lines().map(|line| line.split(' ').nth(1).unwrap().to_owned()).collect()
+}
+
+/// Waits until `node` has completed the repairs in `expected`, votes and has the acknowledged write.
+async fn repaired(node: &Node, expected: &[&str]) {
+    let dir = &node.config().node.data_dir;
+    until("the repair is complete", || methods(dir).len() >= expected.len() && !dir.join("REPAIR").exists()).await;
+    assert_eq!(methods(dir), expected);
+    assert_eq!(eventually(|| node.get("acknowledged")).await.value.unwrap(), "yes");
+    let status = node.status();
+    let own = status.members.iter().find(|member| member.node == node.id()).unwrap();
+    assert_eq!((own.incarnation, &*own.kind), (status.incarnation, "voter"));
+}
+
+fn mark(dir: &Path, stage: &str) {
+    let at_s = 1000 + methods(dir).len();
+    fs::write(dir.join("REPAIR"), format!("d-engine repair 1\n{stage}\n{at_s}\n\na test\n")).unwrap();
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+/// Overwrites the start of every file below `dir`.
+fn damage(dir: &Path) {
+    for path in files(dir) {
+        let mut file = fs::OpenOptions::new().write(true).open(&path).unwrap();
+        let len = file.metadata().unwrap().len().min(1 << 16);
+        std::io::Write::write_all(&mut file, &vec![0xa5; len as usize]).unwrap();
+    }
+}
+
+fn is_set_aside(dir: &Path, name: &str) -> bool {
+    fs::read_dir(dir.join("damaged")).unwrap().any(|folder| folder.unwrap().path().join(name).exists())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_or_unreadable_replica_returns_as_a_new_incarnation() {
+    let three = Three::new();
+    let (mut nodes, dir) = (three.start_all().await, three.dir(3));
+    let first = stop_last(&mut nodes).await;
+    fs::remove_dir_all(&dir).unwrap();
+    nodes.push(three.start(3).await);
+    repaired(&nodes[2], &["rejoin"]).await;
+
+    let second = stop_last(&mut nodes).await;
+    damage(&dir.join("log"));
+    fs::write(dir.join("node.toml"), "# stays").unwrap();
+    let off = builder(three.config(3).automatic_repair(false)).in_process(&three.router).start().await;
+    assert!(off.unwrap_err().to_string().contains("damaged data") && !dir.join("damaged").exists());
+    nodes.push(three.start(3).await);
+    repaired(&nodes[2], &["rejoin", "rejoin"]).await;
+    assert!(is_set_aside(&dir, "log") && dir.join("node.toml").exists());
+    assert!(first != second && second != nodes[2].status().incarnation);
+    digests_are_equal(&nodes).await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_an_intact_log_keeps_its_incarnation_and_needs_no_quorum() {
+    let three = Three::new();
+    let (mut nodes, dir) = (three.start_all().await, three.dir(3));
+    let covered = nodes[2].snapshot().await.unwrap().index;
+    let incarnation = stop_last(&mut nodes).await;
+    stop_last(&mut nodes).await;
+    mark(&dir, "diverged");
+    let off = builder(three.config(3).automatic_repair(false)).in_process(&three.router).start().await;
+    assert!(off.unwrap_err().to_string().contains("repair.automatic = true"));
+
+    let steps: [(&dyn Fn(), &str); 6] = [
+        (&|| (), "snapshot"),
+        (&|| mark(&dir, &format!("log {covered}")), "purge"),
+        (&|| damage(&dir.join("kv")), "rebuild"),
+        (&|| damage(&dir.join("snapshots")), "snapshot"),
+        (&|| fs::write(dir.join("ENGINE"), "fi,e\n").unwrap(), "rebuild"),
+        (&|| fs::write(dir.join("MACHINE_NAME"), "key-vaLue\n").unwrap(), "rebuild"),
+    ];
+    let mut expected = Vec::new();
+    for (damage, method) in steps {
+        damage();
+        expected.push(method);
+        nodes.push(three.start(3).await);
+        repaired(&nodes[1], &expected).await;
+        assert_eq!(stop_last(&mut nodes).await, incarnation);
+    }
+    assert!(is_set_aside(&dir, "kv") && is_set_aside(&dir, "snapshots") && !is_set_aside(&dir, "log"));
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_to_a_majority_is_refused_and_founds_no_cluster() {
+    let three = Three::new();
+    shut_down(three.start_all().await).await;
+    fs::remove_dir_all(three.dir(1)).unwrap();
+    damage(&three.dir(2).join("log"));
+    let before = files(&three.dir(2));
+    let nodes = vec![three.start(3).await, three.start(1).await];
+    let refusal = three.builder(2).start().await.unwrap_err();
+    assert!(matches!(refusal, StartupError::RepairPending { .. }), "{refusal}");
+    assert!(refusal.to_string().contains("d-engine recover"), "{refusal}");
+    assert_eq!(files(&three.dir(2)), before);
+    until("the remedy is named", || nodes[1].status().failure.is_some_and(|why| why.contains("d-engine recover")))
+        .await;
+    assert_eq!(nodes[1].status().cluster, 0);
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_configuration_sets_nothing_aside() {
+    let three = Three::new();
+    let (mut nodes, dir) = (three.start_all().await, three.dir(3));
+    mark(&dir, "lost");
+    let start = |config| builder(config).in_process(&three.router).start();
+    assert!(matches!(start(three.config(3)).await, Err(StartupError::Locked { .. })));
+    stop_last(&mut nodes).await;
+    assert!(matches!(start(three.config(2).data_dir(&dir)).await, Err(StartupError::Directory(_))));
+    let elsewhere = quick(NodeConfig::new(3, &dir).advertise("elsewhere:1").join(in_process(1)));
+    assert!(matches!(start(elsewhere).await, Err(StartupError::RepairPending { .. })));
+    fs::write(dir.join("MACHINE_NAME"), "bank\n").unwrap();
+    assert!(matches!(start(three.config(3)).await, Err(StartupError::OtherMachine { .. })));
+    assert!(!dir.join("damaged").exists());
+    shut_down(nodes).await;
+}
+
+/// Node 1 has founded the cluster alone, so its configuration names no other member.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_founder_with_its_own_log_finds_the_members_that_joined_later() {
+    let cluster = OverTcp::new(3);
+    let config = quick(cluster.config(1));
+    let founder = || async {
+        let log = open_repaired(&config, &["raft"], |dir| FileStorageEngine::open(dir.join("raft"))).await?;
+        builder(config.clone()).storage_engine(Arc::new(log)).start().await
+    };
+    let log = Arc::new(FileStorageEngine::open(cluster.directory(1).join("raft")).unwrap());
+    let first = builder(config.clone().automatic_repair(false)).storage_engine(log).start().await.unwrap();
+    let mut nodes = Vec::new();
+    for id in [2, 3] {
+        nodes.push(builder(quick(cluster.config(id)).join(cluster.address(1))).start().await.unwrap());
+    }
+    nodes.push(first);
+    let has_voters = |node: &Node| node.status().members.iter().filter(|member| member.kind == "voter").count() == 3;
+    until("all vote", || nodes.iter().all(has_voters)).await;
+    eventually(|| nodes[0].put("acknowledged", "yes")).await;
+
+    stop_last(&mut nodes).await;
+    fs::remove_dir_all(cluster.directory(1)).unwrap();
+    nodes.push(start(founder).await);
+    repaired(&nodes[2], &["rejoin"]).await;
+
+    stop_last(&mut nodes).await;
+    damage(&cluster.directory(1).join("raft"));
+    nodes.push(start(founder).await);
+    repaired(&nodes[2], &["rejoin", "rejoin"]).await;
+    assert!(is_set_aside(&cluster.directory(1), "raft"));
+    shut_down(nodes).await;
+}
