@@ -13,6 +13,7 @@ COPY --from=build --chown=65532:65532 /volumes/ /
 ENV D_ENGINE__NODE__DATA_DIR=/data
 # Accepts both IPv6 and IPv4 connections.
 ENV D_ENGINE__NODE__LISTEN=[::]:9081
+ENV D_ENGINE__REPAIR__AUTOMATIC=true
 USER 65532:65532
 VOLUME /data
 EXPOSE 9081

@@ -56,6 +56,7 @@ spec:
             - serve
             - --id=$(POD_INDEX)
             - --advertise=$(POD_NAME).d-engine:9081
+            - --set=repair.automatic=true
             - --peers=1=d-engine-1.d-engine:9081,2=d-engine-2.d-engine:9081,3=d-engine-3.d-engine:9081
           env:
             - name: POD_NAME

@@ -197,11 +197,12 @@ impl Deployment<'_> {
             delete_claim(title, 1)?;
             cluster.start(1)?;
             eventually(|| pod.probe_liveness(self.network.address(1)))?;
-            if pod.probe_readiness(self.network.address(1)).is_ok() {
-                return Err(cluster.report("a pod without its data is ready, so the service would route to it"));
-            }
-            cluster.ask(2, &["member", "replace", "1", "1", "d-engine-1.d-engine:9081"], "now a voter")?;
-            wait_until_ready(cluster, 1)
+            // The pod is ready only once the leader has admitted its new volume.
+            wait_until_ready(cluster, 1)?;
+            eventually(|| match cluster.ask(1, &["member", "list", "-o", "plain"], "voter")? {
+                list if list.contains("learner") => Err(cluster.report(&format!("expected only voters:\n{list}"))),
+                _ => Ok(()),
+            })
         };
         replace_volume(&mut cluster)?;
 
