@@ -56,6 +56,62 @@ groups:
           summary: "storage has failed on node {{ $labels.node }}"
           description: "The node does not participate until it is restarted. `d-engine status` shows the cause, and `d-engine log check DIR` verifies its log."
 
+      - alert: DEngineReplicasDiffer
+        expr: max by (job, verdict) (d_engine_check_verdict{verdict=~"diverged|no_majority|answers_differ"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "the last consistency check found that the replicas differ ({{ $labels.verdict }})"
+          description: "`d-engine doctor` names the nodes and the remedy, and `d-engine verify` checks again. See docs/self-repair.md."
+
+      - alert: DEngineReplicasNotChecked
+        # Assumes the default repair.check_interval_ms of one hour, and a state machine that offers a digest.
+        expr: |
+          time() - max by (job) (d_engine_check_timestamp_seconds) > 2 * 3600
+          or max by (job) (d_engine_check_verdict{verdict="incomplete"}) == 1
+        for: 3h
+        labels:
+          severity: warning
+        annotations:
+          summary: "no consistency check has covered all replicas for three hours"
+          description: "`d-engine verify` runs a check and names the members that it cannot compare. See docs/self-repair.md."
+
+      - alert: DEngineDamageFound
+        expr: d_engine_scrub_damage_found == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "node {{ $labels.node }} has damaged data that is not repaired"
+          description: "`d-engine doctor` names the file and the remedy. See docs/self-repair.md."
+
+      - alert: DEngineReplicaRepaired
+        expr: time() - d_engine_repair_timestamp_seconds < 24 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "node {{ $labels.node }} repaired its data {{ $value | humanizeDuration }} ago"
+          description: "The data is intact again, but the node's disk or memory may be failing. `d-engine status` shows what was damaged."
+
+      - alert: DEngineBackupBehind
+        # Followers check the store only every 12 upload intervals. Raise the limit if backup.interval_s is above 20.
+        expr: d_engine_backup_lag_seconds > 300
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the backup is {{ $value | humanizeDuration }} behind, as seen by node {{ $labels.node }}"
+          description: "Newer writes are lost if all nodes are destroyed. `d-engine doctor` shows the cause. See docs/continuous-backup.md."
+
+      - alert: DEngineBackupFails
+        expr: d_engine_backup_failing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "node {{ $labels.node }} cannot use the backup store"
+          description: "Nothing is uploaded while this node is the leader. `d-engine doctor` shows the error."
+
       - alert: DEngineMemberSilent
         expr: d_engine_raft_peer_active == 0
         for: 1m

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use d_engine_net::{Client, ClientError, MemberStatus, MembershipError, NodeStatus, Operation, Reason};
 use serde_json::{Value, json};
 
-use super::{change, print_done, status_of_leader};
+use super::{change, print_done, status_of_leader, unequal_priorities};
 use crate::common::client::ClientArguments;
 use crate::common::failure::{Exit, Failure, OrFail as _};
-use crate::common::output::print_error;
+use crate::common::output::{Format, print_error};
 
 /// What to try when a change has failed.
 const CHECK: &str = "d-engine member list";
@@ -187,7 +187,16 @@ async fn list(client: &ClientArguments, local: bool) -> Result<(), Failure> {
             _ => Failure::new(error).next("d-engine member list --local"),
         })?,
     };
-    let rows: Vec<_> = status.members.iter().map(|member| row(member, &status)).collect();
+    let mut rows: Vec<_> = status.members.iter().map(|member| row(member, &status)).collect();
+    if client.output == Format::Table && !local {
+        let priorities = unequal_priorities(&connection).await;
+        for (row, member) in rows.iter_mut().zip(&status.members) {
+            if let (Some(note), Some(priority)) = (row.last_mut(), priorities.get(&member.node)) {
+                let separator = if note.is_empty() { "" } else { "; " };
+                *note = format!("{note}{separator}priority {priority}");
+            }
+        }
+    }
     client.output.print_rows(&["NODE", "ADDRESS", "KIND", "BEHIND", "NOTE"], &rows, || as_json(&status));
     Ok(())
 }

@@ -6,6 +6,9 @@ pub(crate) mod member;
 pub(crate) mod status;
 pub(crate) mod top;
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use d_engine_net::{Client, NodeStatus, Operation};
 use serde_json::json;
 
@@ -16,6 +19,14 @@ use crate::common::output::Format;
 /// The status of the leader, confirmed by a quorum.
 async fn status_of_leader(connection: &Client) -> Result<NodeStatus, Failure> {
     connection.confirmed_status().await.or_check("").map_err(|failure| failure.next("d-engine status"))
+}
+
+/// Returns the leader priorities of the voters that respond promptly, or none if they are all equal.
+async fn unequal_priorities(connection: &Client) -> BTreeMap<u64, u8> {
+    const PATIENCE: Duration = Duration::from_millis(300);
+    let priorities = connection.observe().look(PATIENCE).await.leader_priorities();
+    let are_equal = priorities.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    if are_equal { BTreeMap::new() } else { priorities.into_iter().collect() }
 }
 
 /// Asks for a change of the membership or of the leader; `done` is what holds afterwards.

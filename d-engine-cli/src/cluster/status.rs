@@ -7,7 +7,7 @@ use d_engine_net::{ClientError, ClusterObserver, ClusterView, NodeView};
 use crate::common::client::ClientArguments;
 use crate::common::failure::{Failure, after_refused_connection};
 use crate::common::output::{Format, print, print_error, print_table};
-use crate::common::text::shortened;
+use crate::common::text::{readable, shortened};
 
 /// During an election nobody leads, and a new leader has not heard every member yet: that is no failure.
 const ELECTION: Duration = Duration::from_secs(2);
@@ -92,6 +92,9 @@ pub(super) fn print_view(view: &ClusterView, format: Format) {
     }
     print_table(&["NODE", "ADDRESS", "ROLE", "TERM", "COMMIT", "APPLIED", "BEHIND", "FSYNC p50/p99", "NOTE"], &rows);
     notes.iter().for_each(print_error);
+    for note in view.notes() {
+        print_error(format_args!("{}: {}", note.topic, readable(note.text.as_bytes())));
+    }
 }
 
 fn cells(node: &NodeView) -> Vec<String> {

@@ -8,6 +8,7 @@ mod evidence;
 mod finding;
 mod here;
 mod host;
+mod notes;
 mod quota;
 mod security;
 mod snapshots;
@@ -127,6 +128,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(host::judge(&subjects));
     findings.extend(quota::judge(evidence));
     findings.extend(snapshots::judge(evidence));
+    findings.extend(notes::judge(&evidence.view));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));
     findings

@@ -88,6 +88,31 @@ fn a_quota_is_a_warning_before_it_is_a_problem() {
 }
 
 #[test]
+fn divergence_and_a_lagging_backup_are_problems_and_a_repair_is_a_warning() {
+    let with = |change: &dyn Fn(&mut NodeReport)| {
+        let mut nodes = healthy();
+        nodes.iter_mut().for_each(|(report, _)| change(report));
+        evidence(nodes, &[])
+    };
+    let diverged = with(&|report| {
+        let check = report.check.insert(Default::default());
+        (check.verdict, check.differing) = (d_engine_net::CheckVerdict::Diverged, vec![2]);
+    });
+    only(&diverged, Verdict::Problem, "consistency", "node 2 differed from the majority");
+    let finding = judge(&diverged).into_iter().find(|finding| finding.check == "consistency").unwrap();
+    assert_eq!((finding.nodes, finding.next.as_deref()), (vec![2], Some("d-engine verify")));
+    let lagging = with(&|report| report.backup.insert(Default::default()).lag_ms = 600_000);
+    only(&lagging, Verdict::Problem, "backup", "10 min behind");
+    let repaired = with(&|report| {
+        let mut repair = d_engine_net::RepairReport::default();
+        (repair.at_ms, repair.method) = (u64::MAX, "rejoin".to_owned());
+        report.repairs.extend((report.status.node == 3).then_some(repair));
+    });
+    only(&repaired, Verdict::Warning, "repair", "node 3 rejoined");
+    only(&with(&|report| report.leader_priority = Some(0)), Verdict::Warning, "priority", "every voter");
+}
+
+#[test]
 fn a_healthy_cluster_has_good_findings_only() {
     let evidence = evidence(healthy(), &[]);
     assert_eq!(wrong(&evidence), []);

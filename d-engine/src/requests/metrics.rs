@@ -122,6 +122,7 @@ impl NodeCore {
         if self.events.takes_calls() {
             self.report_consensus(reporter, &status);
             self.report_machine(reporter);
+            self.report_upkeep(reporter);
             if let Some(sizes) = &*lock(&self.storage_sizes) {
                 sizes.report(reporter);
             }

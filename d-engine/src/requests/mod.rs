@@ -26,6 +26,7 @@ mod service;
 mod snapshots;
 mod status;
 mod together;
+mod upkeep;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::NodeCore;
 use super::status::micros;
 use crate::util::sync::lock;
-use crate::view::Upkeep;
 
 /// The members are not asked more often, however many look at them. A little less than a second, so that who looks once a second
 /// always sees something new.
@@ -43,8 +42,7 @@ impl NodeCore {
         report.app = self.app_report();
         report.events = self.view.events.list();
         report.leader_priority = Some(self.config.raft.leader_priority);
-        Upkeep { digest: report.digest, check: report.check, scrub: report.scrub, backup: report.backup } =
-            self.view.upkeep();
+        self.add_upkeep(&mut report);
         // Otherwise the next leader could hand leadership straight back to this node.
         if !self.events.takes_calls() {
             report.status.failure.get_or_insert_with(|| format!("node {} is shutting down", self.id()));

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use console::{Style, truncate_str};
-use d_engine_net::{ClusterLoad, ClusterView, NodeView};
+use d_engine_net::{ClusterLoad, ClusterView, NodeView, NoteLevel};
 
 use crate::common::text::{readable, table, thousands};
 
@@ -47,6 +47,7 @@ pub(super) fn lines(view: &ClusterView, past: &Past, width: usize) -> Vec<String
     lines.push(String::new());
     lines.extend(nodes(view));
     lines.push(String::new());
+    lines.extend(notes(view));
     lines.extend(events(view));
     lines.iter().map(|line| truncate_str(line, width, "…").into_owned()).collect()
 }
@@ -133,6 +134,21 @@ fn cells(node: &NodeView) -> Vec<String> {
     let role = if is_learner { "learner" } else { &status.role };
     let sync = status.sync_micros_p50.map_or_else(|| "-".to_owned(), duration);
     vec![id, role.to_owned(), behind, sync, node.address.clone()]
+}
+
+/// The checks, repairs and backup, followed by an empty line.
+fn notes(view: &ClusterView) -> Vec<String> {
+    let line = |note: &d_engine_net::ClusterNote| {
+        let style = match note.level {
+            NoteLevel::Info => Style::new(),
+            NoteLevel::Warning => Style::new().yellow(),
+            NoteLevel::Problem => Style::new().red(),
+        };
+        format!("{:<14}{}", capitalized(note.topic), style.apply_to(readable(note.text.as_bytes())))
+    };
+    let mut lines: Vec<_> = view.notes().iter().map(line).collect();
+    lines.extend((!lines.is_empty()).then(String::new));
+    lines
 }
 
 fn events(view: &ClusterView) -> Vec<String> {
