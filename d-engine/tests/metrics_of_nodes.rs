@@ -31,6 +31,9 @@ async fn nodes_of_one_process_are_told_apart_and_what_is_gone_is_not_reported() 
     leader.get("k1").await.unwrap();
     leader.get_in_mode("k1", ReadMode::Local).await.unwrap();
     assert!(leader.put("", "v").await.is_err());
+    let mut backup = d_engine::cluster::BackupReport::default();
+    backup.pending_since_ms = Some(d_engine_core::command::unix_time_ms() - 600_000);
+    leader.report_backup(backup);
     cluster.wait_until_level().await.unwrap();
     // Each node reports by itself, but only now and then: so all are asked.
     let text = || {
@@ -60,6 +63,8 @@ async fn nodes_of_one_process_are_told_apart_and_what_is_gone_is_not_reported() 
     assert!(of_leader("kv_writes_total", "").unwrap() >= 10.0);
     assert_eq!(of_leader("kv_reads_total", ",mode=\"local\""), Some(1.0));
     assert!(of_leader("kv_reads_total", ",mode=\"linearizable\"").unwrap() >= 1.0);
+    assert!(of_leader("backup_lag_seconds", "").unwrap() >= 600.0);
+    assert_eq!(value(&text, &format!("d_engine_backup_lag_seconds{{node=\"{other}\"}}")), None, "it runs no backup");
     for histogram in ["storage_sync", "raft_commit", "kv_apply"] {
         let count = of_leader(&format!("{histogram}_duration_seconds_count"), "").unwrap();
         let all = of_leader(&format!("{histogram}_duration_seconds_bucket"), ",le=\"+Inf\"").unwrap();

@@ -13,8 +13,11 @@ const DASHBOARD: &str = include_str!("../../../deploy/grafana/d-engine.json");
 /// Labels that every metric of a node has, that buckets have, and that Prometheus adds.
 const IMPLIED: [&str; 4] = ["node", "le", "job", "instance"];
 
-/// Whether this platform exports a metric. Some metrics depend on `/proc`.
+/// Whether the nodes of this test export a metric. Some metrics depend on `/proc`, and one on a configured backup.
 fn is_available(name: &str) -> bool {
+    if name == "d_engine_backup_lag_seconds" {
+        return false;
+    }
     let from_proc = ["_process_start_time_seconds", "_process_resident_memory_bytes", "_process_open_fds"];
     let of_quota = ["_kv_data_bytes", "_kv_quota_bytes", "_kv_quota_exceeded"];
     cfg!(target_os = "linux") || !from_proc.iter().chain(&of_quota).any(|suffix| name.ends_with(suffix))

@@ -30,7 +30,7 @@ static REPAIR_TIME: Metric = Metric::seconds(
 );
 static BACKUP_LAG: Metric = Metric::seconds(
     "d_engine_backup_lag_seconds",
-    "age of the oldest applied entry that is not known to be in the backup; NaN if the node runs no backup",
+    "age of the oldest applied entry that is not known to be in the backup; reported only if the node runs a backup",
 );
 static BACKUP_FAILING: Metric = Metric::count(
     "d_engine_backup_failing",
@@ -55,10 +55,12 @@ impl NodeCore {
             (&SCRUB_TIME, scrub.as_ref().map_or(0.0, |scrub| seconds(scrub.at_ms))),
             (&DAMAGE, flag(scrub.is_some_and(|scrub| scrub.damage.is_some()))),
             (&REPAIR_TIME, journal.repairs().last().map_or(0.0, |repair| repair.at_s as f64)),
-            (&BACKUP_LAG, backup.as_ref().map_or(f64::NAN, |backup| seconds(backup.lag_ms))),
-            (&BACKUP_FAILING, flag(backup.is_some_and(|backup| backup.error.is_some()))),
+            (&BACKUP_FAILING, flag(backup.as_ref().is_some_and(|backup| backup.error.is_some()))),
         ] {
             reporter.gauge(metric, &[], value);
+        }
+        if let Some(backup) = backup {
+            reporter.gauge(&BACKUP_LAG, &[], seconds(backup.lag_ms));
         }
         let last = check.map(|check| check.verdict);
         for verdict in CheckVerdict::ALL {

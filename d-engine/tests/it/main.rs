@@ -39,4 +39,5 @@ mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
 mod typed_apps;
+mod upkeep;
 mod watches;

@@ -30,6 +30,8 @@
 const SPACE = "\u00a0";
 const rounded = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const exact = new Intl.NumberFormat("en");
+/** The headline for a problem, by the topic of its note. @type {Record<string, string>} */
+const PROBLEMS = { consistency: "The replicas differ", scrub: "A node has damaged data", backup: "The backup is behind" };
 
 /** Whether a cluster has been founded. @param {Cluster} cluster */
 function isFormed(cluster) {
@@ -46,7 +48,7 @@ function verdict(cluster) {
   const quota = sentence(cluster.quota?.warning ?? "");
   if (cluster.quota?.exceeded) return ["bad", headline, `${quota} Writes that add data are rejected until there is room.`];
   const problem = cluster.notes.find((note) => note.level === "problem");
-  if (problem) return ["bad", headline, `${leads} ${capital(problem.topic)}: ${problem.text}.`];
+  if (problem) return ["bad", PROBLEMS[problem.topic] ?? headline, `${noteText(problem.text)} The cluster ${cluster.headline}.`];
   if (quota) return ["warn", headline, `${leads} ${quota}`];
   if (healthy < voters) return ["warn", headline, leads];
   return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs at least 3 voters to tolerate one failure.`];
@@ -97,6 +99,11 @@ function capital(text) {
 /** @param {string} text */
 function sentence(text) {
   return text && capital(text) + (/[.!?]$/.test(text) ? "" : ".");
+}
+
+/** A note as a sentence. A URL at its start keeps its case. @param {string} text */
+function noteText(text) {
+  return /^\w+:\//.test(text) ? `${text}.` : sentence(text);
 }
 
 /** @param {number} micros */

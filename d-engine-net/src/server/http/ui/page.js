@@ -120,8 +120,7 @@ function showNotes({ notes }) {
     const [name, value] = [list.children[2 * row], list.children[2 * row + 1]];
     if (!name || !value) return;
     setText(name, capital(topic));
-    // A URL keeps its case.
-    setText(value, /^\w+:\//.test(text) ? `${text}.` : sentence(text));
+    setText(value, noteText(text));
     value.setAttribute("data-mood", { info: "calm", warning: "warn", problem: "bad" }[level]);
   });
 }
