@@ -102,7 +102,7 @@ pub struct AppQueryResponse {
 /// An event that an application has published.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppEvent {
-    /// Its number. Events are numbered consecutively from 1.
+    /// Its number. Events are numbered consecutively from 1. The numbers jump when a cluster is restored.
     pub number: u64,
     /// Its content.
     pub data: Bytes,
@@ -124,7 +124,8 @@ impl AppEvents {
     /// Waits for the next event.
     ///
     /// # Errors
-    /// * `Rejected` with [`AppError::EventsDiscarded`]: the subscriber has fallen so far behind that the next event is gone.
+    /// * `Rejected` with [`AppError::EventsDiscarded`]: the subscriber has fallen so far behind that the next event is gone, or the
+    ///   cluster was restored and its event numbers have jumped.
     /// * `Unavailable`: no node could be reached within the request timeout. Call `next` again to retry.
     /// * `ShuttingDown`: the node in this process has stopped.
     ///
@@ -160,8 +161,17 @@ impl AppEvents {
     /// Reads a page of the stored events. After the last page, it starts to watch from the revision of that read.
     async fn catch_up(&mut self) -> Result<()> {
         let (start, end) = (app_event_key(&self.app, self.wanted), app_event_key(&self.app, u64::MAX));
+        // Read first, so that the page includes every earlier event that still exists.
+        let next_event = self.store.app_status(&self.app).await?.next_event;
         let page = self.store.range(Range::between(start.clone(), end.clone())).await?;
-        self.receive(page.records)?;
+        let mut received = self.receive(page.records);
+        if received.is_ok() && !page.more && self.wanted < next_event {
+            received = Err(AppError::EventsDiscarded { first: next_event }.into());
+        }
+        if received.is_err() {
+            // The events before the gap are delivered first. The next read then reports it.
+            return if self.received.is_empty() { received } else { Ok(()) };
+        }
         if !page.more {
             match self.store.watch(Watch::between(start, end).since(page.revision + 1)).await {
                 Ok(watcher) => self.watcher = Some(watcher),

@@ -315,6 +315,8 @@ pub struct KeyValueCounts {
     pub memory_bytes: Option<u64>,
     /// The estimated size of the history, in bytes.
     pub history_bytes: u64,
+    /// Whether the state was restored, and its revision has yet to [jump](crate::KvCommand::Jump).
+    pub awaits_jump: bool,
 }
 
 /// The result of applying one command, returned to the caller that proposed it.

@@ -12,7 +12,7 @@
 //! | `0x00 "access"` | whether access control is on |
 //! | `0x00 "app"` | the installed application: its name, version and time (`installed.rs`) |
 //! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
-//! | `0x00 "settings"` | what commands have set: limit of sessions, next lease |
+//! | `0x00 "settings"` | what commands have set: limit of sessions, next lease, history, the jump after a restore |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
 //! | `0x01` + user key | that key's record |
 //! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it; nothing: there was none |
@@ -203,7 +203,7 @@ pub(crate) enum Place<'a> {
     /// The role of that name.
     AccessRole(&'a [u8]),
     /// The URLs of a member.
-    Advertised,
+    Advertised(u64),
     /// The settings.
     Settings,
     /// The installed application.
@@ -249,7 +249,7 @@ impl<'a> Place<'a> {
         let number = u64::from_be_bytes(*number);
         match (*kind, rest) {
             (LEASED, key) if !key.is_empty() => Some(Self::Leased { lease: number, key }),
-            (ADVERTISED, []) => Some(Self::Advertised),
+            (ADVERTISED, []) => Some(Self::Advertised(number)),
             (LEASE, []) => Some(Self::Lease(number)),
             (SESSION, []) => Some(Self::Session(number)),
             (RESULT, rest) => {
@@ -507,6 +507,11 @@ impl StoreRange {
     pub(crate) fn leases(after: u64) -> Self {
         let end = Bytes::from_static(&[0, LEASE + 1]);
         Self { start: after.checked_add(1).map_or(end.clone(), lease_key), end }
+    }
+
+    /// The URLs of members.
+    pub(crate) const fn advertised() -> Self {
+        Self { start: Bytes::from_static(&[0, ADVERTISED]), end: Bytes::from_static(&[0, ADVERTISED + 1]) }
     }
 
     /// The roles of access control.

@@ -33,13 +33,13 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    fn new(ttl_ms: u64, owned: bool, began: u64) -> Self {
+    pub(crate) fn new(ttl_ms: u64, owned: bool, began: u64) -> Self {
         Self { ttl_ms, remaining_ms: ttl_ms, renewals: 0, began, owned, keys: 0 }
     }
 
     /// `version u8 = 2 | ttl u64 | remaining u64 | renewals u64 | began u64 | flags u8`, little-endian; flag bit 0: made by a
     /// put. Version 1 has no `began`.
-    fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(2 + 4 * 8);
         out.put_u8(VERSION);
         for number in [self.ttl_ms, self.remaining_ms, self.renewals, self.began] {

@@ -34,6 +34,7 @@ mod removal;
 mod retention;
 mod run;
 mod scan;
+mod seed;
 mod sessions;
 mod shown_book;
 mod snapshot;
@@ -44,6 +45,7 @@ mod watch;
 pub use app::Handler;
 pub use inspect::SnapshotContent;
 pub use machine::KvStateMachine;
+pub use seed::Seed;
 pub use snapshot::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
 
 /// Compiles the example of the README.

@@ -29,7 +29,7 @@ use crate::scan::{Present, Scan};
 use crate::shown_book::ShownBook;
 use crate::snapshot;
 use crate::swept::SweptStore;
-use crate::tables::Tables;
+use crate::tables::{Jump, Tables};
 use crate::watch::{Watches, snapshot_history};
 
 /// How often watchers that ask for progress messages get one.
@@ -70,6 +70,8 @@ pub struct KvStateMachine {
     handler: Option<Arc<dyn Handler>>,
     /// The application's active version, or 0, to be read without waiting for a chunk.
     app_version: AtomicU32,
+    /// Whether the state awaits the jump after a restore, to be read without waiting for a chunk.
+    awaits_jump: AtomicBool,
     compression: SnapshotCompression,
     running: AtomicBool,
 }
@@ -121,6 +123,7 @@ impl KvStateMachine {
             sessions_count: AtomicU64::new(tables.sessions.len() as u64),
             handler: None,
             app_version: AtomicU32::new(tables.app.as_ref().map_or(0, |app| app.version)),
+            awaits_jump: AtomicBool::new(tables.settings.awaits_jump()),
             has_views,
             applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
             history_bytes: AtomicU64::new(0),
@@ -181,10 +184,10 @@ impl KvStateMachine {
         }
         // Until the batch is written, or if anything below fails or panics.
         live.stale = true;
-        let before = self.book.now();
+        let (before, jump_before) = (self.book.now(), live.tables.settings.jump);
         let room = |has_history| self.watches.room(has_history);
         let deferral = Deferral { direct_keys_max: self.store.direct_keys_max(), room: &room };
-        let evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
+        let mut evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
@@ -201,6 +204,13 @@ impl KvStateMachine {
             let changes = (&evaluated.changes[..], &evaluated.deferred[..]);
             live.retention.written(removal, changes, (kept, evaluated.book.revision), holds);
             self.restart_leases(&mut live.tables);
+            if live.tables.settings.jump != jump_before
+                && let Some(Jump::To(revision)) = live.tables.settings.jump
+            {
+                self.watches.reset(revision);
+                evaluated.changes.retain(|change| change.revision > revision);
+                evaluated.deferred.retain(|deletion| deletion.removal.revision > revision);
+            }
             self.watches.publish(evaluated.changes, evaluated.deferred);
         }
         self.show_counts(&live);
@@ -271,6 +281,7 @@ impl KvStateMachine {
         self.app_version.store(tables.app.as_ref().map_or(0, |app| app.version), Ordering::Relaxed);
         self.leases_count.store(tables.leases.len() as u64, Ordering::Relaxed);
         self.sessions_count.store(tables.sessions.len() as u64, Ordering::Relaxed);
+        self.awaits_jump.store(tables.settings.awaits_jump(), Ordering::Release);
     }
 
     /// Stores the history of watches with the state to which it leads. Without it watchers may learn after the next start
@@ -551,6 +562,7 @@ impl StateMachine for KvStateMachine {
         counts.leases = self.leases_count.load(Ordering::Relaxed);
         counts.sessions = self.sessions_count.load(Ordering::Relaxed);
         counts.history_bytes = self.history_bytes.load(Ordering::Relaxed);
+        counts.awaits_jump = self.awaits_jump.load(Ordering::Acquire);
         counts.watchers = self.watches.count();
         counts.memory_bytes = self.store.memory_bytes();
         Some(counts)

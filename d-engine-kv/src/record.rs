@@ -38,7 +38,7 @@ impl Record {
 
     /// A key and a record that share nothing with the buffers of the arguments, which may be whole messages from the network.
     /// They lie side by side: a look at the key brings the record's numbers into the cache.
-    fn new(key: &[u8], numbers: [u64; 4], value: &[u8], buffer: &mut RecordBuffer) -> (Bytes, Self) {
+    pub(crate) fn new(key: &[u8], numbers: [u64; 4], value: &[u8], buffer: &mut RecordBuffer) -> (Bytes, Self) {
         let [create_revision, mod_revision, version, lease] = numbers;
         debug_assert!(
             create_revision <= mod_revision,

@@ -2,20 +2,21 @@
 
 use bytes::Bytes;
 use d_engine_core::command::{
-    KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn, LeaseChoice, LeaseMark,
-    MAX_PREV_BYTES,
+    APP_EVENTS_KEPT, KeySpan, KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvReject, KvTest, KvTxn,
+    LeaseChoice, LeaseMark, MAX_PREV_BYTES, app_event_key,
 };
 use d_engine_core::{Direction, Error, KvCommand, KvOutcome, KvRecord, Result};
 
 use crate::app::{self, Handler};
 use crate::fault::Fault;
-use crate::layout::{StoreRange, user_key};
+use crate::layout::{Place, StoreRange, user_key};
 use crate::leases::Granted;
 use crate::overlay::{Many, Overlay};
 use crate::query::{Page, direction};
 use crate::record::Record;
+use crate::scan::{Present, Scan};
 use crate::sessions::WINDOW;
-use crate::tables::{Kept, Tables};
+use crate::tables::{Jump, Kept, Tables};
 
 /// One command being carried out.
 pub(crate) struct Run<'a, 'store> {
@@ -102,8 +103,10 @@ impl Run<'_, '_> {
                 let Tables { sessions, settings, .. } = &mut *self.tables;
                 // Before the new one is there, so that it is not the one to go.
                 sessions.evict(settings.session_limit.saturating_sub(1));
-                sessions.open(self.index, self.index);
-                KvOutcome::SessionOpened { revision: self.revision(), session: self.index, window: WINDOW }
+                // A restored cluster repeats indexes, and the old cluster's clients still use the sessions that they opened there.
+                let session = settings.jumped_to().saturating_add(self.index);
+                sessions.open(session, self.index);
+                KvOutcome::SessionOpened { revision: self.revision(), session, window: WINDOW }
             }
             KvCommand::SessionOpenAs { id } => {
                 let Tables { sessions, settings, .. } = &mut *self.tables;
@@ -154,6 +157,8 @@ impl Run<'_, '_> {
                 kept.compacted = revision;
                 kept_outcome(current, Some(*kept))
             }
+            KvCommand::Restored => self.mark_restored()?,
+            KvCommand::Jump { by, to } => self.jump(by, to),
             KvCommand::AppInstall { .. } | KvCommand::AppCall { .. } | KvCommand::AppFire { .. } => {
                 app::run(command, self.handler, self.overlay, self.tables)?
             }
@@ -165,6 +170,46 @@ impl Run<'_, '_> {
 
     fn revision(&self) -> u64 {
         self.overlay.book.revision
+    }
+
+    fn mark_restored(&mut self) -> Outcome<KvOutcome> {
+        self.tables.settings.jump = Some(Jump::Awaited);
+        self.tables.advertised.values_mut().for_each(Bytes::clear);
+        let stored = Present(self.overlay.store());
+        let mut scan = Scan::new(&stored, StoreRange::advertised(), Direction::Forward, usize::MAX);
+        while let Some((key, _)) = scan.next_pair()? {
+            if let Some(Place::Advertised(node)) = Place::of(&key) {
+                self.tables.advertised.insert(node, Bytes::new());
+            }
+        }
+        drop(scan);
+        if let Some(app) = &self.tables.app {
+            // An event is removed by the one that follows it at a fixed distance, so those before an earlier jump are still here.
+            let first_kept = app.next_event.saturating_sub(APP_EVENTS_KEPT).max(1);
+            let span = KeySpan::new(app_event_key(&app.name, 0), Some(app_event_key(&app.name, first_kept)));
+            self.single(KvOp::Delete(KvDelete::new(span, false)))?;
+        }
+        Ok(kept_outcome(self.revision(), self.tables.settings.history))
+    }
+
+    /// Moves every counter whose values clients remember past those that the old cluster may have handed out.
+    fn jump(&mut self, by: u64, to: u64) -> KvOutcome {
+        let Tables { settings, app, is_app_changed, .. } = &mut *self.tables;
+        if settings.awaits_jump() {
+            let moved = |counter: u64| counter.saturating_add(by).max(to);
+            let revision = moved(self.overlay.book.revision);
+            self.overlay.book.revision = revision;
+            settings.jump = Some(Jump::To(revision));
+            settings.next_lease = moved(settings.next_lease);
+            if let Some(kept) = &mut settings.history {
+                kept.compacted = revision;
+            }
+            if let Some(app) = app {
+                app.next_event = moved(app.next_event);
+                *is_app_changed = true;
+            }
+        }
+        kept_outcome(self.revision(), self.tables.settings.history)
     }
 
     fn compare_and_swap(&mut self, place: usize, expected: Option<Bytes>, value: Option<Bytes>) -> KvOutcome {

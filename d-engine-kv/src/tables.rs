@@ -18,6 +18,16 @@ const SUBJECT: &str = "settings of the key-value state machine";
 const VERSION: u8 = 1;
 /// With history. Builds that do not know it do not read the state.
 const WITH_HISTORY: u8 = 2;
+/// The state was restored. Older builds would give its sessions other ids, so they must not read it.
+const WITH_JUMP: u8 = 3;
+
+/// The jump of the revision that follows a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Jump {
+    Awaited,
+    /// This revision and all earlier ones belong to other clusters.
+    To(u64),
+}
 
 /// History that is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,22 +54,46 @@ pub(crate) struct Settings {
     pub(crate) next_lease: u64,
     /// `None`: no history is kept.
     pub(crate) history: Option<Kept>,
+    /// `None`: the state was never restored with a jump.
+    pub(crate) jump: Option<Jump>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { session_limit: SESSION_LIMIT, next_lease: 1, history: None }
+        Self { session_limit: SESSION_LIMIT, next_lease: 1, history: None, jump: None }
     }
 }
 
 impl Settings {
+    /// The revision after the last jump, or 0.
+    pub(crate) fn jumped_to(&self) -> u64 {
+        match self.jump {
+            Some(Jump::To(revision)) => revision,
+            Some(Jump::Awaited) | None => 0,
+        }
+    }
+
+    pub(crate) fn awaits_jump(&self) -> bool {
+        self.jump == Some(Jump::Awaited)
+    }
+
     /// `version u8 = 1 | limit of sessions u32 | next lease u64`, little-endian. With history the version is 2, and `keep u64 |
-    /// compacted u64` follow.
+    /// compacted u64` follow. In version 3, the revision after the jump (`u64`, all ones while it is awaited) precedes these two, which
+    /// are optional.
     fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + 4 + 8 + 2 * 8);
-        out.put_u8(if self.history.is_some() { WITH_HISTORY } else { VERSION });
+        let mut out = BytesMut::with_capacity(1 + 4 + 8 + 3 * 8);
+        out.put_u8(match (self.jump, self.history) {
+            (Some(_), _) => WITH_JUMP,
+            (None, Some(_)) => WITH_HISTORY,
+            (None, None) => VERSION,
+        });
         out.put_u32_le(self.session_limit);
         out.put_u64_le(self.next_lease);
+        match self.jump {
+            Some(Jump::Awaited) => out.put_u64_le(u64::MAX),
+            Some(Jump::To(revision)) => out.put_u64_le(revision),
+            None => {}
+        }
         if let Some(Kept { keep_ms, compacted }) = self.history {
             out.put_u64_le(keep_ms);
             out.put_u64_le(compacted);
@@ -75,13 +109,19 @@ impl Settings {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
         let mut reader = Reader::new(bytes, SUBJECT);
         let version = reader.u8()?;
-        if ![VERSION, WITH_HISTORY].contains(&version) {
+        if !(VERSION..=WITH_JUMP).contains(&version) {
             return Err(Error::unsupported(format!(
-                "format version {version} of the stored {SUBJECT}; this build supports versions {VERSION} and {WITH_HISTORY}"
+                "format version {version} of the stored {SUBJECT}; this build supports versions {VERSION} to {WITH_JUMP}"
             )));
         }
-        let mut settings = Self { session_limit: reader.u32()?, next_lease: reader.u64()?, history: None };
-        if version == WITH_HISTORY {
+        let mut settings = Self { session_limit: reader.u32()?, next_lease: reader.u64()?, ..Self::default() };
+        if version == WITH_JUMP {
+            settings.jump = Some(match reader.u64()? {
+                u64::MAX => Jump::Awaited,
+                revision => Jump::To(revision),
+            });
+        }
+        if version == WITH_HISTORY || version == WITH_JUMP && !reader.rest().is_empty() {
             settings.history = Some(Kept { keep_ms: reader.u64()?, compacted: reader.u64()? });
         }
         reader.finish()?;
@@ -132,7 +172,7 @@ impl Tables {
             Some(Place::Access) => self.access.load(value)?,
             Some(Place::AccessUser(name)) => self.access.load_user(name, value)?,
             Some(Place::AccessRole(name)) => self.access.load_role(name, value)?,
-            Some(Place::Advertised) => {}
+            Some(Place::Advertised(_)) => {}
             Some(Place::App) => self.app = Some(Installed::decode(value)?),
             Some(Place::Settings) => {
                 self.settings = Settings::decode(value)?;
@@ -183,16 +223,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_of_version_1_stay_readable() {
+    fn settings_of_every_version_stay_readable() {
         let golden = [1, 5, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0];
-        let mut settings = Settings { session_limit: 5, next_lease: 6, history: None };
+        let mut settings = Settings { session_limit: 5, next_lease: 6, history: None, jump: None };
         assert_eq!(settings.encode(), golden[..]);
         assert_eq!(Settings::decode(&golden).unwrap(), settings);
         assert!(matches!(Settings::decode(&golden[..12]), Err(Error::Corrupt { .. })));
-        assert!(matches!(Settings::decode(&[3]), Err(Error::Unsupported { .. })));
+        assert!(matches!(Settings::decode(&[4]), Err(Error::Unsupported { .. })));
         settings.history = Some(Kept { keep_ms: 7, compacted: 8 });
         let golden = [&[2, 5, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0, 7][..], &[0; 7], &[8], &[0; 7]].concat();
         assert_eq!(settings.encode(), golden);
         assert_eq!(Settings::decode(&golden).unwrap(), settings);
+        for (jump, number) in [(Jump::To(9), 9u64), (Jump::Awaited, u64::MAX)] {
+            for (history, rest) in [(settings.history, &golden[13..]), (None, &[][..])] {
+                let settings = Settings { jump: Some(jump), history, ..settings };
+                let golden = [&[3][..], &golden[1..13], &number.to_le_bytes(), rest].concat();
+                assert_eq!(settings.encode(), golden);
+                assert_eq!(Settings::decode(&golden).unwrap(), settings);
+            }
+        }
     }
 }

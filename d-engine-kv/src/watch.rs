@@ -271,6 +271,10 @@ impl Shared {
         };
         // Read after the look at the history, so that it includes everything up to there. A store that fails says nothing.
         let store = self.store.upgrade()?;
+        // The watcher comes from a cluster that this one has replaced, and may have seen changes that the restore has undone.
+        if from <= Settings::load(&Present(&*store)).ok()?.jumped_to() {
+            return None;
+        }
         let record = with_store_key(key, |key| store.get(key)).ok()??;
         (Record::decode(record).ok()?.mod_revision < from).then_some(end)
     }

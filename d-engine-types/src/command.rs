@@ -53,7 +53,7 @@ pub const MAX_TXN_DEPTH: usize = 16;
 pub const MAX_TTL_MS: u64 = 10 * 365 * 24 * 3_600 * 1_000;
 /// The maximum number of leases in one command.
 pub const MAX_LEASES: usize = 65_536;
-/// The lowest session id that a caller can choose. Lower ids are log indexes.
+/// The lowest session id that a caller can choose. Lower ids are derived from log indexes.
 pub const CHOSEN_SESSION_MIN: u64 = 1 << 63;
 /// The lowest lease id that a node picks at random when access control is on. Random ids are below 2⁵³, so that clients in every
 /// language can represent them. Ids assigned by the state machine count up from 1 and are easy to guess.
@@ -122,7 +122,7 @@ pub enum KvCommand {
         /// The leases and their remaining times.
         leases: Vec<LeaseTime>,
     },
-    /// Opens a session; its id is the index of this command's entry.
+    /// Opens a session. Its id is the index of this command's entry, plus the revision after the last [`Jump`](KvCommand::Jump).
     SessionOpen,
     /// Closes a session and discards its stored results.
     SessionClose {
@@ -187,6 +187,17 @@ pub enum KvCommand {
         /// The application's name.
         app: String,
     },
+    /// Marks the state as restored, and removes the URLs of the old members. A restore or recovery applies this command directly.
+    /// Nodes then serve no client until they have applied a [`Jump`](KvCommand::Jump).
+    Restored,
+    /// Moves the revision, the next lease id and the next event number of a [restored](KvCommand::Restored) state forward, and
+    /// compacts all earlier revisions. It has no effect on any other state.
+    Jump {
+        /// The minimum amount by which each counter grows.
+        by: u64,
+        /// The minimum value of each counter afterwards.
+        to: u64,
+    },
 }
 
 const SUBJECT: &str = "key-value command";
@@ -214,12 +225,14 @@ codec! { enum KvCommand "{} of kind" {
     20 = AppInstall { app, version },
     21 = AppCall { stamp, app, command },
     22 = AppFire { stamp, app },
+    23 = Restored,
+    24 = Jump { by, to },
 } }
 
 impl KvCommand {
     /// Encodes the command for proposal as `version u8 = 1 | flags u8 = 0 | tag u8 | fields`. The fields are `key value` (put,
     /// tag 1), `key` (delete, tag 2) or `key expected? value?` (compare-and-swap, tag 3). A field is a little-endian `u32` length
-    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 22,
+    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 24,
     /// encode their fields in declaration order. A list is preceded by a `u32` count.
     ///
     /// # Panics
@@ -284,7 +297,7 @@ impl KvCommand {
             Self::LeaseRevoke { .. } | Self::SessionOpen | Self::SessionClose { .. } => Ok(()),
             Self::SessionLimit { limit: 0 } => Err(KvReject::Malformed { why: "a limit of 0 sessions".to_owned() }),
             Self::SessionLimit { .. } | Self::SessionOpenAs { .. } => Ok(()),
-            Self::HistoryLimit { .. } | Self::Compact { .. } => Ok(()),
+            Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Restored | Self::Jump { .. } => Ok(()),
             Self::Advertise { urls, .. } => check_value(Some(urls), MAX_KEY_LEN),
             Self::Access(change) => change.check(),
             Self::AppInstall { app, .. } | Self::AppFire { app, .. } => Ok(check_app_name(app)?),
@@ -303,6 +316,7 @@ impl KvCommand {
             Self::SessionOpenAs { .. } | Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Advertise { .. } => 2,
             Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
             Self::AppInstall { .. } | Self::AppCall { .. } | Self::AppFire { .. } => 3,
+            Self::Restored | Self::Jump { .. } => 3,
             Self::Txn(txn) if txn.is_of_level_3() => 3,
             Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }

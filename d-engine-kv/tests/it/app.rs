@@ -402,3 +402,16 @@ proptest! {
         prop_assert_eq!((digest(&whole), status(&whole)), (digest(&after), status(&after)));
     }
 }
+
+#[test]
+fn a_restore_keeps_the_latest_events_and_removes_those_before_an_earlier_jump() {
+    let machine = installed();
+    for (to, count, kept) in [(1_000_000, 3, 3), (2_000_000, 2, 2)] {
+        run(&machine, call(&format!("emit {count}")));
+        run(&machine, KvCommand::Restored);
+        run(&machine, KvCommand::Jump { by: 1, to });
+        assert_eq!(machine.len(), kept);
+    }
+    run(&machine, call("emit 1"));
+    assert_eq!(value(&machine, &format!("app/s/.events/{:020}", 2_000_000)).as_deref(), Some("e"));
+}

@@ -6,6 +6,7 @@ mod access;
 mod app;
 mod commands;
 mod history;
+mod jump;
 mod large_deletions;
 mod leases;
 mod machine;

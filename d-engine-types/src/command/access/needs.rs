@@ -40,7 +40,7 @@ impl KvCommand {
             Self::Txn(txn) => txn_needs(txn),
             Self::AppInstall { .. } => vec![AccessNeed::Admin],
             Self::AppCall { app, .. } => vec![AccessNeed::Write(app_span(app))],
-            Self::AppFire { .. } => vec![AccessNeed::Node],
+            Self::AppFire { .. } | Self::Restored | Self::Jump { .. } => vec![AccessNeed::Node],
             Self::LeaseGrant { .. } => Vec::new(),
             Self::LeaseKeepAlive { ids } => ids.iter().copied().map(AccessNeed::WriteLease).collect(),
             Self::LeaseRevoke { id } => vec![AccessNeed::WriteLease(*id)],

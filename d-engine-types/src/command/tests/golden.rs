@@ -166,6 +166,8 @@ fn command_bytes_of_version_1_stay_readable() {
             KvCommand::AppFire { stamp: Stamp { is_full: true, ..Stamp::new(3, 4) }, app: "a".into() },
             "22 3u64 4u64 1 1u32 a",
         ),
+        (KvCommand::Restored, "23"),
+        (KvCommand::Jump { by: 3, to: 4 }, "24 3u64 4u64"),
     ];
     let header = SessionHeader { session: 1, sequence: 3, lowest: 2 };
     for (command, parts) in golden {
