@@ -260,8 +260,12 @@ pub mod storage {
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
     pub use crate::open::open_repaired;
-    pub use crate::rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, replay, restore};
+    pub use crate::rebuild::{
+        NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, Survivor, replay, restore,
+    };
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
+    #[doc(hidden)]
+    pub use d_engine_kv::Seed;
 }
 
 // The same items under the paths that they have had before the modules.

@@ -5,6 +5,7 @@
 //! last, belongs to the new cluster. The new cluster has another id, so that nodes of the old one are refused by name.
 
 mod recover;
+mod replace;
 mod replay;
 mod restore;
 mod scratch;
@@ -21,12 +22,42 @@ use tokio::runtime::Handle;
 
 use crate::lifecycle::marker::{self, RESTORING};
 use crate::lifecycle::names;
+use crate::requests::JUMP_MAX;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, Survivor};
 pub use replay::replay;
 pub use restore::{NewCluster, Restore, restore};
+
+/// What a restore or recovery does with the revisions of the key-value store.
+///
+/// The old cluster may have continued after the state was saved. If the new one reuses its revisions, fencing tokens repeat and watches
+/// miss changes without an error. [`Jump`](Revisions::Jump) and [`Bump`](Revisions::Bump) prevent that: they move the revision, lease ids,
+/// session ids and an application's event numbers forward, compact all earlier revisions, and remove the etcd URLs of the old members.
+/// Keys keep their revisions and versions. Versions below feature level 3 cannot join such a cluster.
+///
+/// This has no effect on a state machine other than the key-value store, or on a wrapper that does not forward
+/// [`key_value_counts`](StateMachine::key_value_counts).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Revisions {
+    /// Leaves the state as it is. This is safe only if the old cluster made no further changes, or none of its clients remain.
+    #[default]
+    Keep,
+    /// The first leader moves the revision to the Unix time in microseconds, before any client is served. Revisions therefore also grow
+    /// if the same archive is restored twice.
+    Jump,
+    /// Adds exactly this many revisions. The result must not exceed 2⁵².
+    Bump(u64),
+}
+
+impl Revisions {
+    /// What can be done with the state of `machine`.
+    fn for_machine(self, machine: &dyn StateMachine) -> Self {
+        if machine.key_value_counts().is_some() { self } else { Self::Keep }
+    }
+}
 
 /// The open storage engine and state machine of one data directory.
 pub struct NodeStores {
@@ -180,17 +211,37 @@ impl Making<'_> {
         snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
     }
 
-    /// Turns access control off, in an entry of its own; gives that entry.
-    fn turn_access_off(&self) -> Result<LogId, Error> {
+    /// Applies the changes that were requested for the new cluster, each as an entry of its own.
+    fn adjust(&self, access_off: bool, revisions: Revisions) -> Result<(), Error> {
         let machine = &self.stores.machine;
-        if machine.access_control().is_none() {
-            return Err(Error::invalid("cannot turn access control off: the state machine does not support it"));
+        if access_off {
+            if machine.access_control().is_none() {
+                return Err(Error::invalid("cannot turn access control off: the state machine does not support it"));
+            }
+            self.apply(&KvCommand::Access(AccessChange::Off))?;
         }
+        if revisions != Revisions::Keep {
+            self.apply(&KvCommand::Restored)?;
+        }
+        if let Revisions::Bump(by) = revisions {
+            let revision = machine.key_value_counts().map_or(0, |counts| counts.revision);
+            let by_max = JUMP_MAX.saturating_sub(revision);
+            if by > by_max {
+                return Err(Error::invalid(format!(
+                    "cannot add {by} to revision {revision}: JavaScript clients could not represent the revisions that \
+                     follow; add at most {by_max}"
+                )));
+            }
+            self.apply(&KvCommand::Jump { by, to: 0 })?;
+        }
+        Ok(())
+    }
+
+    fn apply(&self, command: &KvCommand) -> Result<(), Error> {
+        let machine = &self.stores.machine;
         let last = machine.last_applied();
-        let off = KvCommand::Access(AccessChange::Off).encode();
-        let entry = Entry::new(last.index + 1, last.term, EntryKind::Command, off);
-        self.runtime.block_on(machine.apply(vec![entry]))?;
-        Ok(machine.last_applied())
+        let entry = Entry::new(last.index + 1, last.term.max(1), EntryKind::Command, command.encode());
+        self.runtime.block_on(machine.apply(vec![entry])).map(drop)
     }
 
     /// The state machine holds the state of `at`, and the store its snapshot: lets the log begin after it, and says, last,

@@ -3,7 +3,9 @@
 mod inspect;
 pub(crate) mod recover;
 mod restore;
+mod revisions;
 mod save;
+mod source;
 
 use std::path::{Path, PathBuf};
 

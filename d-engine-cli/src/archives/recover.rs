@@ -8,6 +8,7 @@ use d_engine::{RebuildError, Recovered, StartupError, Survivor};
 use serde_json::json;
 
 use super::restore::{print_start, start_command};
+use super::revisions::{RevisionArguments, print_note, warn_of_users};
 use crate::common::engine::available;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
@@ -28,13 +29,16 @@ pub(crate) struct Recover {
     /// Turns access control off in the new cluster; use this if all admin tokens are lost
     #[arg(long)]
     access_off: bool,
+    #[command(flatten)]
+    revisions: RevisionArguments,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
 
 pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
-    let Recover { force_new_cluster: dir, yes, access_off, output } = arguments;
+    let Recover { force_new_cluster: dir, yes, access_off, revisions, output } = arguments;
+    let asked = revisions.revisions()?;
     let survivor = open_stopped(&dir).await?;
     warning(&survivor).iter().for_each(print_error);
     if !yes && !is_confirmed(&survivor)? {
@@ -45,9 +49,11 @@ pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
     let node = survivor.node();
     let address = survivor.membership().member(node).map(|member| member.address.clone()).unwrap_or_default();
     let survivor = if access_off { survivor.access_off() } else { survivor };
-    let recovered = survivor.force_new_cluster().await.map_err(|error| refusal(&error))?;
+    let recovered = survivor.revisions(asked).force_new_cluster().await.map_err(|error| refusal(&error))?;
     let start = start_command(&dir, node, &address);
     print_recovered(node, &dir.display().to_string(), &recovered, &start, output);
+    print_note(asked, recovered.revisions);
+    warn_of_users("this node's log");
     Ok(())
 }
 
@@ -97,7 +103,7 @@ fn warning(survivor: &Survivor) -> Vec<String> {
             .to_owned(),
     );
     lines.push(format!(
-        "  - The old data directory will be kept under a new name next to {}.",
+        "  - The old data will be kept in a new directory next to {}, or inside it if it is a mount point.",
         survivor.dir().display()
     ));
     lines

@@ -8,21 +8,23 @@ use d_engine::config::Engine;
 use d_engine::{Error, NewCluster, RebuildError, StartupError};
 use serde_json::json;
 
-use super::{open, unusable};
+use super::revisions::{RevisionArguments, print_note, warn_of_users};
+use super::source::{self, Source};
+use super::unusable;
 use crate::common::engine::{available, engine};
 use crate::common::failure::Failure;
 use crate::common::input::{member, quoted};
 use crate::common::output::{Format, print_error};
 use crate::program;
 
-/// Creates the data directory for one node of a new cluster from an archive
+/// Creates the data directory for one node of a new cluster from an archive or an etcd snapshot
 ///
-/// Run this once for each member, with the same archive, members and cluster name. The restored nodes form a cluster with a new id,
+/// Run this once for each member, with the same file, members and flags. The restored nodes form a cluster with a new id,
 /// which nodes of the old cluster cannot join. If a member later loses its data directory, use `member replace`. Never restore it a
 /// second time, because it would forget the votes and entries that it has acknowledged since.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// Archive file, or - for standard input
+    /// Archive file or etcd snapshot, or - for standard input
     file: PathBuf,
     /// ID of the node to restore
     #[arg(long, value_name = "N")]
@@ -43,21 +45,24 @@ pub(crate) struct Restore {
     /// none
     #[arg(long)]
     access_off: bool,
+    #[command(flatten)]
+    revisions: RevisionArguments,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
 
 pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
-    let Restore { file, node_id, members, dir, engine, cluster_name, access_off, output } = arguments;
+    let Restore { file, node_id, members, dir, engine, cluster_name, access_off, revisions, output } = arguments;
+    let asked = revisions.revisions()?;
     available(engine)?;
-    let archive = open(&file)?;
+    let Source { archive, is_etcd } = source::open(&file, &dir)?;
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
-    let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name);
+    let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
     let request = if access_off { request.access_off() } else { request };
     let made = d_engine::restore(archive, &dir, request, move |dir| program::stores(dir, engine)).await;
     let made = made.map_err(|error| refusal(&error))?;
-    let NewCluster { cluster, at, .. } = made;
+    let NewCluster { cluster, at, revisions, .. } = made;
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());
     output.print(
         format_args!(
@@ -69,6 +74,15 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     if output == Format::Table {
         let listen = listen.unwrap_or_default();
         print_start(&start_command(&dir, node_id, &listen));
+    }
+    print_note(asked, revisions);
+    if is_etcd {
+        print_error(
+            "warning: users and roles are not restored from an etcd snapshot, so access control is off. To turn it on, \
+             run `d-engine access on`",
+        );
+    } else {
+        warn_of_users("the archive");
     }
     Ok(())
 }
@@ -98,6 +112,9 @@ fn refusal(error: &RebuildError) -> Failure {
             Failure::new(error).next("d-engine snapshot restore FILE --dir EMPTY_DIR …")
         }
         RebuildError::Startup(StartupError::Storage { source: source @ Error::Corrupt { .. }, .. }) => unusable(source),
+        RebuildError::Startup(StartupError::Storage { source: Error::Invalid { .. }, .. }) => {
+            Failure::new(error).next("d-engine snapshot restore --help")
+        }
         RebuildError::OtherMachine { .. } => Failure::new(error).next("d-engine snapshot inspect FILE"),
         RebuildError::TooNew { .. } => Failure::new(error).next("d-engine --version"),
         _ => Failure::new(error).next("d-engine snapshot restore again after you have fixed the error above"),

@@ -65,7 +65,7 @@ fn three_directories_restored_one_by_one_form_a_cluster_with_all_data() {
         cluster.run(&["put", "held", "x", "--lease", &lease]).ok();
         cluster.run(&["snapshot", "save", text(&archive)]).ok();
         let status = cluster.json(&["status"]);
-        let state = cluster.json(&["range", "--limit", "1000"]);
+        let state = cluster.json(&["range", "--limit", "1000"])["records"].take();
         (state, lease, status["cluster"].as_str().unwrap().to_owned())
     };
     let addresses: Vec<String> = (0..3).map(|_| free_address()).collect();
@@ -82,7 +82,7 @@ fn three_directories_restored_one_by_one_form_a_cluster_with_all_data() {
     };
     let servers = start_all();
     for server in &servers {
-        assert_eq!(server.json(&["range", "--limit", "1000"]), state);
+        assert_eq!(server.json(&["range", "--limit", "1000"])["records"], state);
         let status = server.json(&["status"]);
         assert_ne!(status["cluster"], old_cluster.as_str());
         assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
@@ -97,7 +97,20 @@ fn three_directories_restored_one_by_one_form_a_cluster_with_all_data() {
     });
     // It survives what any cluster does.
     drop(servers);
-    assert_eq!(start_all()[0].run(&["get", "new"]).ok(), "1");
+    let last = start_all()[0].json(&["get", "new"]);
+    assert_eq!(last["value"], "1");
+
+    // The same commands again. A member on its own cannot know the new revision, so it serves nothing.
+    for (id, dir) in (1..).zip(&dirs) {
+        fs::remove_dir_all(dir).unwrap();
+        let ran = restore(&archive, id, &members, dir);
+        assert!(ran.err.contains("Tokens that were revoked later are valid again"), "{ran:?}");
+    }
+    let alone = Server::start(&dirs[0], 1, &addresses[0], &["--set", "limits.request_timeout_ms=100"]);
+    alone.run(&["get", "k/01", "--local", "--timeout", "1"]).failed(1, "node 1 was restored");
+    alone.kill();
+    let first = start_all()[2].json(&["get", "k/01", "--local"]);
+    assert!(first["revision"].as_u64().unwrap() > last["revision"].as_u64().unwrap(), "{first} follows {last}");
 }
 
 #[test]
@@ -215,7 +228,9 @@ fn the_survivor_of_three_becomes_a_cluster_with_all_data_and_grows_back() {
     run(&["serve", "--data", text(&old), "--id", "3", "--listen", &address]).failed(1, "was replaced");
 
     let server = Server::leading(&data, 3, &address);
-    assert_eq!(server.json(&["range", "--limit", "1000"]), acknowledged);
+    let found = server.json(&["range", "--limit", "1000"]);
+    assert_eq!(found["records"], acknowledged["records"]);
+    assert!(found["revision"].as_u64().unwrap() > 1 << 50, "{found}");
     server.run(&["put", "after", "recovery"]).ok();
 
     // The old ones are refused, and come in with empty directories.
@@ -280,4 +295,61 @@ fn a_recovery_that_is_killed_leaves_the_old_directory_or_the_new_one() {
         assert_eq!(server.run(&["range", "--count", "-o", "plain"]).ok(), "20", "turn {turn}");
         server.kill();
     }
+}
+
+#[test]
+fn the_flags_of_etcd_select_the_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let (archive, data, address) = (small_archive(dir.path(), 1), dir.path().join("new"), free_address());
+    let members = format!("1={address}");
+    let command = ["snapshot", "restore", text(&archive), "--node-id=1", "--members", &members, "--dir", text(&data)];
+    let restore = |flags: &str| run(&command.into_iter().chain(flags.split(' ')).collect::<Vec<_>>());
+    restore("--mark-compacted=false").failed(2, "requires --bump-revision 0");
+    assert!(restore("--bump-revision=-1").err.contains("whole number"));
+    restore("--bump-revision 9223372036854775807").failed(1, "add at most");
+    assert!(!data.exists());
+    for (flags, revision) in [("--bump-revision 0", 1), ("--bump-revision 1,000 --mark-compacted", 1_001)] {
+        restore(flags).ok();
+        assert_eq!(Server::leading(&data, 1, &address).json(&["range"])["revision"], revision);
+        fs::remove_dir_all(&data).unwrap();
+    }
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn an_etcd_snapshot_is_restored_with_its_revisions_versions_and_leases() {
+    use d_engine_etcd::proto::mvccpb::KeyValue;
+    use d_engine_etcd::snapshot_file::Writer;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (file, data, address) = (dir.path().join("etcd.db"), dir.path().join("new"), free_address());
+    let mut writer = Writer::new(fs::File::create_new(&file).unwrap()).unwrap();
+    let (key, value) = ("k".into(), "v".into());
+    writer.key(&KeyValue { key, value, create_revision: 3, mod_revision: 9, version: 4, lease: 77 }).unwrap();
+    writer.lease(77, 600);
+    writer.finish(12).unwrap();
+    let (bytes, bad, members) = (fs::read(&file).unwrap(), dir.path().join("bad.db"), format!("1={address}"));
+    let mut damaged = bytes.clone();
+    damaged[bytes.len() / 2] ^= 1;
+    let gzip = b"\x1f\x8b\x08\0".to_vec();
+    for (bytes, said) in [(&bytes[..bytes.len() * 3 / 4], "truncated"), (&damaged, "corrupt"), (&gzip, "decompress it")]
+    {
+        fs::write(&bad, bytes).unwrap();
+        restore(&bad, 1, &members, &data).failed(1, said);
+        assert!(!data.exists());
+    }
+
+    let cluster_of = |ran: Ran| ran.ok().rsplit(' ').next().unwrap().to_owned();
+    let ran = restore(&file, 1, &members, &data);
+    assert!(ran.err.contains("access control is off"), "{ran:?}");
+    assert_eq!(cluster_of(ran), cluster_of(restore(&file, 1, &members, &dir.path().join("again"))));
+    let server = Server::leading(&data, 1, &address);
+    let found = server.json(&["get", "k"]);
+    // The native API counts revisions from 0, and etcd from 1.
+    assert_eq!(
+        ["create_revision", "mod_revision", "version", "lease"].map(|field| found[field].clone()),
+        [2, 8, 4, 77]
+    );
+    server.run(&["lease", "revoke", "77"]).ok();
+    server.run(&["get", "k"]).failed(3, "does not exist");
 }

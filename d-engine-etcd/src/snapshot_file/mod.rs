@@ -7,6 +7,7 @@ mod error;
 mod io_at;
 mod page;
 mod reader;
+mod restore;
 mod schema;
 mod tree_reader;
 mod tree_writer;

@@ -109,7 +109,8 @@ impl<A: App> Events<A> {
     /// Waits for the next event, and returns it with its number. Numbers are consecutive.
     ///
     /// # Errors
-    /// * `Rejected` with [`AppError::EventsDiscarded`](super::AppError::EventsDiscarded): the subscriber has fallen too far behind.
+    /// * `Rejected` with [`AppError::EventsDiscarded`](super::AppError::EventsDiscarded): the subscriber has fallen too far behind, or
+    ///   the cluster was restored.
     /// * `Rejected` with `Unsupported`: this program cannot decode the event. The next call returns the event after it.
     /// * `Unavailable`: no node could be reached. Call `next` again to retry.
     ///

@@ -2,7 +2,7 @@
 //!
 //! The surviving directory is opened as a start opens it, and nothing is applied in it: what is in its log may never have been
 //! committed, and its state machine must not hold it if the old cluster comes back after all. The state is handed over to a
-//! new directory next to it, the rest of the log is applied there, and the two directories change places in one step.
+//! new directory, the rest of the log is applied there, and the new directory then replaces the old one (`replace.rs`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,14 @@ use d_engine_core::{
 };
 use tokio::runtime::Handle;
 
+use super::replace::{self, Replacement};
 use super::replay::{Replayer, snapshot_of, write_snapshot};
-use super::{Making, NodeStores, OpenStores, RebuildError, abandon, blocking, claim};
+use super::{Making, NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::lifecycle::marker::{self, REPLACED, RESTORING};
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
-use crate::util::fs::{create_dir, exchange, io_error, parent, rename_new, sync_dir};
+use crate::util::fs::{create_dir, io_error};
 use crate::{NodeConfig, NodeId, StartupError};
 
 /// Bytes of entries that are read and applied at once.
@@ -47,6 +48,7 @@ pub struct Survivor {
     applied_configuration: Option<Arc<Configuration>>,
     last: LogId,
     access_off: bool,
+    revisions: Revisions,
 }
 
 /// The result of [`Survivor::force_new_cluster`].
@@ -61,6 +63,8 @@ pub struct Recovered {
     pub applied: u64,
     /// The path to which the old directory was moved.
     pub old: PathBuf,
+    /// What was done with the revisions.
+    pub revisions: Revisions,
 }
 
 impl Survivor {
@@ -82,6 +86,7 @@ impl Survivor {
             if marker::is_set(&dir, RESTORING) {
                 return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
             }
+            replace::resume(&dir).map_err(RebuildError::storage("completing an interrupted recovery"))?;
             let names = fs::read_dir(&dir).map_err(StartupError::system("opening the data directory"))?;
             if names.count() == 0 {
                 return Err(not_recoverable(&dir, "it is empty".to_owned()));
@@ -135,6 +140,7 @@ impl Survivor {
             applied_configuration,
             last,
             access_off,
+            revisions: Revisions::Keep,
         })
     }
 
@@ -142,6 +148,14 @@ impl Survivor {
     #[must_use]
     pub fn access_off(mut self) -> Self {
         self.access_off = true;
+        self
+    }
+
+    /// Selects what happens to the revisions. The default is [`Revisions::Keep`]; use [`Revisions::Jump`] if clients of the old cluster
+    /// may reach the new one.
+    #[must_use]
+    pub fn revisions(mut self, revisions: Revisions) -> Self {
+        self.revisions = self.machine.as_deref().map_or(Revisions::Keep, |machine| revisions.for_machine(machine));
         self
     }
 
@@ -198,7 +212,8 @@ impl Survivor {
 
     /// Converts the directory into a new single-node cluster, applying every entry in its log.
     ///
-    /// The old directory is kept under a new name in the same parent directory, and is marked so that no node can start from it. The new
+    /// The old directory is kept under a new name in the same parent directory, and is marked so that no node can start from it. If the
+    /// directory cannot be renamed, for example because it is a mount point, its old contents are kept in a subdirectory instead. The new
     /// directory is durable when this returns.
     ///
     /// **This can lose data.** Writes that the old cluster acknowledged but this node never received are lost. Writes that this node
@@ -221,10 +236,8 @@ impl Survivor {
         let address = self.membership.member(node).map(|member| member.address.clone()).unwrap_or_default();
         let member = Member::new(node, random.incarnation, address, MemberKind::Voter);
         let membership = Membership::new(cluster, vec![member], self.membership.settings);
-        let suffix = format!("{:08x}", cluster >> 96);
-        remove_half_made(&self.dir);
-        let made = next_to(&self.dir, &format!("recovering-{suffix}"));
-        claim(&made)?;
+        let replacement = Replacement::begin(&self.dir, cluster)?;
+        let made = replacement.made().to_path_buf();
         let filled = self.fill(&made, &membership).and_then(|at| {
             marker::clear(&made, RESTORING)?;
             Ok(at)
@@ -235,10 +248,9 @@ impl Survivor {
             }
             RebuildError::storage("creating the new cluster's directory")(error)
         })?;
-        let (dir, applied) = (self.dir.clone(), self.last.index.saturating_sub(self.applied.index));
+        let (revisions, applied) = (self.revisions, self.last.index.saturating_sub(self.applied.index));
         self.retire(cluster).map_err(RebuildError::storage("marking the old directory"))?;
-        let old = swap(&dir, &made, &next_to(&dir, &format!("replaced-{suffix}")))?;
-        Ok(Recovered { cluster, at, applied, old })
+        Ok(Recovered { cluster, at, applied, old: replacement.finish()?, revisions })
     }
 
     /// Builds the new directory; gives the last entry of its state.
@@ -255,9 +267,7 @@ impl Survivor {
             fs::remove_dir_all(&handover).map_err(io_error("removing", &handover))?;
         }
         self.apply_rest(Arc::clone(&machine))?;
-        if self.access_off {
-            making.turn_access_off()?;
-        }
+        making.adjust(self.access_off, self.revisions)?;
         let at = machine.last_applied();
         if at.index == 0 {
             return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new cluster instead"));
@@ -324,40 +334,4 @@ impl std::fmt::Debug for Survivor {
 
 fn not_recoverable(dir: &Path, why: String) -> RebuildError {
     RebuildError::NotRecoverable { dir: dir.display().to_string(), why }
-}
-
-/// Removes what interrupted recoveries of `dir` have left. No other process works on it, for its stores are open here.
-fn remove_half_made(dir: &Path) {
-    let beginning = next_to(dir, "recovering-");
-    let beginning = beginning.file_name().unwrap_or_default().as_encoded_bytes();
-    for entry in fs::read_dir(parent(dir)).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if entry.file_name().as_encoded_bytes().starts_with(beginning) && marker::is_set(&path, RESTORING) {
-            abandon(&path, false);
-        }
-    }
-}
-
-/// A name in the same directory that begins with this directory's name.
-fn next_to(dir: &Path, suffix: &str) -> PathBuf {
-    let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    dir.with_file_name(format!("{name}.{suffix}"))
-}
-
-/// Lets the two directories change places, in one step, and gives the old one its name. Durable on return.
-fn swap(dir: &Path, made: &Path, old: &Path) -> Result<PathBuf, RebuildError> {
-    exchange(dir, made).map_err(|source| RebuildError::NotInPlace {
-        made: made.display().to_string(),
-        dir: dir.display().to_string(),
-        source,
-    })?;
-    // The old directory has the new one's name until here: it is not known by that, but by its marker.
-    sync_dir(parent(dir)).map_err(RebuildError::storage("syncing the parent directory"))?;
-    match rename_new(made, old) {
-        Ok(()) => Ok(old.to_path_buf()),
-        Err(error) => {
-            tracing::warn!(%error, "failed to rename the old directory; it remains under its temporary name");
-            Ok(made.to_path_buf())
-        }
-    }
 }

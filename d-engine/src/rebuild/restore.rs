@@ -10,7 +10,7 @@ use d_engine_core::{
 };
 use tokio::runtime::Handle;
 
-use super::{Making, NodeStores, RebuildError, abandon, blocking, claim};
+use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
 use crate::lifecycle::marker::{self, RESTORING};
 use crate::lifecycle::names::{self, is_in_memory_snapshot, is_key_value_snapshot};
@@ -31,6 +31,7 @@ pub struct Restore {
     members: Vec<(NodeId, String)>,
     name: String,
     access_off: bool,
+    revisions: Revisions,
 }
 
 /// The result of [`restore()`].
@@ -41,6 +42,8 @@ pub struct NewCluster {
     pub cluster: u128,
     /// The last entry included in the restored state.
     pub at: LogId,
+    /// What was done with the revisions.
+    pub revisions: Revisions,
 }
 
 impl Restore {
@@ -48,7 +51,7 @@ impl Restore {
     pub fn new(node: NodeId, members: impl IntoIterator<Item = (NodeId, impl Into<String>)>) -> Self {
         let mut members: Vec<_> = members.into_iter().map(|(node, address)| (node, address.into())).collect();
         members.sort();
-        Self { node, members, name: String::new(), access_off: false }
+        Self { node, members, name: String::new(), access_off: false, revisions: Revisions::Keep }
     }
 
     /// Sets a name that distinguishes this cluster from others restored from the same archive with the same members.
@@ -64,6 +67,16 @@ impl Restore {
     #[must_use]
     pub fn access_off(mut self) -> Self {
         self.access_off = true;
+        self
+    }
+
+    /// Selects what happens to the revisions. The default is [`Revisions::Keep`]; use [`Revisions::Jump`] if clients of the old cluster
+    /// may reach the new one.
+    ///
+    /// Use the same value on all members. Otherwise they form different clusters.
+    #[must_use]
+    pub fn revisions(mut self, revisions: Revisions) -> Self {
+        self.revisions = revisions;
         self
     }
 
@@ -103,6 +116,11 @@ impl Restore {
         facts.add(self.name.as_bytes());
         if self.access_off {
             facts.add(b"access control off");
+        }
+        match self.revisions {
+            Revisions::Keep => {}
+            Revisions::Jump => facts.add(b"revision jump"),
+            Revisions::Bump(by) => facts.add(format!("revision bump of {by}").as_bytes()),
         }
         let cluster = facts.id();
         let member = |(node, address): &(NodeId, String)| {
@@ -173,16 +191,10 @@ pub async fn restore(
         let membership = request.membership(&archive);
         let made = open(&dir).map_err(failed).and_then(|stores| {
             let making = Making { dir: &dir, stores, node: request.node, membership: &membership, runtime: &runtime };
-            fill(making, archive, request.access_off)
+            fill(making, archive, &request)
         });
-        let made = made.and_then(|at| marker::clear(&dir, RESTORING).map(|()| at).map_err(failed));
-        match made {
-            Ok(at) => Ok(NewCluster { cluster: membership.cluster, at }),
-            Err(error) => {
-                abandon(&dir, has_existed);
-                Err(error)
-            }
-        }
+        let made = made.and_then(|made| marker::clear(&dir, RESTORING).map(|()| made).map_err(failed));
+        made.inspect_err(|_| abandon(&dir, has_existed))
     })
     .await
 }
@@ -192,7 +204,7 @@ fn failed(error: Error) -> RebuildError {
 }
 
 /// Restores the archive unless a different state machine wrote it.
-fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<LogId, RebuildError> {
+fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<NewCluster, RebuildError> {
     let machine = &making.stores.machine;
     if making.stores.is_volatile {
         return Err(failed(Error::invalid("cannot restore into a storage engine that is not persistent")));
@@ -234,9 +246,14 @@ fn fill(making: Making<'_>, mut archive: Archive, access_off: bool) -> Result<Lo
         }
         installed => installed.map_err(failed)?,
     }
-    let at = if access_off { without_access(&making, &snapshots).map_err(failed)? } else { record.at() };
+    let (cluster, revisions) = (making.membership.cluster, request.revisions.for_machine(&**machine));
+    let mut at = record.at();
+    if request.access_off || revisions != Revisions::Keep {
+        making.adjust(request.access_off, revisions).map_err(failed)?;
+        at = take_snapshot(&making, &snapshots).map_err(failed)?;
+    }
     making.finish(at, at.term, &names.state_machine).map_err(failed)?;
-    Ok(at)
+    Ok(NewCluster { cluster, at, revisions })
 }
 
 /// Copies the archive's snapshot into the new directory's snapshot store.
@@ -261,9 +278,9 @@ fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(Snapshot
     Ok((snapshots, record, path))
 }
 
-/// Turns access control off, takes a snapshot of the result, and returns its last entry.
-fn without_access(making: &Making<'_>, snapshots: &SnapshotStore) -> Result<LogId, Error> {
-    let at = making.turn_access_off()?;
+/// Takes a snapshot of the present state, and returns its last entry.
+fn take_snapshot(making: &Making<'_>, snapshots: &SnapshotStore) -> Result<LogId, Error> {
+    let at = making.stores.machine.last_applied();
     let sum = making.runtime.block_on(making.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
     making.keep(snapshots, at, sum)?;
     Ok(at)

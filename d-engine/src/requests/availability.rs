@@ -67,7 +67,9 @@ impl NodeCore {
     }
 
     /// Fails while the state machine is loading a snapshot, because a read would block a runtime thread until it has finished.
+    /// Also fails while a restored state awaits its jump.
     pub(super) fn check_loaded(&self) -> Result<()> {
+        self.check_jumped().map_err(ClientError::unavailable)?;
         if !self.snapshots.is_loading() {
             return Ok(());
         }
@@ -76,16 +78,17 @@ impl NodeCore {
 
     /// Waits until [`check_loaded`](NodeCore::check_loaded) passes, for at most the request timeout.
     pub(super) async fn wait_until_loaded(&self) -> Result<()> {
-        if self.snapshots.is_loading() {
+        if self.snapshots.is_loading() || self.awaits_jump() {
             let loaded = async {
-                while self.snapshots.is_loading() {
+                while self.snapshots.is_loading() || self.awaits_jump() {
+                    self.check_serves()?;
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
+                Ok(())
             };
             // Boxed, or the future of every read would carry the timers.
-            if Box::pin(timeout(self.config.request_timeout(), loaded)).await.is_err() {
-                return self.check_loaded();
-            }
+            let loaded = Box::pin(timeout(self.config.request_timeout(), loaded)).await;
+            return loaded.unwrap_or_else(|_| self.check_loaded());
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ impl NodeCore {
         self.spawn(super::priority::watch(Arc::downgrade(self)));
         self.spawn(super::quota::watch_own(Arc::downgrade(self)));
         self.spawn(super::quota::watch_peers(Arc::downgrade(self)));
+        self.start_jump();
         self.start_app();
         #[cfg(not(feature = "server"))]
         let _ = asks_to_join;

@@ -14,7 +14,8 @@ impl NodeCore {
         if !self.events.takes_calls() && status.failure.is_none() {
             return Err(format!("node {} is shutting down", self.id()));
         }
-        status.readiness(self.view.status().cluster_commit)
+        status.readiness(self.view.status().cluster_commit)?;
+        self.check_jumped()
     }
 
     /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.

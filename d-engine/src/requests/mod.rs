@@ -12,6 +12,7 @@ mod credentials;
 mod health;
 #[cfg(feature = "server")]
 mod inspection;
+mod jump;
 mod key_value;
 mod leader_task;
 mod listeners;
@@ -56,6 +57,7 @@ pub use admin_recovery::recover_admin;
 use availability::Availability;
 use cluster_watch::ClusterState;
 pub use committed::Committed;
+pub(crate) use jump::JUMP_MAX;
 use metrics::Reporting;
 use observing::{Observed, Problems};
 pub(crate) use service::Service;
@@ -86,6 +88,7 @@ pub(crate) struct NodeCore {
     listeners: listeners::Listeners,
     is_removed: AtomicBool,
     availability: Availability,
+    jump: jump::Awaited,
     quotas: quota::Quotas,
     app: Option<app::App>,
     /// Held while metrics are reported.
@@ -127,6 +130,7 @@ impl NodeCore {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire)),
+            jump: jump::Awaited::of(&*machine),
             quotas: quota::Quotas::new(&config),
             app: app::App::of(&*machine),
             config,
@@ -182,6 +186,9 @@ impl NodeCore {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
+            if self.awaits_jump() {
+                self.wait_until_loaded().await?;
+            }
             let mut is_in_doubt = false;
             let error = loop {
                 match self.view.leader() {
@@ -294,6 +301,7 @@ impl NodeCore {
     /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
     fn is_fresh(&self, mode: ReadMode) -> bool {
         match mode {
+            _ if self.awaits_jump() => false,
             ReadMode::Local => self.has_state() && !self.snapshots.is_loading(),
             ReadMode::Lease => {
                 let index = self.view.lease.read_index(&*self.clock);
@@ -307,6 +315,9 @@ impl NodeCore {
     /// the lease if `by_lease` and there is one.
     pub(crate) async fn confirm_read(&self, by_lease: bool) -> Result<()> {
         let deadline = self.deadline();
+        if self.awaits_jump() {
+            self.wait_until_loaded().await?;
+        }
         loop {
             trace::reached("enter", self.id(), 0);
             let reply = self.serving()?.read(by_lease, deadline)?.reply().await;

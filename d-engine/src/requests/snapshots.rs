@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
-use d_engine_core::LogId;
+use d_engine_core::{KvCommand, LogId};
 use d_engine_raft::{Input, NodeId};
 use tokio::time::Instant;
 
@@ -31,6 +32,12 @@ impl NodeCore {
     /// before the call.
     pub(crate) async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
         if !local {
+            self.confirm_read(false).await?;
+        }
+        if self.is_known_to_speak_key_value() && self.call_machine(|machine| machine.last_applied())?.index == 0 {
+            // A snapshot is named after its last command, so a cluster without writes needs one that changes nothing.
+            let nothing = KvCommand::LeaseKeepAlive { ids: Vec::new() }.encode();
+            self.propose_until(nothing, Forward::ToLeader, self.deadline()).await?;
             self.confirm_read(false).await?;
         }
         let before = self.snapshots.newest().map(|record| record.at());

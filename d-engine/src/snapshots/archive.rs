@@ -16,6 +16,7 @@
 //! Version 0.3.0 refuses any flag and any longer header. To stay readable by it, an archive has names only if a custom state machine
 //! declares one. The key-value state machine is identified by its snapshot instead.
 
+mod seed;
 mod writer;
 
 use std::fs::File;

@@ -10,6 +10,7 @@ use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::command::{KvCommand, Stamp};
 use d_engine::key_value::{AppError, AppEvents};
 use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::recovery::Revisions;
 use d_engine::state_machine::app::{Context, Failure, View};
 use d_engine::{
     BootClock, Client, ClientError, ClientOptions, Clock, Handler, KeyValue, KvStateMachine, LocalRouter, Node,
@@ -356,4 +357,30 @@ async fn performance_100_000_waiting_timers_fire_within_200_ms() {
     println!("the latest of 100,000 timers, due at 5,000 per second, reached its subscriber after {latest_ms} ms");
     assert!(latest_ms <= 200, "a timer was {latest_ms} ms late");
     shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscription_gets_the_restored_events_and_then_learns_of_the_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = alone(|_| {}).await;
+    call(&old, "add").await;
+    let source = old.fetch_snapshot(false).await.unwrap();
+    let archive = save(source, dir.path().join("archive"), SaveOptions::default(), |_, _| {}).await.unwrap();
+    old.shutdown().await.unwrap();
+    let data = dir.path().join("restored");
+    let request = Restore::new(1, [(1, "127.0.0.1:9")]).revisions(Revisions::Jump);
+    restore(archive, &data, request, file_stores).await.unwrap();
+    let node = ready(with_counter(builder(NodeConfig::for_dir(&data)), 1)).await;
+    let first = node.app_status("counter").await.unwrap().next_event;
+    // With and without an event after the gap.
+    for _ in 0..2 {
+        let mut behind = node.app_events("counter", 1).await.unwrap();
+        assert_eq!(next(&mut behind).await, (1, "1".into()));
+        assert_eq!(app_error(timeout(WITHIN, behind.next()).await.unwrap()), AppError::EventsDiscarded { first });
+        // This subscriber has seen events that the restore has undone.
+        assert_eq!(app_error(node.app_events("counter", 5).await), AppError::EventsDiscarded { first });
+        call(&node, "add").await;
+    }
+    assert_eq!(next(&mut node.app_events("counter", first).await.unwrap()).await, (first, "2".into()));
+    node.shutdown().await.unwrap();
 }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::command::{KvRequest, SessionHeader};
 use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::recovery::Revisions;
 use d_engine::sled::{SledKvStore, SledStorageEngine};
 use d_engine::storage::LogStore;
 use d_engine::{
-    ClientError, Entry, EntryKind, Error, KvCommand, KvStateMachine, Node, NodeBuilder, NodeConfig, NodeStores, Reason,
-    RebuildError, Restore, SnapshotContent, StartupError, StateMachine, StorageEngine, Survivor, Watch, Watched,
-    file_stores, restore,
+    ClientError, Entry, EntryKind, Error, KvCommand, KvStateMachine, Node, NodeBuilder, NodeConfig, NodeStores,
+    ReadMode, Reason, RebuildError, Restore, SnapshotContent, StartupError, StateMachine, StorageEngine, Survivor,
+    Watch, Watched, file_stores, restore,
 };
 use tokio::sync::watch;
 
@@ -259,4 +260,87 @@ async fn a_recovery_applies_the_whole_log_in_the_new_directory_and_nothing_in_th
     let node = ready(support::on_files(NodeConfig::new(1, &recovered.old)).await).await;
     assert_ne!(node.digest().await.unwrap().digest, before.digest, "alone, it may commit what it holds");
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_is_served_before_the_jump_and_each_restore_jumps_further() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, _) = small_archive(dir.path()).await;
+    let mut last = 1_000_000_000;
+    for turn in 0..4 {
+        let data = dir.path().join(format!("r{turn}"));
+        restore(Archive::open(&path).unwrap(), &data, alone().revisions(Revisions::Jump), file_stores).await.unwrap();
+        let node = support::builder(NodeConfig::new(1, &data)).start().await.unwrap();
+        let first = match turn {
+            0 => node.put("c", "3").await.unwrap().revision,
+            1 => node.get("a").await.unwrap().revision,
+            2 => node.get_in_mode("a", ReadMode::Local).await.unwrap().revision,
+            _ => match node.watch(Watch::key("a").since(3)).await {
+                Err(ClientError::Rejected { why: Reason::Compacted { .. } }) => node.get("a").await.unwrap().revision,
+                other => panic!("{other:?}"),
+            },
+        };
+        assert!(last < first && first < 1 << 53, "turn {turn}: {first} follows {last}");
+        last = node.put("c", "4").await.unwrap().revision;
+        assert!(node.propose(KvCommand::Restored.encode()).await.is_err());
+        node.shutdown().await.unwrap();
+        drop(node);
+        let node = d_engine::start(&data).await.unwrap();
+        assert_eq!(node.get("a").await.unwrap().revision, last, "a restart does not jump");
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_without_writes_is_saved_restored_and_recovered() {
+    let dir = tempfile::tempdir().unwrap();
+    let [saved, restored, recovered] = ["saved", "restored", "recovered"].map(|name| dir.path().join(name));
+    let node = d_engine::start(&saved).await.unwrap();
+    let archive = archive_of(&node, &dir.path().join("archive")).await;
+    assert_eq!(node.get("k").await.unwrap().revision, 0);
+    node.shutdown().await.unwrap();
+    restore(archive, &restored, alone().revisions(Revisions::Bump(7)), file_stores).await.unwrap();
+    d_engine::start(&recovered).await.unwrap().shutdown().await.unwrap();
+    let survivor = Survivor::open(&recovered, file_stores).await.unwrap();
+    survivor.revisions(Revisions::Bump(7)).force_new_cluster().await.unwrap();
+    for data in [restored, recovered] {
+        let node = d_engine::start(data).await.unwrap();
+        assert_eq!(node.put("k", "v").await.unwrap().revision, 8);
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_that_is_interrupted_inside_a_mount_point_is_completed_by_the_next() {
+    for steps in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, new) = (dir.path().join("old"), dir.path().join("new"));
+        for (dir, value) in [(&data, "old"), (&new, "new")] {
+            let node = d_engine::start(dir).await.unwrap();
+            node.put("k", value).await.unwrap();
+            node.shutdown().await.unwrap();
+        }
+        let [recovered, installing, old] = [".recovered-1", ".installing-1", ".replaced-1"].map(|name| data.join(name));
+        let outgoing = names(&data).into_iter().filter(|name| name != "ENGINE");
+        let mut renames: Vec<_> = outgoing.map(|name| (data.join(&name), old.join(name))).collect();
+        renames.push((recovered.clone(), installing.clone()));
+        renames.extend(names(&new).iter().map(|name| (installing.join(name), data.join(name))));
+        if 3 * steps > renames.len() + 2 {
+            return;
+        }
+        std::fs::rename(&new, &recovered).unwrap();
+        std::fs::create_dir(&old).unwrap();
+        std::fs::write(data.join("REPLACED"), "").unwrap();
+        std::fs::write(old.join("REPLACED"), "").unwrap();
+        renames.into_iter().take(3 * steps).for_each(|(from, to)| std::fs::rename(from, to).unwrap());
+        assert!(matches!(d_engine::start(&data).await, Err(StartupError::Replaced { .. })));
+
+        drop(Survivor::open(&data, file_stores).await.unwrap());
+        std::fs::remove_file(old.join("REPLACED")).unwrap();
+        for (dir, value) in [(&data, "new"), (&old, "old")] {
+            let node = d_engine::start(dir).await.unwrap();
+            assert_eq!(node.get("k").await.unwrap().value.unwrap(), value, "after {steps} steps");
+            node.shutdown().await.unwrap();
+        }
+    }
 }

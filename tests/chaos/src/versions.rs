@@ -78,6 +78,8 @@ async fn restores(program: &Path, archive: &Path, directory: &Path) -> Result<()
     let mut cluster = LocalCluster::new(directory, 1)?;
     let (data, address) = (cluster.data(1), cluster.address(1).to_owned());
     let restore = format!("snapshot restore {archive} --node-id 1 --members 1={address} --dir {}", data.display());
+    // The digests are compared, and they include the revision.
+    let restore = format!("{restore} --bump-revision 0");
     run(program, &restore, "")?;
     serve(program, &mut cluster).await?;
     run(program, &format!("snapshot save {}", second.display()), &address)?;

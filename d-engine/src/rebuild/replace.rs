@@ -1,0 +1,157 @@
+//! Replaces a data directory with a recovered one, and keeps the old data.
+//!
+//! Where possible, the new directory is built next to the old one, and the two are exchanged atomically. A mount point cannot be renamed,
+//! so there the contents are moved instead. The marker `REPLACED` keeps nodes out meanwhile, and the name of the subdirectory with the new
+//! data tells the next recovery how to continue:
+//!
+//! | Subdirectory | State |
+//! |---|---|
+//! | `.recovering-ID` | It is being built, and the old data is untouched |
+//! | `.recovered-ID` | It is complete, and the old data is being moved to `.replaced-ID` |
+//! | `.installing-ID` | The old data has been moved, and the new data is being moved up |
+
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use d_engine_core::Error;
+
+use super::{RebuildError, abandon, claim};
+use crate::lifecycle::marker::{self, REPLACED, RESTORING};
+use crate::util::fs::{exchange, io_error, make_dir_all, parent, rename_new, sync_dir, sync_file};
+
+const RECOVERING: &str = ".recovering-";
+const RECOVERED: &str = ".recovered-";
+const INSTALLING: &str = ".installing-";
+const OLD: &str = ".replaced-";
+/// Names the backend of both directories. It stays in place, because a program reads it before it opens the directory.
+const ENGINE: &str = "ENGINE";
+
+/// A new directory that is to replace a data directory.
+pub(super) struct Replacement {
+    dir: PathBuf,
+    made: PathBuf,
+    id: String,
+    /// Keeps other recoveries out once the old stores are closed.
+    _lock: Option<File>,
+}
+
+impl Replacement {
+    /// Claims a new directory for `cluster`, and removes those that interrupted recoveries have left incomplete.
+    pub(super) fn begin(dir: &Path, cluster: u128) -> Result<Self, RebuildError> {
+        let failed = || RebuildError::storage("creating the new data directory");
+        let lock = lock(dir).map_err(failed())?;
+        remove_half_made(&dir.join(RECOVERING));
+        remove_half_made(&next_to(dir, RECOVERING, ""));
+        let id = format!("{:08x}", cluster >> 96);
+        let (mut made, outside) = (inside(dir, RECOVERING, &id), next_to(dir, RECOVERING, &id));
+        claim(&made)?;
+        // This fails if `dir` is a mount point, or its parent is read-only.
+        if fs::rename(&made, &outside).is_ok() {
+            made = outside;
+            sync_dir(parent(dir)).map_err(failed())?;
+        }
+        Ok(Self { dir: dir.to_path_buf(), made, id, _lock: lock })
+    }
+
+    pub(super) fn made(&self) -> &Path {
+        &self.made
+    }
+
+    /// Puts the new data in place, durably, and returns where the old data is. The old directory must be marked as replaced.
+    pub(super) fn finish(self) -> Result<PathBuf, RebuildError> {
+        let Self { dir, made, id, .. } = &self;
+        if !made.starts_with(dir) && exchange(dir, made).is_ok() {
+            sync_dir(parent(dir)).map_err(RebuildError::storage("syncing the parent directory"))?;
+            let old = next_to(dir, OLD, id);
+            if let Err(error) = rename_new(made, &old) {
+                tracing::warn!(%error, "failed to rename the old directory; it remains under its temporary name");
+                return Ok(made.clone());
+            }
+            return Ok(old);
+        }
+        fs::rename(made, inside(dir, RECOVERED, id)).map_err(|source| RebuildError::NotInPlace {
+            made: made.display().to_string(),
+            dir: dir.display().to_string(),
+            source,
+        })?;
+        move_contents(dir, id).map_err(RebuildError::storage("moving the recovered data into place"))?;
+        Ok(inside(dir, OLD, id))
+    }
+}
+
+/// Completes a replacement that was interrupted while it moved the contents of `dir`.
+pub(super) fn resume(dir: &Path) -> Result<(), Error> {
+    // A path that cannot be listed is reported by the caller.
+    for name in names(dir).unwrap_or_default() {
+        let name = name.to_string_lossy();
+        if let Some(id) = name.strip_prefix(RECOVERED).or_else(|| name.strip_prefix(INSTALLING)) {
+            let _lock = lock(dir)?;
+            move_contents(dir, id)?;
+        }
+    }
+    Ok(())
+}
+
+fn move_contents(dir: &Path, id: &str) -> Result<(), Error> {
+    let [recovered, installing, old] = [RECOVERED, INSTALLING, OLD].map(|prefix| inside(dir, prefix, id));
+    if recovered.exists() {
+        sync_dir(dir)?;
+        make_dir_all(&old)?;
+        for name in [REPLACED, ENGINE].into_iter().filter(|name| dir.join(name).exists()) {
+            fs::copy(dir.join(name), old.join(name)).map_err(io_error("writing", &old.join(name)))?;
+            sync_file(&old.join(name))?;
+        }
+        move_entries(dir, &old, |name| {
+            [REPLACED, ENGINE, "lost+found"].contains(&name) || name.starts_with(RECOVERED) || name.starts_with(OLD)
+        })?;
+        rename_new(&recovered, &installing)?;
+    }
+    move_entries(&installing, dir, |_| false)?;
+    fs::remove_dir(&installing).map_err(io_error("removing", &installing))?;
+    marker::clear(dir, REPLACED)
+}
+
+/// Moves everything in `from` to `to`, durably, except the names that stay.
+fn move_entries(from: &Path, to: &Path, stays: impl Fn(&str) -> bool) -> Result<(), Error> {
+    for name in names(from)?.into_iter().filter(|name| !stays(&name.to_string_lossy())) {
+        fs::rename(from.join(&name), to.join(&name)).map_err(io_error("moving", &from.join(&name)))?;
+    }
+    sync_dir(to)?;
+    sync_dir(from)
+}
+
+/// Removes the incomplete directories whose paths start with `prefix`.
+fn remove_half_made(prefix: &Path) {
+    let (dir, prefix) = (parent(prefix), prefix.file_name().unwrap_or_default());
+    for name in names(dir).unwrap_or_default() {
+        if name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes()) && marker::is_set(&dir.join(&name), RESTORING)
+        {
+            abandon(&dir.join(name), false);
+        }
+    }
+}
+
+/// Returns `None` where directories cannot be locked.
+fn lock(dir: &Path) -> Result<Option<File>, Error> {
+    let Ok(file) = File::open(dir) else { return Ok(None) };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
+        Err(TryLockError::Error(_)) => Ok(None),
+    }
+}
+
+fn names(dir: &Path) -> Result<Vec<OsString>, Error> {
+    let list = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<_>>();
+    list().map_err(io_error("listing", dir))
+}
+
+fn inside(dir: &Path, prefix: &str, id: &str) -> PathBuf {
+    dir.join(format!("{prefix}{id}"))
+}
+
+fn next_to(dir: &Path, suffix: &str, id: &str) -> PathBuf {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    dir.with_file_name(format!("{name}{suffix}{id}"))
+}
