@@ -1,7 +1,7 @@
 """Runs two Kubernetes API servers and a controller manager on d-engine, and kills the d-engine leader three times.
 
 One API server has its watch cache enabled. The other passes every list and watch to d-engine. Config maps are written, listed and
-watched through both, and the three views must agree.
+watched through both, and the three views must agree. Finally, d-engine is restored from an archive while the API servers run.
 """
 
 import itertools
@@ -18,7 +18,7 @@ from http.client import HTTPResponse, HTTPSConnection
 from typing import Any, NamedTuple
 
 from cluster import BINARY, DATA, ETCD_PORTS, UNREACHABLE, fail, in_background, require, say, start
-from cluster import start_cluster, until, without_leader
+from cluster import restore_cluster, save_archive, start_cluster, until, without_leader
 
 CACHED, UNCACHED = 6443, 6444
 SERVERS = {CACHED: "with the watch cache", UNCACHED: "without the watch cache"}
@@ -86,6 +86,7 @@ def main() -> None:
         client.join()
     delete_application()
     check_config_maps()
+    check_restore()
 
 
 def start_control_plane() -> None:
@@ -244,6 +245,42 @@ def check_config_maps() -> None:
     lost = next(event for event in watch.events if event[0] != "DELETED" and event[1] in acknowledged)
     damaged = replace(watch, events=[event for event in watch.events if event != lost])
     require(contradiction(damaged, lists, Counter()), "the check did not notice a lost event")
+
+
+def check_restore() -> None:
+    """Lists, cached reads and informers must all return to the archive's objects, and then follow new changes, twice."""
+    expected = until("the config maps are listed", lambda: list_config_maps(UNCACHED)).records
+    archive = save_archive()
+    for turn in (1, 2):
+        gone, changed = expected[:2]
+        require(call(UNCACHED, "DELETE", f"{CONFIG_MAPS}/{gone.name}")[0] == 200, f"deleting {gone.name}")
+        require(call(UNCACHED, "PATCH", f"{CONFIG_MAPS}/{changed.name}", {"data": {"value": "lost"}})[0] == 200, f"changing {changed.name}")
+        lost = record_of(create(CONFIG_MAPS, {"metadata": {"name": "lost"}, "data": {"value": "lost"}}))
+        until("the watches have caught up", lambda: all(seen[-1].revision() >= lost.revision for seen in watches.values()))
+        restore_cluster(archive)
+        until_all_show(expected)
+        new = record_of(create(CONFIG_MAPS, {"metadata": {"name": "new"}, "data": {"value": "new"}}))
+        require(new.revision > lost.revision, f"resource version {new.revision} follows {lost.revision}")
+        until_all_show([*expected, new])
+        say(f"after restore {turn}, lists, caches and watches show the {len(expected)} config maps of the archive, and a new one")
+
+
+def until_all_show(expected: list[Record]) -> None:
+    for port, server in SERVERS.items():
+        for query in ("", "?resourceVersion=0"):
+            listed = lambda: sorted(map(record_of, call(port, "GET", CONFIG_MAPS + query)[1].get("items", [])))
+            until(f"the list{query} {server} is right", lambda: listed() == sorted(expected))
+        until(f"the watch {server} is right", lambda: state_of(watches[port][-1]) == sorted(expected))
+
+
+def state_of(watch: Watch) -> list[Record]:
+    state = {record.name: record for record in watch.start.records}
+    for kind, record in list(watch.events):
+        if kind == "DELETED":
+            state.pop(record.name, None)
+        else:
+            state[record.name] = record
+    return sorted(state.values())
 
 
 def contradiction(watch: Watch, lists: list[Listing], checked: Counter[str]) -> str | None:

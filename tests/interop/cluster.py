@@ -7,6 +7,7 @@ fixed ports cannot collide, and no process outlives it.
 import http.client
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -27,6 +28,7 @@ LOGS = Path(sys.argv[2])
 DATA = LOGS / "data"
 NATIVE_PORTS = {1: 9081, 2: 9082, 3: 9083}
 ETCD_PORTS = {1: 2379, 2: 2380, 3: 2381}
+PEERS = ",".join(f"{peer}=127.0.0.1:{port}" for peer, port in NATIVE_PORTS.items())
 HANG_GUARD_SECONDS = 180
 # What a request to a server that is down or starting can raise.
 UNREACHABLE = (OSError, http.client.HTTPException)
@@ -45,10 +47,9 @@ def start_cluster() -> None:
 
 
 def start_node(node: int) -> None:
-    peers = ",".join(f"{peer}=127.0.0.1:{port}" for peer, port in NATIVE_PORTS.items())
     start(
         f"node{node}",
-        [BINARY, "serve", f"--id={node}", f"--data={DATA}/node{node}", f"--peers={peers}"]
+        [BINARY, "serve", f"--id={node}", f"--data={DATA}/node{node}", f"--peers={PEERS}"]
         + [f"--listen=127.0.0.1:{NATIVE_PORTS[node]}", f"--etcd-listen=127.0.0.1:{ETCD_PORTS[node]}"],
     )
 
@@ -66,6 +67,25 @@ def without_leader(work: Callable[[], None]) -> None:
     work()
     start_node(node)
     until("every node is healthy", all_are_healthy)
+
+
+def save_archive() -> Path:
+    archive = DATA / "archive"
+    command = [BINARY, "snapshot", "save", str(archive), f"--endpoints=127.0.0.1:{NATIVE_PORTS[1]}"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    return archive
+
+
+def restore_cluster(archive: Path) -> None:
+    """Destroys every node, and starts a cluster from the archive at the same addresses."""
+    for node in NATIVE_PORTS:
+        kill(f"node{node}")
+    for node in NATIVE_PORTS:
+        shutil.rmtree(DATA / f"node{node}")
+        command = [BINARY, "snapshot", "restore", str(archive), f"--node-id={node}", f"--members={PEERS}", f"--dir={DATA}/node{node}"]
+        restored = subprocess.run(command, capture_output=True, text=True)
+        require(restored.returncode == 0, f"restoring node {node}: {restored.stderr}")
+    start_cluster()
 
 
 def start(name: str, command: list[str]) -> None:
