@@ -118,7 +118,8 @@ impl Raft {
     pub(crate) fn on_formation_probe(&mut self, from: NodeId, incarnation: u128) {
         if let RoleState::Unformed(formation) = &self.role {
             // The founder will name this incarnation for good, so it must survive a crash first; until then it asks again.
-            if !formation.storing && self.writes.is_settled() && self.identity.cluster == 0 {
+            // A node that joins belongs to an existing cluster, and must not help emptied founders to form another.
+            if !formation.storing && self.writes.is_settled() && self.identity.cluster == 0 && !self.config.join {
                 self.send(from, Body::FormationEmpty);
             }
             return;

@@ -190,3 +190,11 @@ fn a_leader_shares_its_own_timeout_so_that_it_can_be_changed_node_by_node() {
         shared.map(|data| Membership::decode(data).unwrap().settings.election_timeout_min_ms).collect();
     assert_eq!(shared, [800], "once");
 }
+
+#[test]
+fn a_node_that_waits_to_join_does_not_help_founders_to_form_a_cluster() {
+    let mut node = Node::empty();
+    node.drain();
+    node.persist();
+    assert!(node.hear(2, 0, Body::FormationProbe).messages().is_empty());
+}
