@@ -227,6 +227,12 @@ impl Driver {
         matches!(self.raft.role, RoleState::Failed(_))
     }
 
+    /// Whether this node has failed because entries that it acknowledged are missing from its log. Its incarnation must then never
+    /// vote again.
+    pub fn has_lost_entries(&self) -> bool {
+        self.raft.has_lost_entries
+    }
+
     /// The commit index, and until when this leader may answer reads by itself: what a reader in the node's own process
     /// goes by. To be shown, at the latest, before a command of [`Driver::poll`] is performed.
     pub fn read_point(&self) -> (u64, Option<Duration>) {

@@ -24,6 +24,7 @@ impl Raft {
         self.announced_commit = self.announced_commit.max(append.commit);
         self.leader_session = session;
         if let Some(why) = self.lost_acknowledged_entries(&append) {
+            self.has_lost_entries = true;
             return self.fail(why);
         }
         let is_heartbeat = append.entries.is_empty();

@@ -74,6 +74,8 @@ pub struct Raft {
     pub(crate) sessions: u64,
     /// Why writes wait for space, while they do.
     pub(crate) full: Option<String>,
+    /// This node has failed because entries that it acknowledged are missing from its log.
+    pub(crate) has_lost_entries: bool,
     /// Random id for a cluster that this node may found.
     pub(crate) new_cluster: u128,
 }
@@ -136,6 +138,7 @@ impl Raft {
             bad_messages: BadMessages::default(),
             sessions: 0,
             full: None,
+            has_lost_entries: false,
             new_cluster: boot.cluster,
             config,
         };

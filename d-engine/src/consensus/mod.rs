@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use crate::apply::ApplyJob;
 use crate::apply::recent::RecentResults;
 use crate::apply::worker::ApplyWorker;
+use crate::damage::Damage;
 use crate::disk::DiskJob;
 use crate::disk::damage::Purger;
 use crate::disk::log_read::{LogRead, ReadReply};
@@ -318,6 +319,10 @@ impl Consensus {
         if let Some(why) = status.failure.as_ref().filter(|_| core.has_failed())
             && !std::mem::replace(&mut self.has_failed, true)
         {
+            if core.has_lost_entries() {
+                // This blocks, but the node has failed, and the marker must exist before anybody restarts it.
+                events.journal().mark(Damage::Lost, why);
+            }
             self.jobs.push(ApplyJob::Fail { why: why.clone() });
         }
         if let Some(members) = view.publish(status) {

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use d_engine_core::{Error, LogId};
 use d_engine_raft::{Input, Rejection};
+use tokio::task::spawn_blocking;
 
+use crate::damage::{Damage, Method};
 use crate::event_loop::{EventLoop, NotAccepted, Refusal};
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::snapshots::blocking;
@@ -25,7 +27,7 @@ pub(crate) struct Purger {
 }
 
 impl Purger {
-    /// Handles the damage that a read of `range` has found. The node fails if it cannot purge the damaged entries.
+    /// Handles the damage that a read of `range` has found. If the node cannot purge the entries, it stops for a repair.
     pub(crate) async fn purge_or_fail(self, range: RangeInclusive<u64>, error: Error) {
         // A leader repeats its read with every heartbeat, so other damage is found again later.
         let Ok(_purging) = self.view.log.purging.try_lock() else { return };
@@ -38,7 +40,8 @@ impl Purger {
             && self.events.takes_calls()
         {
             tracing::error!(node = self.view.node(), %error, why, "cannot purge the damaged log entries");
-            self.events.report(Input::StorageFailed { why: format!("reading the log: {error}") });
+            let (events, damage) = (Arc::clone(&self.events), Damage::Log { through: known.unwrap_or(*range.end()) });
+            let _ = spawn_blocking(move || events.report_damage(damage, format!("reading the log: {error}"))).await;
         }
     }
 
@@ -56,8 +59,10 @@ impl Purger {
         if is_purged()? {
             return Ok(());
         }
+        // The file log recommends replacing the member, which the purge makes unnecessary.
+        let found = error.to_string().split("; no files were changed").next().unwrap_or_default().to_owned();
         let node = self.view.node();
-        tracing::warn!(node, %error, "found damaged log entries; replacing them with a snapshot");
+        tracing::warn!(node, error = found, "found damaged log entries; replacing them with a snapshot");
         let snapshot = self.snapshot_through(last).await?;
         while !is_purged()? {
             // Repeated, because the core ignores it until the state machine has applied the entry.
@@ -65,9 +70,11 @@ impl Purger {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         tracing::warn!(node, last, "purged the damaged log entries; no data was lost, but check the disk");
-        self.view.events.note(format!(
-            "node {node} replaced damaged log entries with a snapshot; check its disk. The error was: {error}"
-        ));
+        self.view
+            .events
+            .note(format!("node {node} found {found}. A snapshot has replaced those entries; check the disk"));
+        let events = Arc::clone(&self.events);
+        let _ = spawn_blocking(move || events.journal().record(Method::Purge, found)).await;
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use d_engine_core::{Entry, Error, LogStore, MetaStore};
 use d_engine_raft::{Input, Write};
 use tokio::runtime::Handle;
 
+use crate::damage::Damage;
 use crate::disk::delay::DiskDelay;
 use crate::disk::shortage::retry_while_short;
 use crate::disk::writer::Writing;
@@ -88,7 +89,11 @@ impl Disk {
                 Ok(()) => events.report(Input::Persisted { seq: last }),
                 Err(error) => {
                     tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
-                    events.report(Input::StorageFailed { why: error.to_string() });
+                    match error {
+                        // The log or the hard state is damaged in a place that a purge cannot remove.
+                        Error::Corrupt { .. } => events.report_damage(Damage::Lost, error.to_string()),
+                        _ => events.report(Input::StorageFailed { why: error.to_string() }),
+                    }
                     return drain(queue);
                 }
             }

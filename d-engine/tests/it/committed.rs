@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use d_engine::storage::Entry;
+use d_engine::file::FileStorageEngine;
+use d_engine::storage::{Entry, LogStore as _, StorageEngine as _};
 use d_engine::testing::Cluster;
 use d_engine::{Committed, Error, Node, NodeConfig};
 use tokio::time::timeout;
@@ -147,6 +148,28 @@ async fn a_leader_that_cannot_read_an_old_entry_purges_it_and_sends_a_snapshot()
     let status = leader.status();
     assert!(status.failure.is_none() && status.purged > too_old.index, "{status:?}");
     cluster.digests_agree().await.unwrap();
+    until("the repair is recorded", || std::fs::exists(cluster.directory(1).join("REPAIRS")).unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_has_lost_acknowledged_entries_stops_and_is_marked_for_repair() {
+    let cluster = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let id = leader.id() % 3 + 1;
+    let last = fill(&leader, 3).await;
+    let has_acknowledged = || leader.status().members.iter().any(|it| it.node == id && it.matched >= Some(last));
+    until("the follower has acknowledged the entries", has_acknowledged).await;
+    cluster.shut_down(id).await.unwrap();
+
+    let dir = cluster.directory(id);
+    std::fs::remove_dir_all(dir.join("kv")).unwrap();
+    let log = FileStorageEngine::open(dir.join("log")).unwrap().log_store();
+    log.truncate(last).await.unwrap();
+    log.flush().await.unwrap();
+    drop(log);
+    let failure = timeout(WITHIN, cluster.restart(id).await.unwrap().failed()).await.unwrap().to_string();
+    assert!(failure.contains("acknowledged entries"), "{failure}");
+    assert!(std::fs::read_to_string(dir.join("REPAIR")).unwrap().contains("\nlost\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
