@@ -50,6 +50,10 @@ pub enum Mutant {
     InstallPurgesBeforeMachine,
     /// A snapshot is installed before the term it came in is durable.
     InstallBeforeHardState,
+    /// A node that rejoins with an empty disk keeps its incarnation.
+    RejoinKeepsIncarnation,
+    /// A repair from a peer's snapshot drops the entries after that snapshot.
+    RepairDropsLaterEntries,
     /// Another data directory under the same id inherits what its predecessor acknowledged.
     ProgressSurvivesReplacement,
     /// Answers of data directories that the membership does not name are counted.
@@ -165,6 +169,9 @@ impl Mutant {
         Self::MembershipNotRolledBack,
         Self::SnapshotKeepsOldMembership,
         Self::PurgeBeyondSnapshot,
+        Self::PurgeIgnoresHolds,
+        Self::RejoinKeepsIncarnation,
+        Self::RepairDropsLaterEntries,
         Self::InstallPurgesBeforeMachine,
         Self::InstallBeforeHardState,
         Self::ProgressSurvivesReplacement,

@@ -65,6 +65,12 @@ pub(super) struct Checks {
     pub(super) snapshots: u64,
     /// Snapshots of a leader installed.
     pub(super) installed: u64,
+    /// Purges of damaged entries by running nodes.
+    pub(super) damage_purges: u64,
+    /// Repairs from a peer's snapshot.
+    pub(super) repaired: u64,
+    /// Nodes that became voters again as a new incarnation.
+    pub(super) rejoined: u64,
 }
 
 impl Checks {
@@ -82,6 +88,9 @@ impl Checks {
             elections: 0,
             snapshots: 0,
             installed: 0,
+            damage_purges: 0,
+            repaired: 0,
+            rejoined: 0,
         }
     }
 

@@ -5,6 +5,7 @@ use d_engine_core::Entry;
 use super::Breach;
 use super::faults::Fault;
 use super::node::Order;
+use super::repair::Damage;
 use super::schedule::Scheduled;
 use super::trace::What;
 use super::world::World;
@@ -79,15 +80,23 @@ impl World {
         last: u64,
         max_bytes: usize,
     ) -> Result<(), Breach> {
+        let stored = self.node(id).disk.read(first, last, max_bytes);
+        let damaged = self.node(id).unreadable(&stored);
         let entries = if self.profile.fails_to_read(&mut self.rng) && self.occurs(Fault::ReadError) {
             self.faults.add(Fault::ReadError);
             Err("the simulated disk cannot read this".to_owned())
+        } else if damaged.is_some() {
+            Err("damaged data".to_owned())
         } else {
-            Ok(self.node(id).disk.read(first, last, max_bytes))
+            Ok(stored)
         };
         let count = entries.as_ref().map_or(0, Vec::len) as u64;
         self.trace.note(id, What::LogRead, &[first, count]);
-        self.give(id, Event::LogRead { ticket, entries })
+        self.give(id, Event::LogRead { ticket, entries })?;
+        match damaged {
+            Some(index) if self.node(id).driver.is_some() => self.found_damage(id, index),
+            _ => Ok(()),
+        }
     }
 
     /// The node tells its state machine to apply.
@@ -136,6 +145,9 @@ impl World {
         let node = &mut self.nodes[id as usize - 1];
         if entries.is_empty() {
             entries = node.disk.read(first, last, usize::MAX);
+            if let Some(through) = node.unreadable(&entries) {
+                return self.stop_for_repair(id, Damage::Log { through });
+            }
         }
         if !entries.iter().map(|entry| entry.index).eq(first..=last) {
             let detail = format!("node {id} is to apply {first}..={last} but is given other entries");

@@ -143,6 +143,12 @@ impl Disk {
         self.visible = self.durable.clone();
     }
 
+    /// Drops every entry after the purge boundary before the node starts, which no correct repair does.
+    pub(super) fn drop_entries(&mut self) {
+        self.durable.truncate(self.durable.purged.index + 1);
+        self.visible = self.durable.clone();
+    }
+
     /// Takes a write that is shown already; it becomes durable later.
     pub(super) fn queue(&mut self, write: Write) {
         if !self.failed {

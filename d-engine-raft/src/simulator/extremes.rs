@@ -29,6 +29,10 @@ pub(super) struct Extremes {
     pub(super) log_read_max: u64,
     /// How much longer every fsync on every disk takes, even after the faults have stopped.
     pub(super) sync_time: Option<u64>,
+    /// The mean time between attempts to damage a node.
+    pub(super) damage_interval: Option<u64>,
+    /// The mean time between changes of a hold.
+    pub(super) hold_interval: Option<u64>,
 }
 
 impl Extremes {
@@ -40,6 +44,8 @@ impl Extremes {
         silence: None,
         log_read_max: READ_MAX,
         sync_time: None,
+        damage_interval: None,
+        hold_interval: None,
     };
 
     /// What `seed` draws; it changes the settings and the profile that were drawn before.
@@ -87,7 +93,22 @@ impl Extremes {
             let slowest = (config.election_timeout_max.as_micros() as u64 * 2).min(SYNC_MAX);
             rng.u64(slowest / 8..=slowest)
         });
-        Self { loses_nodes, changes_settings, loses_formation, silence, log_read_max, sync_time }
+        let mut interval = |one_in: u8| {
+            (rng.u8(..one_in) == 0 && !is_silent).then(|| log_uniform(&mut rng, 50_000.0, 2_000_000.0) as u64)
+        };
+        let damage_interval = interval(4);
+        // Holds keep damaged entries in the log.
+        let hold_interval = interval(if damage_interval.is_some() { 2 } else { 6 });
+        Self {
+            loses_nodes,
+            changes_settings,
+            loses_formation,
+            silence,
+            log_read_max,
+            sync_time,
+            damage_interval,
+            hold_interval,
+        }
     }
 
     /// No more faults: what is lost stays lost, and slow disks stay slow.

@@ -40,7 +40,7 @@ pub enum Fault {
     ReadError,
     /// A reply arrives from another data directory under the same node id.
     Stranger,
-    /// A node loses its disk and comes back empty.
+    /// A node loses its disk and comes back empty, or its stored data is damaged.
     Wipe,
     /// A snapshot does not arrive, or nobody hears that it did.
     SnapshotLost,

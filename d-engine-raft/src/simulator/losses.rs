@@ -62,7 +62,7 @@ impl World {
 
     /// Whether every configuration that may be acted on keeps a majority of healthy voters without `lost`, and one of them
     /// that can tell the others which cluster they belong to.
-    fn may_lose(&self, lost: NodeId) -> bool {
+    pub(super) fn may_lose(&self, lost: NodeId) -> bool {
         // What a leader makes of these is in no log yet.
         let is_asked = |event: &Event| matches!(event, Event::Input(Input::ChangeMembership { .. }));
         let is_changing = |node: &Node| {
@@ -89,7 +89,7 @@ impl World {
     /// Whether the data directory is there and its node can still be of use.
     pub(super) fn is_healthy(&self, node: NodeId, incarnation: u128) -> bool {
         let found = self.nodes.get((node as usize).wrapping_sub(1));
-        found.is_some_and(|node| node.loss.is_none() && node.incarnation() == Some(incarnation))
+        found.is_some_and(|node| node.loss.is_none() && !node.is_damaged() && node.incarnation() == Some(incarnation))
     }
 
     /// Whether a change would let a lost directory vote that never held an entry: its leader must refuse.

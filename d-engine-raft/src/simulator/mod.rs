@@ -7,10 +7,12 @@
 
 mod checks;
 mod clients;
+mod damage;
 mod devices;
 mod disk;
 mod extremes;
 mod faults;
+mod holds;
 mod injection;
 mod leader_checks;
 mod losses;
@@ -21,6 +23,7 @@ mod operator;
 mod progress;
 mod quorum;
 mod relevance;
+mod repair;
 mod report;
 mod restarts;
 mod run;

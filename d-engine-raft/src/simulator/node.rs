@@ -11,8 +11,10 @@ use super::Options;
 use super::checks::Glance;
 use super::clients::{KEYS, decode};
 use super::disk::Disk;
+use super::holds::Hold;
 use super::leader_checks::LeaderChecks;
 use super::losses::Loss;
+use super::repair::Stage;
 use super::snapshots::{Shelf, Snapshot};
 use crate::{Config, Driver, Event, NodeId, Role};
 
@@ -31,6 +33,10 @@ pub(super) struct Node {
     pub(super) configured_at: Option<(u64, Membership)>,
     /// It is of no use any more, for good.
     pub(super) loss: Option<Loss>,
+    /// An entry that cannot be read for as long as the log contains it.
+    pub(super) damaged: Option<LogId>,
+    pub(super) repair: Option<Stage>,
+    pub(super) hold: Hold,
     /// Crash after this many more commands.
     pub(super) crash_after: Option<u32>,
     pub(super) config: Config,
@@ -121,6 +127,9 @@ impl Node {
             is_paused: false,
             configured_at: None,
             loss: None,
+            damaged: None,
+            repair: None,
+            hold: Hold::default(),
             crash_after: None,
             config,
             inbox: Vec::new(),

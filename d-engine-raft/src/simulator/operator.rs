@@ -133,7 +133,7 @@ impl World {
 
     /// Whether every configuration that may still be acted on keeps a quorum of disks without this one. Older ones than the
     /// newest committed do not matter: a node that follows them lacks the entry that ended them, and cannot win.
-    fn may_wipe(&self, lost: NodeId) -> bool {
+    pub(super) fn may_wipe(&self, lost: NodeId) -> bool {
         !self.clients.has_open_change(|node| self.nodes.get((node as usize).wrapping_sub(1)).map_or(0, |n| n.life))
             && self.possible_configurations().all(|membership| self.has_quorum_of_disks(membership, lost))
     }
@@ -149,14 +149,14 @@ impl World {
     /// Whether the disks that are there, without `lost`, are a quorum.
     fn has_quorum_of_disks(&self, membership: &Membership, lost: NodeId) -> bool {
         is_quorum(membership, |node, incarnation| {
-            let there = self.nodes.get(node as usize - 1).filter(|node| node.loss.is_none());
+            let there = self.nodes.get(node as usize - 1).filter(|node| node.loss.is_none() && !node.is_damaged());
             let identity = there.and_then(|node| node.disk.hard_state?.identity);
             node != lost && identity.is_some_and(|identity| identity.formed && identity.incarnation == incarnation)
         })
     }
 
     /// An operator does not ask for voters that are gone, unless they never held an entry: a leader must know that.
-    fn is_sound(&self, current: &Membership, change: &Change) -> bool {
+    pub(super) fn is_sound(&self, current: &Membership, change: &Change) -> bool {
         change.target(current).is_ok_and(|target| {
             let step = first_step(current, &target);
             let stays =
@@ -167,15 +167,20 @@ impl World {
 
     /// The disk is lost; the node comes back with an empty one and waits to be added.
     fn replace_disk(&mut self, id: NodeId) -> Result<(), Breach> {
-        self.faults.add(Fault::Wipe);
         self.crash_node(id, None)?;
+        self.empty_disk(id);
+        self.start(id)
+    }
+
+    /// A stopped node gets an empty disk. It will wait to be added, and never bootstrap a cluster.
+    pub(super) fn empty_disk(&mut self, id: NodeId) {
+        self.faults.add(Fault::Wipe);
         self.wipe(id);
         self.node_mut(id).loss = None;
         let level = self.cluster_level();
         let node = self.node_mut(id);
         (node.config.join, node.config.feature_level) = (true, node.config.feature_level.max(level));
         node.config.founders.clear();
-        self.start(id)
     }
 
     /// A change asked for at `node`; the request's number.

@@ -3,23 +3,25 @@
 use super::Breach;
 use super::extremes::draw_other_settings;
 use super::faults::Fault;
+use super::holds::Hold;
 use super::losses::Loss;
 use super::mask::Disturbance;
 use super::node::{Clock, MILLION, Machine, draw_config};
+use super::repair::Stage;
 use super::schedule::Scheduled;
 use super::trace::What;
 use super::world::World;
-use crate::{Boot, Config, Driver, NodeId, Restored};
+use crate::{Boot, Config, Driver, Mutant, NodeId, Restored};
 
 impl World {
     /// Starts a node with what its disk holds.
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Breach> {
-        let boot = Boot { seed: self.rng.u64(..), incarnation: self.rng.u128(..), cluster: self.rng.u128(..) };
+        let mut boot = Boot { seed: self.rng.u64(..), incarnation: self.rng.u128(..), cluster: self.rng.u128(..) };
         let drift = self.profile.drift_ppm;
         let rate = MILLION + self.rng.u64(0..=drift) - self.rng.u64(0..=drift);
         let clock = Clock { began: self.now, origin: self.rng.u64(0..MILLION * 1000), rate };
-        let node = &mut self.nodes[id as usize - 1];
-        if node.driver.is_some() || node.loss == Some(Loss::Dead) {
+        let node = self.node(id);
+        if node.driver.is_some() || node.loss == Some(Loss::Dead) || !self.repair(id)? {
             return Ok(());
         }
         let restored = self.restored(id);
@@ -28,6 +30,11 @@ impl World {
             let after = self.profile.outage(&mut self.rng);
             self.schedule(after, Scheduled::Restart { node: id, life });
             return Ok(());
+        }
+        if let Some(Stage::Rejoining { former }) = self.node(id).repair
+            && self.node(id).config.breaks(Mutant::RejoinKeepsIncarnation)
+        {
+            boot.incarnation = former;
         }
         let restored = self.restored(id);
         if self.profile.upgrades && self.rng.u8(..4) == 0 && self.occurs(Disturbance::Operator) {
@@ -106,6 +113,7 @@ impl World {
         node.life += 1;
         (node.is_paused, node.is_wake_scheduled, node.crash_after) = (false, false, None);
         (node.last_role, node.last_commit) = ((None, 0), 0);
+        node.hold = Hold::default();
         node.inbox.clear();
         node.waiting.clear();
         node.reading.clear();

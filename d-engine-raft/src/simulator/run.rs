@@ -95,6 +95,12 @@ pub struct Summary {
     pub snapshots: u64,
     /// Snapshots of a leader installed.
     pub installed: u64,
+    /// Purges of damaged entries by running nodes.
+    pub damage_purges: u64,
+    /// Repairs from a peer's snapshot.
+    pub repaired: u64,
+    /// Nodes that became voters again as a new incarnation.
+    pub rejoined: u64,
     /// Hash over the whole trace: equal for equal seeds and options.
     pub trace_hash: u64,
 }
@@ -214,6 +220,9 @@ impl Report {
                 self.total.transfers += summary.transfers;
                 self.total.snapshots += summary.snapshots;
                 self.total.installed += summary.installed;
+                self.total.damage_purges += summary.damage_purges;
+                self.total.repaired += summary.repaired;
+                self.total.rejoined += summary.rejoined;
                 self.total.trace_hash = self.total.trace_hash.wrapping_add(summary.trace_hash);
             }
             Err(violation) => self.violations.push(*violation),

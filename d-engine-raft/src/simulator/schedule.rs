@@ -83,6 +83,15 @@ pub(super) enum Scheduled {
     Silence {
         lasts: u64,
     },
+    /// A node's data is damaged or scrubbed.
+    Decay,
+    /// A node asks to replace its incarnation `former`, or to be promoted.
+    Rejoin {
+        node: NodeId,
+        former: u128,
+    },
+    /// A node's hold on its log moves.
+    Hold,
     Request,
     /// The operator does something.
     Operate,

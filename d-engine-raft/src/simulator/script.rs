@@ -145,9 +145,12 @@ impl World {
         self.nodes.iter().filter(is_member).map(|node| node.id).collect()
     }
 
-    /// One leader, all logs of members equal, everything applied, no configuration under way.
+    /// One leader, all logs of members equal, everything applied, and no membership change or repair in progress.
     fn has_converged(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
+        if self.nodes.iter().any(|node| node.repair.is_some() && node.loss.is_none()) {
+            return false;
+        }
         let members = self.members();
         if !members.contains(&leader) || self.checks.configurations.newest().is_some_and(|newest| newest.is_joint()) {
             return false;
@@ -324,7 +327,7 @@ impl World {
         if let Some(identity) = disk.hard_state.and_then(|state| state.identity) {
             self.checks.configurations.bury(identity.incarnation, disk.durable);
         }
-        (node.machine, node.shelf) = Default::default();
+        (node.machine, node.shelf, node.damaged, node.repair) = Default::default();
     }
 
     /// A node stops in the middle of what it does, until [`World::resume`].

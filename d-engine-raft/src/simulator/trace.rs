@@ -51,6 +51,10 @@ pub(super) enum What {
     Transferred,
     Full,
     Freed,
+    Damaged,
+    PurgesDamage,
+    Repair,
+    Holds,
 }
 
 /// The kinds of membership changes.
@@ -227,6 +231,10 @@ fn tag(what: What) -> u64 {
         What::Transferred => 34,
         What::Full => 35,
         What::Freed => 36,
+        What::Damaged => 37,
+        What::PurgesDamage => 38,
+        What::Repair => 39,
+        What::Holds => 40,
         What::ChangeAsked(asks) => 500 + asks as u64,
     }
 }
@@ -345,6 +353,12 @@ impl fmt::Display for Line {
                 write!(f, "CRASHED; {} of {} unsynced steps reached the disk, log {}.{}", n[0], n[1], n[2], n[3])
             }
             What::Wiped => write!(f, "WIPED"),
+            What::Damaged => write!(f, "FAULT: entry {}.{} is damaged", n[0], n[1]),
+            What::PurgesDamage => write!(f, "asks to purge damaged entry {}", n[0]),
+            What::Repair if n[1] == 0 => write!(f, "REPAIR: {}", REPAIR_STEPS[n[0] as usize]),
+            What::Repair => write!(f, "REPAIR: {} {}", REPAIR_STEPS[n[0] as usize], n[1]),
+            What::Holds if n[0] == 0 => write!(f, "releases its hold"),
+            What::Holds => write!(f, "holds the log from {}", n[1]),
             What::Resumed => write!(f, "resumed"),
             What::Injected(Fault::Death) => write!(f, "LOST for good: dead"),
             What::Injected(Fault::DiskDeath) => write!(f, "LOST for good: its disk takes nothing more"),
@@ -379,6 +393,18 @@ impl fmt::Display for Line {
 
 const REJECTIONS: [&str; 8] =
     ["not leader", "busy", "too large", "unavailable", "change refused", "no transfer", "disk full", "handing over"];
+const REPAIR_STEPS: [&str; 10] = [
+    "cannot read entry",
+    "the state is wrong",
+    "must rejoin",
+    "downloaded the snapshot at",
+    "set its state aside for the snapshot at",
+    "installed the snapshot at",
+    "purged up to",
+    "sets its data aside",
+    "asks to rejoin",
+    "done",
+];
 pub(super) const ROLES: [&str; 6] = ["unformed", "follower", "pre-candidate", "candidate", "LEADER", "failed"];
 
 fn fmt_write(f: &mut fmt::Formatter<'_>, n: &[u64; NUMBERS]) -> fmt::Result {

@@ -10,6 +10,7 @@ use super::checks::Checks;
 use super::clients::Clients;
 use super::extremes::Extremes;
 use super::faults::{Fault, FaultCounts, Profile};
+use super::holds::Hold;
 use super::mask::{Disturbance, Occurrence};
 use super::network::{MAX_NODES, Network};
 use super::node::{Node, draw_config, glance};
@@ -176,6 +177,9 @@ impl World {
                 self.fall_silent(lasts);
                 Ok(())
             }
+            Scheduled::Decay => self.decay(),
+            Scheduled::Rejoin { node, former } => self.rejoin(node, former),
+            Scheduled::Hold => self.move_hold(),
             Scheduled::Request => self.request(),
             Scheduled::Operate => self.operate(),
             Scheduled::Hurry => self.operate_once(),
@@ -244,15 +248,21 @@ impl World {
         let local = node.clock.local(now);
         let Some(driver) = node.driver.as_mut().filter(|_| !node.is_paused) else { return Ok(()) };
         let mut inbox = std::mem::take(&mut node.inbox);
-        let mut breach = Ok(());
+        let (mut breach, mut damage_purges) = (Ok(()), 0);
         for event in inbox.drain(..) {
             let stale = node.leader_checks.before(driver.raft(), now, &event);
+            let (limit, purged) = (node.hold.limit(&event), driver.raft().log.purged().index);
+            let is_damaged = matches!(event, Event::Input(Input::PurgeDamaged { .. }));
             driver.handle(local, event);
+            let now_purged = driver.raft().log.purged().index;
+            damage_purges += u64::from(is_damaged && now_purged > purged);
+            breach = breach.and(Hold::check(id, limit, purged, now_purged));
             if let Some(stale) = stale.filter(|_| is_strict) {
                 breach = breach.and(stale.check(id, driver.raft()));
             }
         }
         node.inbox = inbox;
+        self.checks.damage_purges += damage_purges;
         breach?;
         let mut commands = std::mem::take(&mut self.commands);
         let driver = self.node_mut(id).driver.as_mut().expect("checked above");
@@ -278,6 +288,7 @@ impl World {
             if let Command::Write(write) = command {
                 self.checks.writing(node, glance.role, write)?;
                 node.disk.show(write)?;
+                node.damaged.take_if(|entry| write.replace_from.is_some_and(|from| from <= entry.index));
                 is_purged |= write.purge.is_some();
                 is_reshaped |= write.replace_from.is_some()
                     || write.entries.iter().any(|entry| entry.kind == EntryKind::Membership);
@@ -447,6 +458,9 @@ impl World {
             transfers: self.clients.transfers,
             snapshots: self.checks.snapshots,
             installed: self.checks.installed,
+            damage_purges: self.checks.damage_purges,
+            repaired: self.checks.repaired,
+            rejoined: self.checks.rejoined,
             trace_hash: self.trace.hash(),
         }
     }

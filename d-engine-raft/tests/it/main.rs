@@ -12,6 +12,7 @@ mod paper;
 mod quorum;
 mod scenarios;
 mod scenarios_changes;
+mod scenarios_damage;
 mod scenarios_durability;
 mod scenarios_elections;
 mod scenarios_full_disk;

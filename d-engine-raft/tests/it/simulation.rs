@@ -52,6 +52,11 @@ fn no_violation_under_random_faults() {
         total.time.as_secs_f64() / 3600.0,
         total.faults
     );
+    let repairs = [total.damage_purges, total.repaired, total.rejoined];
+    println!("purges of damage, repairs from a peer, rejoins: {repairs:?}");
+    if report.seeds >= DEFAULT_SEEDS {
+        assert!(repairs.iter().all(|count| *count > report.seeds / 100), "too few repairs: {repairs:?}");
+    }
     if report.seeds >= SEEDS {
         assert!(total.elections > 2 * SEEDS, "only {} elections: the seeds are too quiet", total.elections);
         assert!(total.acknowledged > 100 * SEEDS && total.reads > 50 * SEEDS, "clients were not served: {total:?}");
@@ -95,7 +100,7 @@ fn every_machine_gives_the_same_traces() {
 
 const TRACES: [u64; 6] = [
     29280485993211200,
-    6576286270911345606,
+    1871005473301458616,
     6422059414204672096,
     10536616289766390768,
     13477438480796420835,
@@ -154,7 +159,8 @@ fn the_replay_command_says_everything_that_differs() {
 
 #[test]
 fn what_a_run_leaves_out_does_not_happen() {
-    let options = Options { without: vec![Fault::Crash.into(), Disturbance::Operator], ..Options::default() };
+    let options =
+        Options { without: vec![Fault::Crash.into(), Fault::Wipe.into(), Disturbance::Operator], ..Options::default() };
     let report = run_seeds(0, 20, THREADS, &options, |_| true);
     demand_none(&options, &report);
     assert_eq!((report.total.faults.count(Fault::Crash), report.total.changes), (0, 0));
