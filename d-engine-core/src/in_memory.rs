@@ -17,8 +17,8 @@ use d_engine_types::sync::{read_lock, write_lock};
 
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
-    ApplyResult, ChecksumWriter, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView,
-    StateMachine, UNNAMED_MACHINE,
+    ApplyResult, ChecksumWriter, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata,
+    SnapshotView, StateDigest, StateMachine, UNNAMED_MACHINE,
 };
 
 /// The name of a snapshot in the directory that it is written into.
@@ -95,6 +95,14 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     /// Return an error that says what is wrong with the command. Its text is sent to the caller.
     fn check(_command: &[u8]) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Hashes the whole state, so that consistency checks can compare the replicas. No commands are applied while it runs.
+    ///
+    /// Equal states must have equal digests. Hash the output of [`save`](InMemoryState::save) only if equal states save the same
+    /// bytes, which a `HashMap` does not. With `None`, checks compare only the responses to commands.
+    fn digest(&self) -> Option<StateDigest> {
+        None
     }
 }
 
@@ -223,6 +231,10 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
 
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>> {
         Ok(Some(Box::new(self.saved()?)))
+    }
+
+    fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>> {
+        Ok(InMemoryState::digest(self.replica().sound()?).map(|digest| Box::new(digest) as _))
     }
 
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum> {

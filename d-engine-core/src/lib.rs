@@ -10,6 +10,7 @@
 //!   log in one.
 
 mod backend;
+mod digest;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
@@ -28,6 +29,7 @@ pub use d_engine_types::*;
 pub use d_engine_types::{
     Entry, EntryKind, Error, HardState, KeyRange, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata,
 };
+pub use digest::{DigestView, StateDigest};
 pub use in_memory::{InMemory, InMemoryState};
 pub use kv_engine::{KvLog, KvStorageEngine};
 pub use kv_store::{Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};

@@ -9,7 +9,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::command::AccessControl;
-use crate::{Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata};
+use crate::{
+    DigestView, Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata,
+};
 
 /// The [name](StateMachine::machine_name) of the built-in key-value state machine, and of any that accepts its commands and queries.
 pub const KEY_VALUE_MACHINE: &str = "key-value";
@@ -182,6 +184,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns, in O(1), a view of the current state that can be written out while more entries are applied. With `None`, the
     /// engine stops applying entries until [`generate_snapshot_data`](StateMachine::generate_snapshot_data) returns.
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>, Error> {
+        Ok(None)
+    }
+
+    /// Returns a view of the current state for a consistency check, which hashes it on another thread. No entries are applied
+    /// during this call. With `None`, checks compare only the responses to commands. A wrapper around the built-in state machine
+    /// should forward this call.
+    fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {
         Ok(None)
     }
 

@@ -11,6 +11,7 @@ pub mod app;
 mod change;
 mod changed_keys;
 mod deferred;
+mod digest;
 mod evaluate;
 mod fault;
 mod files;

@@ -12,11 +12,12 @@ use d_engine_core::command::{AccessControl, EncodedPut, KvWatch, check_app_name,
 use d_engine_core::snapshot::SnapshotCompression;
 use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{
-    ApplyResult, Direction, Entry, Error, KeyValueCounts, KvAnswer, KvCommand, KvQuery, KvRequest, KvStore, KvView,
-    LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
+    ApplyResult, DigestView, Direction, Entry, Error, KeyValueCounts, KvAnswer, KvCommand, KvQuery, KvRequest, KvStore,
+    KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
 };
 
 use crate::app::{self, Handler};
+use crate::digest;
 use crate::evaluate::evaluate;
 use crate::history_clock::{AGES_NODE, HistoryClock};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
@@ -494,6 +495,14 @@ impl StateMachine for KvStateMachine {
 
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>, Error> {
         snapshot::begin(self.store.clone(), self.compression, self.watches.for_snapshot())
+    }
+
+    fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {
+        if self.has_views {
+            return digest::begin(self.store.clone()).map(Some);
+        }
+        let _no_writer = read_lock(&self.applying);
+        Ok(Some(Box::new(digest::at_once(&Present(&*self.store))?)))
     }
 
     fn flush(&self) -> Result<(), Error> {

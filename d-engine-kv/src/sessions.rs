@@ -238,6 +238,13 @@ fn encode(session: &Session) -> Bytes {
     out.into()
 }
 
+/// Encodes a stored session with only the sequence numbers of its results. `apart` lists those that have a record of their own.
+pub(crate) fn without_results(record: &[u8], apart: impl Iterator<Item = u64>) -> Result<Vec<u8>> {
+    let Stored { lowest, used, short } = decode(record)?;
+    let done: BTreeSet<u64> = short.iter().map(|(sequence, _)| *sequence).chain(apart).collect();
+    Ok([lowest, used].into_iter().chain(done).flat_map(u64::to_le_bytes).collect())
+}
+
 /// Reads the record of a session.
 fn decode(bytes: &[u8]) -> Result<Stored<'_>> {
     let mut reader = Reader::new(bytes, SUBJECT);

@@ -285,7 +285,7 @@ fn bytes_that_are_no_query_are_the_callers_fault() {
 fn the_digest_of_version_1_stays_the_same() {
     let machine = machine();
     outcomes(&machine, 1, &[put("a", "1"), put("b", ""), put("a", "2"), delete("b"), put("c", "3")]);
-    let hex: String = digest(&machine).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex: String = digest(&machine).0.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, "e4d406d1c6619e44f4e27c98d1432963b1be721b2537d2f942208c609dc7d328");
 }
 

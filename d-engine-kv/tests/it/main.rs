@@ -5,6 +5,7 @@
 mod access;
 mod app;
 mod commands;
+mod digest;
 mod history;
 mod jump;
 mod large_deletions;

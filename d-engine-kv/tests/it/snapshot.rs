@@ -17,7 +17,7 @@ use crate::support::{
     snapshot, value,
 };
 
-fn state(machine: &KvStateMachine) -> ([u8; 32], LogId, usize) {
+fn state(machine: &KvStateMachine) -> (([u8; 32], d_engine_core::StateDigest), LogId, usize) {
     (digest(machine), machine.last_applied(), machine.len())
 }
 

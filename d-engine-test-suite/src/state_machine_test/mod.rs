@@ -112,6 +112,9 @@ macro_rules! __state_machine_laws {
                 a_snapshot_is_refused_under_another_label
                 a_damaged_snapshot_leaves_the_old_state
                 a_view_holds_its_moment
+                equal_states_have_equal_digests
+                different_states_have_different_digests
+                a_digest_holds_its_moment
                 flushed_state_survives_a_reopen
                 a_reopen_shows_the_state_after_some_entry
                 an_installed_snapshot_is_durable_on_return

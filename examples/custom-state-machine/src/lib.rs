@@ -6,7 +6,7 @@ mod command;
 
 use std::collections::BTreeMap;
 
-use d_engine::state_machine::{Bytes, Error, InMemoryState, Reader};
+use d_engine::state_machine::{Bytes, Error, InMemoryState, Reader, StateDigest};
 
 pub use command::{Moved, Query, Transfer};
 
@@ -75,6 +75,11 @@ impl InMemoryState for Bank {
             accounts.insert(account.to_owned(), balance);
         }
         Ok(Self(accounts))
+    }
+
+    /// The accounts are sorted, so equal banks save the same bytes.
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest::of(1, &self.save()))
     }
 
     /// What is no transfer is refused before it gets into the log, where it would stop every replica.

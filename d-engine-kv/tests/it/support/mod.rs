@@ -12,7 +12,7 @@ use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvRange};
 use d_engine_core::{
     ApplyResult, Direction, Entry, EntryKind, Error, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStore,
-    KvView, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata, StateMachine, WriteBatch,
+    KvView, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata, StateDigest, StateMachine, WriteBatch,
 };
 use d_engine_kv::{KvStateMachine, SNAPSHOT_FILE};
 use d_engine_mem::MemKvStore;
@@ -123,14 +123,19 @@ pub(crate) fn range(machine: &KvStateMachine, start: &str, end: Option<&str>, li
     ask(machine, &KvQuery::Range(query)).0
 }
 
-pub(crate) fn digest(machine: &KvStateMachine) -> [u8; 32] {
+/// The digest that clients can request, and the one that consistency checks compare.
+pub(crate) fn digest(machine: &KvStateMachine) -> ([u8; 32], StateDigest) {
     match ask(machine, &KvQuery::Digest).0 {
         KvAnswer::Digest { digest, keys, .. } => {
             assert_eq!(keys, machine.len() as u64);
-            digest
+            (digest, check_digest(machine))
         }
         other => panic!("{other:?}"),
     }
+}
+
+pub(crate) fn check_digest(machine: &KvStateMachine) -> StateDigest {
+    machine.begin_digest().unwrap().unwrap().digest(&mut |_| Ok(())).unwrap()
 }
 
 /// A store that keeps every batch it was given, and whose writes fail on demand. By default it has no views.

@@ -3,6 +3,7 @@
 mod apply;
 mod contents;
 mod crash;
+mod digest;
 mod history;
 mod large_chunks;
 mod readers;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use contents::{Contents, overwrites};
 pub use crash::*;
 use d_engine_core::{Entry, EntryKind, Error, LogId, StateMachine};
+pub use digest::*;
 pub use history::*;
 pub use large_chunks::*;
 pub use readers::*;
