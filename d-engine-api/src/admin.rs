@@ -59,6 +59,8 @@ pub enum Operation {
     },
     /// Takes a snapshot on the node that receives the request.
     MakeSnapshot,
+    /// Asks the leader to start a consistency check, and does not wait for it. `verify` also waits for the verdict.
+    Check,
 }
 
 /// The result of a successful [`Operation`].
@@ -66,7 +68,7 @@ pub enum Operation {
 #[non_exhaustive]
 pub struct Operated {
     /// Log index of the configuration entry now in effect, or of the snapshot's last entry. 0 for a leadership
-    /// transfer.
+    /// transfer. The check that [`Operation::Check`] requests has a higher index than this.
     pub index: u64,
 }
 

@@ -102,6 +102,7 @@ enum Command {
     Top(cluster::top::Top),
     Health(health::Health),
     Doctor(doctor::Doctor),
+    Verify(cluster::verify::Verify),
     /// Lists, adds, promotes, removes and replaces members
     #[command(subcommand)]
     Member(cluster::member::Member),
@@ -181,6 +182,7 @@ fn reporting(mut matches: &ArgMatches) -> (Format, Option<ClientArguments>) {
         matches = of_subcommand;
     }
     let is_json = matches!(matches.try_get_one("output"), Ok(Some(Format::Json)))
+        || matches!(matches.try_get_one("verdict_json"), Ok(Some(true)))
         || matches!(matches.try_get_one("log_json"), Ok(Some(true)));
     let asks_cluster = matches!(matches.try_contains_id("endpoints"), Ok(true));
     let client = asks_cluster.then(|| ClientArguments::from_arg_matches(matches).ok()).flatten();
@@ -200,6 +202,7 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Health(arguments) => health::health(arguments).await,
         Command::Top(arguments) => cluster::top::top(arguments).await,
         Command::Doctor(arguments) => doctor::doctor(arguments).await,
+        Command::Verify(arguments) => cluster::verify::verify(arguments).await,
         Command::Log(command) => log::log(command).await,
         Command::Config(arguments) => serve::config::config(arguments),
         Command::Certs(command) => certs::certs(command),

@@ -240,8 +240,8 @@ pub mod trace {
 /// Traits and types for implementing a state machine, and the built-in key-value state machine.
 pub mod state_machine {
     pub use d_engine_core::{
-        ApplyResult, Bytes, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId, Result,
-        SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, async_trait,
+        ApplyResult, Bytes, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId,
+        Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine, WatchSink, async_trait,
     };
     pub use d_engine_kv::{KvStateMachine, SnapshotContent, app};
     pub use d_engine_types::{ChecksumWriter, Reader};

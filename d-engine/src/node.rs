@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{
-    BackupReport, ClientError, ClusterView, KeyValue, NodeReport, NodeService, NodeStatus, Operated, Operation, Quota,
-    ReadMode, Reply, Result, SnapshotSource,
+    BackupReport, CheckReport, ClientError, ClusterView, KeyValue, NodeReport, NodeService, NodeStatus, Operated,
+    Operation, Quota, ReadMode, Reply, Result, SnapshotSource,
 };
 use d_engine_core::{KvAnswer, KvQuery, LogId};
 use d_engine_raft::NodeId;
@@ -343,6 +343,22 @@ impl Node {
     /// Same as [`add_learner`](Node::add_learner).
     pub async fn operate(&self, operation: Operation) -> Result<Operated> {
         self.core.operate(operation, Forward::ToLeader).await
+    }
+
+    /// Compares the state of all replicas, and returns the verdict.
+    ///
+    /// The check covers every write that was acknowledged before the call. Only [`Equal`](crate::cluster::CheckVerdict::Equal) means that
+    /// every replica was checked. A replica that differs from the majority stops, and so may this node.
+    ///
+    /// The call lasts as long as the slowest replica needs to hash its state, at the rate of `repair.scrub_bytes_per_s`.
+    ///
+    /// # Errors
+    /// Returns [`ClientError::Unavailable`] without a leader, and `Rejected` if the leader runs a release without checks.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel the check.
+    pub async fn verify(&self) -> Result<CheckReport> {
+        self.core.verify().await
     }
 
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.

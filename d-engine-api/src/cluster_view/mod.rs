@@ -9,6 +9,7 @@ mod load;
 mod members;
 mod notes;
 mod observer;
+mod verify;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

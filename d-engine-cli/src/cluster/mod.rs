@@ -5,6 +5,7 @@ pub(crate) mod leader;
 pub(crate) mod member;
 pub(crate) mod status;
 pub(crate) mod top;
+pub(crate) mod verify;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -27,8 +27,9 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::api::{
-    AccessToken, ClientError, ClusterObserver, Digest, Inspection, KeyValue, KvCalls, NodeReport, NodeStatus, Operated,
-    Operation, ReadMode, Reply, Result, SessionCalls, WatchStream, answer_of, half_way_to, outcome_of,
+    AccessToken, CheckReport, ClientError, ClusterObserver, Digest, Inspection, KeyValue, KvCalls, NodeReport,
+    NodeStatus, Operated, Operation, ReadMode, Reason, Reply, Result, SessionCalls, WatchStream, answer_of,
+    half_way_to, outcome_of,
 };
 use crate::sync::lock;
 use crate::tls::{ClientTls, NodeTls, Security};
@@ -424,6 +425,32 @@ impl Client {
                 async move { connection.operate(operation, !may_forward, deadline).await }
             })
             .await
+    }
+
+    /// Compares the state of all replicas, and returns the verdict. Requires the admin permission.
+    ///
+    /// The check covers every write that was acknowledged before the call. Only [`Equal`](crate::CheckVerdict::Equal) means that every
+    /// replica was checked. A replica that differs from the majority stops.
+    ///
+    /// The call lasts as long as the slowest replica needs to hash its state. The client's timeout applies to each request in it.
+    ///
+    /// # Errors
+    /// `Unavailable` without a leader, and `Rejected` with `Unsupported` if the leader runs a release without checks.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel the check.
+    pub async fn verify(&self) -> Result<CheckReport> {
+        let request = |leader: Option<String>| async move {
+            match (self.operate(Operation::Check).await, leader) {
+                // A follower of an earlier release rejects the request instead of naming the leader.
+                (Err(ClientError::Rejected { why: Reason::Malformed { .. } }), Some(leader)) => {
+                    let deadline = Instant::now() + self.shared.options.timeout;
+                    self.shared.connection(&leader).operate(Operation::Check, false, deadline).await
+                }
+                (result, _) => result,
+            }
+        };
+        self.observe().verify(request).await
     }
 
     /// Takes a snapshot on the node at `endpoint`, and returns once the snapshot is durable.

@@ -4,7 +4,9 @@
 //! machine ends this node's part. When the system is short of space, the same entries are applied again until it has some. When to
 //! make a snapshot of the node's own state is decided in [`snapshots`].
 
+pub(crate) mod checks;
 pub(crate) mod machine;
+pub(crate) mod mark;
 pub(crate) mod pace;
 pub(crate) mod recent;
 mod shrinkage;
@@ -23,12 +25,15 @@ use d_engine_core::{ApplyResult, Entry, EntryKind, Error, LogId, LogStore, Sever
 use d_engine_raft::Input;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::damage::Damage;
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{Applied, EventLoop, Refusal, ReplySender};
 use crate::util::poll_once::{Begun, begun, poll_once};
 use crate::util::queue::{Queue, Sleep};
 use crate::util::sync::lock;
 use crate::util::{spans, trace};
+use checks::Checks;
+use mark::Mark;
 use pace::Pace;
 use recent::RecentResults;
 use shrinkage::Shrinkage;
@@ -158,6 +163,7 @@ pub(crate) struct Applier {
     recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
     shrinkage: Shrinkage,
+    checks: Option<Checks>,
     clock: Ticks,
     /// Threads that have other work may apply.
     may_apply_elsewhere: bool,
@@ -196,6 +202,7 @@ impl Applier {
             recent: Arc::default(),
             shrinkage: Shrinkage::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
             snapshots,
+            checks: None,
             clock,
             pace: Pace::new(),
             unfinished: None,
@@ -203,6 +210,12 @@ impl Applier {
             failed: None,
             gave_up: false,
         }
+    }
+
+    /// Makes this replica participate in consistency checks.
+    pub(crate) fn with_checks(mut self, checks: Checks) -> Self {
+        self.checks = Some(checks);
+        self
     }
 
     /// The latest results that no caller on this node was waiting for.
@@ -284,6 +297,8 @@ impl Applier {
 
     /// There is nothing more to apply: flushes and stops the machine.
     pub(crate) fn end(mut self) {
+        // Closes the view of a check before the machine stops.
+        self.checks = None;
         self.snapshots.finish();
         self.shrinkage.finish();
         self.writes.stop();
@@ -350,7 +365,13 @@ impl Applier {
                 let why = format!("cannot apply entries {first} to {last}: {error}");
                 tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
                 // Before the replies: a caller that has one and asks again gets the cause.
-                events.report(Input::StorageFailed { why: why.clone() });
+                match error {
+                    Error::Corrupt { indexes: Some(indexes), .. } => {
+                        events.report_damage(Damage::Log { through: *indexes.end() }, why.clone());
+                    }
+                    Error::Corrupt { .. } => events.report_damage(Damage::State, why.clone()),
+                    _ => events.report(Input::StorageFailed { why: why.clone() }),
+                }
                 self.fail(why);
             }
         }
@@ -358,6 +379,7 @@ impl Applier {
 
     /// Replaces the state by a received snapshot's. A file that the machine finds bad leaves the old state.
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
+        self.checks.iter_mut().for_each(Checks::interrupt);
         let (queue, runtime) = (Arc::clone(&self.snapshots.queue), self.runtime.clone());
         let result = retry_while_short(
             "installing a snapshot",
@@ -403,6 +425,7 @@ impl Applier {
         self.writes.fail(&why);
         self.reads.fail(&why);
         self.failed.get_or_insert(why);
+        self.checks = None;
     }
 
     fn apply_range(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
@@ -412,9 +435,9 @@ impl Applier {
         let mut next = first;
         while next <= last {
             let read = || self.runtime.block_on(self.log.read_limited(next..=last, self.read_chunk_bytes));
-            let entries = self.retry(events, read)?;
+            let entries = self.retry(events, read).map_err(in_log(next, last))?;
             let Some(end) = entries.last().map(|entry| entry.index) else {
-                return Err(Error::corrupt(format!("log: committed entry {next} is missing")));
+                return Err(in_log(next, last)(Error::corrupt(format!("log: committed entry {next} is missing"))));
             };
             self.apply(next, end, entries, events)?;
             next = end + 1;
@@ -422,8 +445,24 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies `entries`, which are those of `first..=last`.
-    fn apply(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
+    /// Applies `entries`, which are those of `first..=last`. Each mark starts a new chunk, so that a check sees the state at its index.
+    fn apply(&mut self, mut first: u64, last: u64, mut entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
+        let mut handled = 0;
+        while let Some(place) = entries.iter().skip(handled).position(Mark::is_in) {
+            let rest = entries.split_off(handled + place);
+            if !entries.is_empty() {
+                self.apply_chunk(first, rest[0].index - 1, entries, events)?;
+                first = rest[0].index;
+            }
+            if let Some(checks) = &mut self.checks {
+                checks.reached(&rest[0], &rest[1..], &*self.machine);
+            }
+            (entries, handled) = (rest, 1);
+        }
+        self.apply_chunk(first, last, entries, events)
+    }
+
+    fn apply_chunk(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
         self.snapshots.wait_for_memory();
         let (chunk, commands) = self.begin(first, last, entries)?;
         let applied = match self.attempt(commands) {
@@ -450,7 +489,8 @@ impl Applier {
 
     /// The machine has had the entries; the log still has them.
     fn apply_again(&self, chunk: &Chunk) -> Result<Vec<ApplyResult>, Error> {
-        let mut entries = self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last))?;
+        let entries = self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last));
+        let mut entries = entries.map_err(in_log(chunk.first, chunk.last))?;
         check_whole(chunk.first, chunk.last, &entries)?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
         self.runtime.block_on(self.machine.apply(entries))
@@ -524,6 +564,9 @@ impl Applier {
         if let Some(term) = chunk.term {
             self.clock.applied(term);
         }
+        if let Some(checks) = &mut self.checks {
+            checks.answered(&results);
+        }
         let mut results = results.into_iter().peekable();
         for decided in self.decided.drain(..) {
             match decided {
@@ -572,10 +615,16 @@ fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
     if is_whole {
         Ok(())
     } else {
-        Err(Error::corrupt(format!(
-            "log: \
-        one or more entries are missing in the range {first} to {last}"
-        )))
+        let why = format!("log: one or more entries are missing in the range {first} to {last}");
+        Err(in_log(first, last)(Error::corrupt(why)))
+    }
+}
+
+/// Makes damage to the log name its entries, which distinguishes it from damage to the state.
+fn in_log(first: u64, last: u64) -> impl Fn(Error) -> Error {
+    move |error| match error {
+        Error::Corrupt { place, indexes } => Error::Corrupt { place, indexes: indexes.or(Some(first..=last)) },
+        other => other,
     }
 }
 
@@ -593,8 +642,8 @@ fn are_few(jobs: &[ApplyJob], leads: bool, pace: &Pace) -> bool {
         && jobs.iter().all(|job| match job {
             ApplyJob::Apply { entries, .. } => {
                 entries_count += entries.len();
-                // None: they are read from the log.
-                !entries.is_empty()
+                // No entries: they are read from the log. A mark may take long.
+                !entries.is_empty() && !entries.iter().any(Mark::is_in)
             }
             ApplyJob::ReadAt { .. } => {
                 is_awaited = true;

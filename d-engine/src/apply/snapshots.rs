@@ -25,7 +25,7 @@ use crate::util::threads::{catch, spawn};
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The share of the memory limit, in per cent, above which no entries are applied during a build.
-const PAUSE_PERCENT: u64 = 85;
+pub(super) const PAUSE_PERCENT: u64 = 85;
 
 /// What became of a build.
 pub(crate) struct Built {

@@ -229,7 +229,7 @@ sections! {
         ///
         /// A further repair waits, so that a failing disk does not fill up with damaged copies.
         max_per_hour: usize = 10;
-        /// Interval between checks that all replicas have the same state; 0 disables periodic checks.
+        /// Interval between checks that all replicas have the same state; 0 disables them, and those after a restart.
         check_interval_ms: u64 = 3_600_000, MS;
         /// Interval between scrubs, which read the stored data to find damage; 0 disables them.
         scrub_interval_ms: u64 = 86_400_000, MS;

@@ -321,7 +321,6 @@ impl EventLoop {
     }
 
     /// Appends a no-op that carries `data`. The reply does not wait for the commit, so another leader may still replace the entry.
-    #[allow(dead_code)]
     pub(crate) fn mark(&self, data: Bytes) -> Result<ReplyReceiver<LogId>, NotAccepted> {
         self.submit(|reply| Event::Mark { data: Box::new(data), reply })
     }

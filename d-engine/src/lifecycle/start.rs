@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::recovery::{Stores, recover};
 use super::shutdown::Shutdown;
+use crate::apply::checks::Checks;
 use crate::apply::snapshots::{Progress, Snapshots};
 use crate::apply::ticks::Ticks;
 use crate::apply::worker::ApplyWorker;
@@ -123,6 +124,8 @@ async fn run(setup: Setup) -> Started {
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk =
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
+    let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
+    let has_restarted = view.status().last.index > 0 || node.config.node.data_dir.join(crate::damage::REPAIR).exists();
     let policy = Snapshots {
         node: node.id(),
         machine: Arc::clone(&machine),
@@ -142,7 +145,8 @@ async fn run(setup: Setup) -> Started {
         Arc::clone(&applied),
         policy,
         Ticks::new(node.id(), Arc::clone(&clock), view.leadership()),
-    );
+    )
+    .with_checks(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {
         core,
@@ -176,6 +180,7 @@ async fn run(setup: Setup) -> Started {
     if let Some(others) = others {
         node.rejoin(others, rejoining);
     }
+    node.schedule_checks(has_restarted);
     node.report_regularly(is_volatile);
     node.maintain_credentials(is_volatile);
     Ok((node, ending))

@@ -82,6 +82,7 @@ impl NodeCore {
             }
             Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
             Operation::Transfer { to } => self.transfer(to, deadline).await,
+            Operation::Check => self.request_check(),
             _ => {
                 let why = "this node does not support the requested operation".to_owned();
                 Err(Reason::Unsupported { why }.into())

@@ -5,6 +5,7 @@ mod admin;
 mod admin_recovery;
 mod app;
 mod availability;
+mod checks;
 mod cluster_watch;
 mod committed;
 mod copies;
@@ -89,6 +90,7 @@ pub(crate) struct NodeCore {
     is_removed: AtomicBool,
     availability: Availability,
     jump: jump::Awaited,
+    check_request: Arc<checks::CheckRequest>,
     quotas: quota::Quotas,
     app: Option<app::App>,
     /// Held while metrics are reported.
@@ -131,6 +133,7 @@ impl NodeCore {
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire)),
             jump: jump::Awaited::of(&*machine),
+            check_request: Arc::default(),
             quotas: quota::Quotas::new(&config),
             app: app::App::of(&*machine),
             config,
@@ -410,7 +413,7 @@ impl NodeCore {
     /// Calls the state machine for one request. A panic fails only that request.
     fn call_machine<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> Result<T> {
         match catch(|| self.machine.ask(call)) {
-            Ok(answer) => answer.ok_or(ClientError::ShuttingDown),
+            Ok(answer) => answer.ok_or_else(|| self.ended()),
             Err(what) => Err(self.machine_panicked(&what)),
         }
     }

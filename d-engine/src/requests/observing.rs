@@ -72,7 +72,7 @@ impl NodeCore {
 }
 
 /// Asks this node directly, and the other members as one node asks another.
-fn observer(node: &Arc<NodeCore>) -> ClusterObserver {
+pub(super) fn observer(node: &Arc<NodeCore>) -> ClusterObserver {
     let own_address = node.config.advertised();
     let node = Arc::downgrade(node);
     ClusterObserver::new([own_address.clone()], move |member, address| {

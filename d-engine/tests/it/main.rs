@@ -11,6 +11,7 @@ mod backends_agree;
 mod builder;
 mod calls_together;
 mod committed;
+mod consistency_checks;
 mod credentials;
 mod custom_commands;
 mod cut_off;

@@ -82,6 +82,7 @@ impl Action {
             Operation::Move { node, address } => Self::new("member.move").on(node).with(address),
             Operation::Transfer { to } => Self::new("leader.transfer").on(to),
             Operation::MakeSnapshot => Self::new("snapshot.make"),
+            Operation::Check => Self::new("cluster.verify"),
         }
     }
 }

@@ -21,6 +21,7 @@ pub(crate) fn operation_to_wire(operation: Operation, forwarded: bool) -> v1::Op
         Operation::Move { node, address } => Wire::MoveMember(wire::MoveMember { node, address }),
         Operation::Transfer { to } => Wire::Transfer(wire::Transfer { to }),
         Operation::MakeSnapshot => Wire::MakeSnapshot(wire::MakeSnapshot {}),
+        Operation::Check => Wire::Check(wire::Check {}),
         _ => return v1::Operation { operation: None, forwarded },
     };
     v1::Operation { operation: Some(operation), forwarded }
@@ -40,6 +41,7 @@ pub(crate) fn operation_from_wire(operation: v1::Operation) -> Result<(Operation
         Wire::MoveMember(wire::MoveMember { node, address }) => Operation::Move { node, address },
         Wire::Transfer(wire::Transfer { to }) => Operation::Transfer { to },
         Wire::MakeSnapshot(wire::MakeSnapshot {}) => Operation::MakeSnapshot,
+        Wire::Check(wire::Check {}) => Operation::Check,
     };
     Ok((operation, forwarded))
 }
@@ -120,6 +122,7 @@ mod tests {
             Operation::Move { node: 4, address: address() },
             Operation::Transfer { to: 2 },
             Operation::MakeSnapshot,
+            Operation::Check,
         ];
         for operation in operations {
             for forwarded in [false, true] {

@@ -3272,7 +3272,7 @@ pub struct Operation {
     /// The node must not pass this on to the leader; if it does not lead, it answers NotLeader.
     #[prost(bool, tag = "15")]
     pub forwarded: bool,
-    #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub operation: ::core::option::Option<operation::Operation>,
 }
 /// Nested message and enum types in `Operation`.
@@ -3333,6 +3333,10 @@ pub mod operation {
     /// Makes a snapshot of the asked node's own state. Never forwarded.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct MakeSnapshot {}
+    /// Asks the leader to start a consistency check, and does not wait for it. The verdict appears in the status of every member, with an
+    /// index higher than that of the response. Repeat the request if the leader changes first. Version 0.3.0 rejects this as malformed.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Check {}
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Operation {
         #[prost(message, tag = "1")]
@@ -3349,6 +3353,8 @@ pub mod operation {
         Transfer(Transfer),
         #[prost(message, tag = "7")]
         MakeSnapshot(MakeSnapshot),
+        #[prost(message, tag = "8")]
+        Check(Check),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,0 +1,235 @@
+//! A replica's part in a consistency check: it measures its state at a [`Mark::Check`], and stops if a verdict proves it wrong.
+//!
+//! A replica compares only a digest that it computed in this run with the verdict on that same entry. The replay of old entries
+//! therefore cannot stop it.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use d_engine_api::{CheckReport, DigestReport};
+use d_engine_core::{ApplyResult, DigestView, Entry, Error, LogId, Result, StateDigest, StateMachine, checksum};
+use d_engine_raft::NodeId;
+
+use super::mark::Mark;
+use super::snapshots::PAUSE_PERCENT;
+use crate::damage::Damage;
+use crate::event_loop::EventLoop;
+use crate::host::memory;
+use crate::util::sync::lock;
+use crate::util::threads::{catch, spawn};
+use crate::view::View;
+
+/// Part of the failure of a node that a verdict has stopped.
+pub(crate) const DIVERGED: &str = "differs from the majority";
+/// The hashing thread sleeps only when it is this far ahead of its rate.
+const SLEEP_MIN: Duration = Duration::from_millis(5);
+/// The interval between two measurements of the memory during a check.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Owned by the applier.
+pub(crate) struct Checks {
+    replica: Arc<Replica>,
+    /// The end of the log when the node started. Nobody waits for the checks up to it.
+    started_at: LogId,
+    /// The index of the previous check, and a checksum of all responses since. `None` if this replica has missed some.
+    answers: Option<(u64, u32)>,
+    /// The hashing thread, which is cancelled when the sender is dropped.
+    hashing: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+/// Shared with the hashing thread.
+struct Replica {
+    node: NodeId,
+    view: Arc<View>,
+    events: Weak<EventLoop>,
+    bytes_per_s: u64,
+    comparison: Mutex<Comparison>,
+}
+
+/// The two digests of the latest check, which may arrive in either order.
+#[derive(Default)]
+struct Comparison {
+    index: u64,
+    own: Option<StateDigest>,
+    majority: Option<StateDigest>,
+}
+
+impl Checks {
+    /// For a node that is starting, and whose state machine has applied the entries up to `applied`.
+    pub(crate) fn new(view: &Arc<View>, events: &Arc<EventLoop>, applied: u64, bytes_per_s: u64) -> Self {
+        let (status, view, events) = (view.status(), Arc::clone(view), Arc::downgrade(events));
+        Self {
+            replica: Arc::new(Replica { node: status.node, view, events, bytes_per_s, comparison: Mutex::default() }),
+            started_at: status.last,
+            answers: (applied == 0).then_some((0, 0)),
+            hashing: None,
+        }
+    }
+
+    /// Adds the responses to a chunk of commands to the checksum.
+    pub(super) fn answered(&mut self, results: &[ApplyResult]) {
+        if let Some((_, crc)) = &mut self.answers {
+            *crc = results.iter().fold(*crc, |crc, result| checksum(&[&crc.to_le_bytes(), &result.response]));
+        }
+    }
+
+    /// Handles a mark once the entries before it are applied. `following` are the committed entries after it that are at hand.
+    pub(super) fn reached(&mut self, entry: &Entry, following: &[Entry], machine: &dyn StateMachine) {
+        let is_replayed = (entry.term, entry.index) <= (self.started_at.term, self.started_at.index);
+        match Mark::decode(&entry.data) {
+            Ok(Mark::Check) => {
+                let answers = self.answers.replace((entry.index, 0));
+                let is_check = |entry: &Entry| Mark::is_in(entry) && entry.data == Mark::Check.encode();
+                // A replica that catches up would otherwise start, and cancel, every check that it has missed.
+                if !is_replayed && !following.iter().any(is_check) {
+                    self.begin(entry.index, answers, machine);
+                }
+            }
+            Ok(Mark::Verdict { report, majority }) => {
+                if !is_replayed {
+                    log_verdict(self.replica.node, &report);
+                }
+                // A replica that was counted in the majority has nothing to compare.
+                let is_in_doubt =
+                    report.differing.iter().chain(&report.unchecked).any(|node| *node == self.replica.node);
+                let index = report.index;
+                self.replica.view.note_check(report);
+                self.replica.compare(index, |comparison| comparison.majority = majority.filter(|_| is_in_doubt));
+            }
+            Err(error) => tracing::debug!(index = entry.index, %error, "skipping the payload of a no-op entry"),
+        }
+    }
+
+    fn begin(&mut self, index: u64, answers: Option<(u64, u32)>, machine: &dyn StateMachine) {
+        self.cancel();
+        *lock(&self.replica.comparison) = Comparison { index, ..Comparison::default() };
+        let mut report = DigestReport::default();
+        (report.index, report.is_running) = (index, true);
+        (report.answers_since, report.answers_crc) =
+            (answers.map_or(0, |(since, _)| since), answers.map(|(_, crc)| crc));
+        self.replica.view.note_digest(report.clone());
+        let begun = guarded(|| {
+            let view =
+                machine.begin_digest()?.ok_or_else(|| Error::unsupported("the state machine offers no digest"))?;
+            let memory_bytes = machine.key_value_counts().and_then(|counts| counts.memory_bytes);
+            let (cancel, cancelled) = channel();
+            let (replica, report) = (Arc::clone(&self.replica), report.clone());
+            let hash = move || replica.finish(report, guarded(|| replica.hash(view, &cancelled, memory_bytes)));
+            let thread = spawn(format!("d-engine-{}-check", self.replica.node), hash, drop);
+            Ok((cancel, thread.map_err(|source| Error::io("starting the thread of the check", source))?))
+        });
+        match begun {
+            Ok(hashing) => self.hashing = Some(hashing),
+            Err(error) => self.replica.finish(report, Err(error)),
+        }
+    }
+
+    /// A snapshot is about to replace the state.
+    pub(super) fn interrupt(&mut self) {
+        self.cancel();
+        self.answers = None;
+    }
+
+    /// Returns once the state machine's view is closed.
+    fn cancel(&mut self) {
+        if let Some((cancel, thread)) = self.hashing.take() {
+            drop(cancel);
+            // The thread catches its panics.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Checks {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}
+
+impl Replica {
+    /// Hashes the view at the limited rate. `memory_bytes` is the size of a state that is kept in memory.
+    fn hash(
+        &self,
+        view: Box<dyn DigestView>,
+        cancelled: &Receiver<()>,
+        memory_bytes: Option<u64>,
+    ) -> Result<StateDigest> {
+        let (mut due, mut measured_at) = (Instant::now(), Instant::now());
+        view.digest(&mut |bytes| {
+            let now = Instant::now();
+            // Time that was lost is not made up for with a burst.
+            due = due.max(now - SLEEP_MIN) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.max(1) as f64);
+            let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
+            if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
+                return Err(Error::backend("the check was cancelled"));
+            }
+            if now - measured_at >= MEMORY_INTERVAL {
+                measured_at = now;
+                // The view retains all data that is overwritten meanwhile, up to a second copy.
+                if memory_bytes.is_some_and(|bytes| memory::is_above(PAUSE_PERCENT, bytes)) {
+                    return Err(Error::backend("the check was cancelled, because the node is short of memory"));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Publishes this replica's measurement.
+    fn finish(&self, mut report: DigestReport, digest: Result<StateDigest>) {
+        let index = report.index;
+        report.is_running = false;
+        match &digest {
+            Ok(digest) => (report.scheme, report.sha256) = (digest.scheme, Some(digest.sha256)),
+            Err(Error::Unsupported { what }) => report.error = Some(what.clone()),
+            Err(error) => report.error = Some(error.to_string()),
+        }
+        self.view.note_digest(report);
+        match digest {
+            Ok(digest) => self.compare(index, |comparison| comparison.own = Some(digest)),
+            Err(error @ Error::Corrupt { .. }) => {
+                self.stop(
+                    Damage::State,
+                    format!("a consistency check cannot read the state at entry {index}: {error}"),
+                );
+            }
+            Err(Error::Unsupported { .. }) => {}
+            Err(error) => tracing::warn!(node = self.node, index, %error, "this replica could not compute its digest"),
+        }
+    }
+
+    /// Notes one of the digests of the check at `index`, and stops the node if the two differ.
+    fn compare(&self, index: u64, note: impl FnOnce(&mut Comparison)) {
+        let mut comparison = lock(&self.comparison);
+        if comparison.index != index {
+            return;
+        }
+        note(&mut comparison);
+        let (Some(own), Some(majority)) = (comparison.own, comparison.majority) else { return };
+        drop(comparison);
+        if own.scheme == majority.scheme && own != majority {
+            self.stop(Damage::Diverged, format!("its state at entry {index} {DIVERGED} of the voters"));
+        }
+    }
+
+    fn stop(&self, damage: Damage, why: String) {
+        tracing::error!(node = self.node, %why, "this node has failed and is no longer participating in the cluster");
+        if let Some(events) = self.events.upgrade() {
+            events.report_damage(damage, why);
+        }
+    }
+}
+
+/// Computing a digest does not change the state, so a panic only leaves this replica unchecked.
+fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch(work).unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}"))))
+}
+
+fn log_verdict(node: NodeId, report: &CheckReport) {
+    let (index, verdict) = (report.index, report.verdict.name());
+    tracing::info!(node, index, verdict, "consistency check finished");
+    if report.verdict.is_alarm() {
+        tracing::error!(node, index, verdict, "consistency check failed: {report}");
+    }
+}

@@ -1,0 +1,98 @@
+//! The log entries of a consistency check.
+//!
+//! They are no-ops with a payload, which released versions store, replicate and skip. A payload that this version cannot decode is
+//! skipped too.
+
+use bytes::{BufMut as _, Bytes};
+use d_engine_api::{CheckReport, CheckVerdict};
+use d_engine_core::{Entry, EntryKind, Error, Reader, Result, StateDigest};
+
+const VERSION: u8 = 1;
+const CHECK: u8 = 1;
+const VERDICT: u8 = 2;
+/// The code of a verdict is its position in this list.
+const VERDICTS: [CheckVerdict; 5] = [
+    CheckVerdict::Incomplete,
+    CheckVerdict::Equal,
+    CheckVerdict::Diverged,
+    CheckVerdict::NoMajority,
+    CheckVerdict::AnswersDiffer,
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// Every replica measures its state at this entry.
+    Check,
+    /// The leader has compared the measurements. `majority` is the digest on which a majority of the voters agree.
+    Verdict { report: CheckReport, majority: Option<StateDigest> },
+}
+
+impl Mark {
+    pub(super) fn is_in(entry: &Entry) -> bool {
+        entry.kind == EntryKind::Noop && !entry.data.is_empty()
+    }
+
+    /// `version u8 = 1 | tag u8`. A verdict continues with `index u64 | time u64 | verdict u8 | differing | unchecked`, where a list
+    /// is `count u32 | node u64…`, and with `scheme u32 | sha256` if there is a majority. Numbers are little-endian.
+    pub(crate) fn encode(&self) -> Bytes {
+        let Self::Verdict { report, majority } = self else { return Bytes::from_static(&[VERSION, CHECK]) };
+        let mut out = vec![VERSION, VERDICT];
+        out.put_u64_le(report.index);
+        out.put_u64_le(report.at_ms);
+        out.put_u8(VERDICTS.iter().position(|verdict| *verdict == report.verdict).unwrap_or_default() as u8);
+        for nodes in [&report.differing, &report.unchecked] {
+            out.put_u32_le(nodes.len() as u32);
+            nodes.iter().for_each(|node| out.put_u64_le(*node));
+        }
+        if let Some(StateDigest { scheme, sha256 }) = majority {
+            out.put_u32_le(*scheme);
+            out.put_slice(sha256);
+        }
+        out.into()
+    }
+
+    pub(super) fn decode(data: &[u8]) -> Result<Self> {
+        let unknown = || Error::unsupported("a consistency check of a newer version");
+        let mut reader = match data {
+            [VERSION, CHECK] => return Ok(Self::Check),
+            [VERSION, VERDICT, rest @ ..] => Reader::new(rest, "verdict of a consistency check"),
+            _ => return Err(unknown()),
+        };
+        let mut report = CheckReport::default();
+        (report.index, report.at_ms) = (reader.u64()?, reader.u64()?);
+        report.verdict = *VERDICTS.get(usize::from(reader.u8()?)).ok_or_else(unknown)?;
+        for nodes in [&mut report.differing, &mut report.unchecked] {
+            for _ in 0..reader.u32()? {
+                nodes.push(reader.u64()?);
+            }
+        }
+        let mut majority = None;
+        if !reader.rest().is_empty() {
+            let digest = majority.insert(StateDigest { scheme: reader.u32()?, sha256: [0; 32] });
+            digest.sha256.copy_from_slice(reader.take(32)?);
+        }
+        reader.finish()?;
+        Ok(Self::Verdict { report, majority })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_of_version_1_stay_readable_and_others_are_errors() {
+        let mut report = CheckReport::default();
+        (report.index, report.at_ms, report.verdict, report.differing) = (5, 6, CheckVerdict::Diverged, vec![3]);
+        let verdict = Mark::Verdict { report, majority: Some(StateDigest { scheme: 1, sha256: [9; 32] }) };
+        let [five, six, three] = [5, 6, 3].map(u64::to_le_bytes);
+        let golden = [&[1, 2][..], &five, &six, &[2, 1, 0, 0, 0], &three, &[0; 4], &[1, 0, 0, 0], &[9; 32]].concat();
+        for (mark, golden) in [(Mark::Check, &[1, 1][..]), (verdict, &golden)] {
+            assert_eq!(mark.encode(), golden);
+            assert_eq!(Mark::decode(golden).unwrap(), mark);
+        }
+        for other in [&[2, 1][..], &[1, 3], &[1], &golden[..20], &golden[..golden.len() - 1]] {
+            assert!(Mark::decode(other).is_err(), "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Compares the members' measurements. The leader's own counts like any other, and nobody is blamed without a majority.
+
+use d_engine_api::{CheckReport, CheckVerdict, DigestReport};
+use d_engine_core::{Membership, StateDigest};
+use d_engine_raft::NodeId;
+
+/// Returns the verdict, without index and time, and the digest of a majority of all voters, if there is one. `reports` has one item
+/// for each member.
+pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -> (CheckReport, Option<StateDigest>) {
+    let members = || membership.members.iter().map(|member| member.node);
+    let measured = || members().zip(reports).filter_map(|(node, report)| Some((node, report.as_ref()?)));
+    let digests: Vec<_> = measured()
+        .filter_map(|(node, report)| Some((node, StateDigest { scheme: report.scheme, sha256: report.sha256? })))
+        .collect();
+    let answers: Vec<_> =
+        measured().filter_map(|(node, report)| Some((node, (report.answers_since, report.answers_crc?)))).collect();
+
+    let holders = |digest: &StateDigest| nodes(&digests, |other| other == digest);
+    let all = || digests.iter().map(|(_, digest)| *digest);
+    let majority = all().find(|digest| is_majority(membership, &holders(digest)));
+    let most_common = || all().max_by_key(|digest| nodes(&digests, |other| other.scheme == digest.scheme).len());
+    let reference = majority.or_else(most_common);
+    let is_comparable = |digest: &StateDigest| reference.is_some_and(|reference| reference.scheme == digest.scheme);
+    let compared = nodes(&digests, is_comparable);
+    let differing = nodes(&digests, |digest| is_comparable(digest) && Some(*digest) != reference);
+    let in_conflict = nodes(&answers, |own| answers.iter().any(|(_, other)| other.0 == own.0 && other.1 != own.1));
+
+    let mut report = CheckReport::default();
+    report.unchecked = members().filter(|node| !compared.contains(node)).collect();
+    (report.verdict, report.differing) = match () {
+        () if !differing.is_empty() && majority.is_some() => (CheckVerdict::Diverged, differing),
+        () if !differing.is_empty() => (CheckVerdict::NoMajority, compared),
+        () if !in_conflict.is_empty() => (CheckVerdict::AnswersDiffer, in_conflict),
+        () if !report.unchecked.is_empty() => (CheckVerdict::Incomplete, Vec::new()),
+        () => (CheckVerdict::Equal, Vec::new()),
+    };
+    (report, majority)
+}
+
+fn nodes<T>(values: &[(NodeId, T)], matches: impl Fn(&T) -> bool) -> Vec<NodeId> {
+    values.iter().filter(|(_, value)| matches(value)).map(|(node, _)| *node).collect()
+}
+
+/// During a membership change, this requires a majority of both the old and the new voters.
+fn is_majority(membership: &Membership, nodes: &[NodeId]) -> bool {
+    let of = |voters: Vec<NodeId>| voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len() / 2;
+    of(membership.voters().collect()) && (!membership.is_joint() || of(membership.old_voters().collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::{ClusterSettings, Member, MemberKind};
+
+    use super::*;
+
+    /// Each member is its kind (Voter, Learner, Joining, leaving Out) and its state: a lower-case letter, an upper-case one for another
+    /// scheme, or `-` for no report. Two digits may follow: where its checksum of responses starts, and the checksum.
+    fn verdict(members: &str) -> String {
+        let (mut all, mut reports) = (Vec::new(), Vec::new());
+        for (node, text) in (1..).zip(members.split(' ').map(str::as_bytes)) {
+            let kind = match text[0] {
+                b'V' => MemberKind::Voter,
+                b'L' => MemberKind::Learner,
+                b'J' => MemberKind::Joining,
+                _ => MemberKind::Leaving,
+            };
+            all.push(Member::new(node, 0, "", kind));
+            let mut report = DigestReport::default();
+            (report.scheme, report.sha256) = (text[1].is_ascii_uppercase().into(), Some([text[1]; 32]));
+            if let [since, crc] = text[2..] {
+                (report.answers_since, report.answers_crc) = (since.into(), Some(crc.into()));
+            }
+            reports.push((text[1] != b'-').then_some(report));
+        }
+        let (report, majority) = judge(&Membership::new(1, all, ClusterSettings::default()), &reports);
+        let majority = majority.map_or('-', |digest| char::from(digest.sha256[0]));
+        format!("{} {majority} {:?} {:?}", report.verdict.name(), report.differing, report.unchecked)
+    }
+
+    #[test]
+    fn only_a_majority_of_all_voters_puts_a_replica_in_the_wrong() {
+        for (members, expected) in [
+            ("Va", "equal a [] []"),
+            ("Va Va Va La", "equal a [] []"),
+            ("Vb Va Va", "diverged a [1] []"),
+            ("Va Va V- Lb", "diverged a [4] [3]"),
+            ("Va Va V-", "incomplete a [] [3]"),
+            ("Va V- V-", "incomplete - [] [2, 3]"),
+            ("V- V- V-", "incomplete - [] [1, 2, 3]"),
+            ("Va Vb Vc", "no_majority - [1, 2, 3] []"),
+            ("Va Vb", "no_majority - [1, 2] []"),
+            ("Va Va Vb V- V-", "no_majority - [1, 2, 3] [4, 5]"),
+            ("Va Vb V- La La", "no_majority - [1, 2, 4, 5] [3]"),
+            ("Va Vb Ob Ja", "no_majority - [1, 2, 3, 4] []"),
+            ("Va Va VA", "incomplete a [] [3]"),
+            ("Va VA V-", "incomplete - [] [1, 3]"),
+            ("Va01 Va01 Va02", "answers_differ a [1, 2, 3] []"),
+            ("Va01 Va52 Va", "equal a [] []"),
+        ] {
+            assert_eq!(verdict(members), expected, "{members}");
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Consistency checks: a replica that differs is found and stops, and healthy replicas never do.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use d_engine::cluster::CheckVerdict::{AnswersDiffer, Diverged, Equal, Incomplete, NoMajority};
+use d_engine::cluster::{CheckReport, CheckVerdict, Operation};
+use d_engine::file::FileStorageEngine;
+use d_engine::mem::MemKvStore;
+use d_engine::state_machine::{Bytes, InMemory, InMemoryState, Result, StateDigest};
+use d_engine::storage::{Direction, Error, KeyRange, KvStore, WriteBatch};
+use d_engine::testing::Cluster;
+use d_engine::{Client, ClientOptions, KvStateMachine, Node, NodeConfig, StateMachine};
+use tokio::time::timeout;
+
+use crate::support::{
+    OverTcp, WITHIN, builder, eventually, in_memory, make_leader, ready, show_log, shut_down, stable_leader, until,
+};
+
+/// Three nodes with their logs in files, and the state machines that `machine` makes for each id.
+async fn cluster_of<M: StateMachine>(machine: impl Fn(u64) -> M + Send + Sync + 'static) -> Cluster {
+    show_log();
+    let id = |directory: &Path| {
+        let name = directory.file_name().unwrap().to_str().unwrap();
+        name.trim_start_matches(|letter: char| !letter.is_ascii_digit()).parse().unwrap()
+    };
+    let cluster = Cluster::builder(3).configure(stable_leader).stores(move |node, directory| {
+        let log = FileStorageEngine::open(directory.join("log"))?;
+        Ok(node.storage_engine(Arc::new(log)).state_machine(Arc::new(machine(id(directory)))))
+    });
+    cluster.start().await.unwrap()
+}
+
+/// A key-value cluster with one key, and the stores behind its state machines.
+async fn key_value_cluster() -> (Cluster, BTreeMap<u64, MemKvStore>) {
+    let stores: BTreeMap<_, _> = (1..=3).map(|id| (id, MemKvStore::new())).collect();
+    let shared = stores.clone();
+    let cluster = cluster_of(move |id| KvStateMachine::new(shared[&id].clone()).unwrap()).await;
+    let node = cluster.any();
+    eventually(|| node.put("key", "value")).await;
+    cluster.wait_until_level().await.unwrap();
+    (cluster, stores)
+}
+
+/// Changes the value behind the state machine's back.
+fn alter(store: &MemKvStore, suffix: &str) {
+    let mut batch = WriteBatch::new();
+    batch.put(&b"\x01key"[..], [&store.get(b"\x01key").unwrap().unwrap()[..], suffix.as_bytes()].concat());
+    store.write(batch).unwrap();
+}
+
+async fn verify(node: &Node) -> (CheckVerdict, Vec<u64>, Vec<u64>) {
+    let CheckReport { verdict, differing, unchecked, .. } = eventually(|| node.verify()).await;
+    (verdict, differing, unchecked)
+}
+
+async fn failure_of(node: &Node) -> String {
+    timeout(WITHIN, node.failed()).await.expect("the node stops").to_string()
+}
+
+fn assert_all_run(cluster: &Cluster) {
+    assert!(cluster.nodes().iter().all(|node| node.status().role != "failed"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_in_the_minority_stops_serving_and_is_marked_for_repair() {
+    let (cluster, stores) = key_value_cluster().await;
+    let (leader, other) = (cluster.node(1).unwrap(), cluster.node(2).unwrap());
+    make_leader(&other, 1).await;
+    assert_eq!(verify(&other).await, (Equal, vec![], vec![]));
+    alter(&stores[&1], "!");
+    assert_eq!(verify(&other).await, (Diverged, vec![1], vec![]));
+    assert!(failure_of(&leader).await.contains("differs from the majority"));
+    assert!(std::fs::read_to_string(cluster.directory(1).join("REPAIR")).unwrap().contains("diverged"));
+    let refuses = async {
+        while leader.digest().await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(WITHIN, refuses).await.expect("local reads end too");
+    assert!(leader.digest().await.unwrap_err().to_string().contains("differs from the majority"));
+    assert_eq!(verify(&other).await, (Incomplete, vec![], vec![1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_no_replica_stops() {
+    let (cluster, stores) = key_value_cluster().await;
+    alter(&stores[&1], "1");
+    alter(&stores[&2], "2");
+    // The second verdict shows that the nodes have survived the first.
+    for _ in 0..2 {
+        assert_eq!(verify(&cluster.any()).await, (NoMajority, vec![1, 2, 3], vec![]));
+    }
+    assert_all_run(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_replay_of_an_old_verdict_does_not_stop_a_replica() {
+    let (cluster, stores) = key_value_cluster().await;
+    let other = cluster.node(2).unwrap();
+    alter(&stores[&3], "!");
+    assert_eq!(verify(&other).await, (Diverged, vec![3], vec![]));
+    failure_of(&cluster.node(3).unwrap()).await;
+    cluster.kill(3).await.unwrap();
+    // Repaired by hand: the state is rebuilt from the log, which still contains the verdict.
+    stores[&3].replace_all(&mut std::iter::empty()).unwrap();
+    std::fs::remove_file(cluster.directory(3).join("REPAIR")).unwrap();
+    cluster.restart(3).await.unwrap();
+    cluster.wait_until_level().await.unwrap();
+    assert_eq!(verify(&other).await, (Equal, vec![], vec![]));
+    assert_all_run(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn periodic_checks_raise_no_alarm_during_writes_snapshots_and_restarts() {
+    show_log();
+    let cluster = Cluster::builder(3).configure(|mut config| {
+        (config.repair.check_interval_ms, config.snapshot.entries) = (10, 20);
+        config
+    });
+    let cluster = cluster.start().await.unwrap();
+    let node = cluster.node(1).unwrap();
+    let mut checks = BTreeMap::new();
+    for round in 0..4 {
+        match round {
+            1 => cluster.kill(3).await.unwrap(),
+            2 => drop(cluster.restart(3).await.unwrap()),
+            _ => {}
+        }
+        let mut number = 0;
+        while number < 30 || checks.len() < 3 * (round + 1) {
+            eventually(|| node.put(format!("key {}", number % 7), number.to_string())).await;
+            checks.extend(node.report().check.map(|check| (check.index, check.verdict)));
+            number += 1;
+            assert!(number < 100_000, "the leader starts checks");
+        }
+    }
+    let restarted = cluster.node(3).unwrap();
+    eventually(|| restarted.get("key")).await;
+    assert_eq!(verify(&node).await, (Equal, vec![], vec![]));
+    assert!(!checks.values().any(|verdict| verdict.is_alarm()), "{checks:?}");
+    assert_all_run(&cluster);
+}
+
+/// Adds `step` for each command, and responds with the sum. Only a command that is not `quiet` shows it.
+struct Sum<const HAS_DIGEST: bool> {
+    sum: u64,
+    step: u64,
+}
+
+impl<const HAS_DIGEST: bool> InMemoryState for Sum<HAS_DIGEST> {
+    const MACHINE_NAME: &'static str = "sum";
+
+    fn apply(&mut self, command: &[u8]) -> Bytes {
+        self.sum += self.step;
+        if command == b"quiet" { Bytes::new() } else { self.query(b"") }
+    }
+
+    fn query(&self, _: &[u8]) -> Bytes {
+        self.sum.to_string().into()
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.sum.to_le_bytes().into()
+    }
+
+    fn restore(_: &[u8]) -> Result<Self> {
+        Err(Error::unsupported("these tests install no snapshot"))
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        HAS_DIGEST.then(|| StateDigest::of(1, &self.save()))
+    }
+}
+
+/// Node 3 adds another number than the others.
+async fn cluster_of_sums<const HAS_DIGEST: bool>() -> Cluster {
+    cluster_of(|id| InMemory::new(Sum::<HAS_DIGEST> { sum: 0, step: 1 + id / 3 })).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_custom_state_machine_with_a_digest_is_compared() {
+    let cluster = cluster_of_sums::<true>().await;
+    let node = cluster.node(1).unwrap();
+    assert_eq!(verify(&node).await, (Equal, vec![], vec![]));
+    eventually(|| node.propose("quiet")).await;
+    assert_eq!(verify(&node).await, (Diverged, vec![3], vec![]));
+    failure_of(&cluster.node(3).unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_digest_different_responses_raise_an_alarm_and_stop_nobody() {
+    let cluster = cluster_of_sums::<false>().await;
+    let node = cluster.node(1).unwrap();
+    eventually(|| node.propose("quiet")).await;
+    assert_eq!(verify(&node).await, (Incomplete, vec![], vec![1, 2, 3]));
+    eventually(|| node.propose("show")).await;
+    assert_eq!(verify(&node).await, (AnswersDiffer, vec![1, 2, 3], vec![1, 2, 3]));
+    assert_all_run(&cluster);
+}
+
+/// A store without views, its node's id, and the id of the node whose scans fail.
+struct Rotting(MemKvStore, u64, Arc<AtomicU64>);
+
+impl KvStore for Rotting {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        match self.1 == self.2.load(Ordering::SeqCst) {
+            true => Err(Error::corrupt("table 7: checksum mismatch")),
+            false => self.0.scan(range, limit, direction),
+        }
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.0.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.0.replace_all(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_cannot_be_read_is_reported_as_damage() {
+    let unreadable = Arc::new(AtomicU64::new(0));
+    let shared = Arc::clone(&unreadable);
+    let cluster =
+        cluster_of(move |id| KvStateMachine::new(Rotting(MemKvStore::new(), id, shared.clone())).unwrap()).await;
+    let node = cluster.node(1).unwrap();
+    eventually(|| node.put("key", "value")).await;
+    assert_eq!(verify(&node).await, (Equal, vec![], vec![]));
+    unreadable.store(3, Ordering::SeqCst);
+    assert_eq!(verify(&node).await, (Incomplete, vec![], vec![3]));
+    assert!(failure_of(&cluster.node(3).unwrap()).await.contains("damaged data: table 7"));
+    assert_eq!(std::fs::read_to_string(cluster.directory(3).join("REPAIR")).unwrap().lines().nth(1), Some("state"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_check_delays_neither_writes_nor_the_shutdown() {
+    let mut config = NodeConfig::for_dir("unused");
+    config.repair.scrub_bytes_per_s = 1;
+    let node = ready(in_memory(builder(config))).await;
+    node.put("key", vec![0; 100_000]).await.unwrap();
+    node.operate(Operation::Check).await.unwrap();
+    let is_hashing = || node.report().digest.is_some_and(|digest| digest.is_running);
+    until("the check starts", is_hashing).await;
+    node.put("key", "another value").await.unwrap();
+    assert!(is_hashing(), "it needs more than a day");
+    timeout(WITHIN, node.shutdown()).await.unwrap().unwrap();
+    assert!(!is_hashing());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_verifies_through_any_node_and_a_stopped_member_is_never_equal() {
+    let cluster = OverTcp::new(3);
+    let mut nodes = cluster.start().await;
+    make_leader(&nodes[0], 1).await;
+    let client = Client::with_options([cluster.address(2)], ClientOptions::default().timeout(WITHIN)).unwrap();
+    client.put("key", "value").await.unwrap();
+    let written = nodes[0].status().applied;
+    let check = eventually(|| client.verify()).await;
+    assert!(check.verdict == Equal && check.index > written, "{check:?}");
+    shut_down(nodes.pop()).await;
+    let check = eventually(|| client.verify()).await;
+    assert_eq!((check.verdict, check.unchecked), (Incomplete, vec![3]));
+    shut_down(nodes).await;
+}
