@@ -125,7 +125,7 @@ async fn run(setup: Setup) -> Started {
     let disk =
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
-    let has_restarted = view.status().last.index > 0 || node.config.node.data_dir.join(crate::damage::REPAIR).exists();
+    let has_restarted = view.status().last.index > 0 || may_rejoin;
     let policy = Snapshots {
         node: node.id(),
         machine: Arc::clone(&machine),

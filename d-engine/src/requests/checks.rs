@@ -35,7 +35,7 @@ pub(super) struct CheckRequest {
 }
 
 impl NodeCore {
-    /// Starts the tasks of consistency checks. `has_restarted`: the node started with a log, or to repair itself.
+    /// Starts the tasks of consistency checks. `has_restarted`: the node started with a log, or may have lost one.
     pub(crate) fn schedule_checks(self: &Arc<Self>, has_restarted: bool) {
         self.spawn(conduct_checks(Arc::downgrade(self)));
         self.spawn(stop_reads_if_diverged(Arc::downgrade(self)));
