@@ -18,8 +18,8 @@ use d_engine_types::sync::{lock, read_lock, write_lock};
 use d_engine_types::{seal, unseal};
 
 use crate::{
-    Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, LogSummary, MetaStore, Result, Severity,
-    StorageEngine, WriteBatch,
+    Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, LogSummary, MetaStore, Result, Scrubber,
+    Severity, StorageEngine, WriteBatch,
 };
 
 const ENDS: &[u8] = b"ends";
@@ -312,6 +312,12 @@ impl<S: KvStore> LogStore for KvLog<S> {
         let keeps_rest = self.read(up_to.index..=up_to.index, 0)?.pop().is_some_and(|entry| entry.term == up_to.term);
         let last = if keeps_rest { ends.last } else { up_to.index };
         self.move_ends(&mut writer, Ends { purged: up_to, last })
+    }
+
+    async fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        self.store.scrub(scrubber)?;
+        // The store may have no checksums, but each entry has one.
+        crate::scrub::read_entries(self, scrubber).await
     }
 
     async fn truncate(&self, from_index: u64) -> Result<()> {

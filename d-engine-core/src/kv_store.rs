@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::{Error, KeyRange, Result};
+use crate::{Error, KeyRange, Result, Scrubber};
 
 /// The maximum length, in bytes, of the values that [`KvStore::copies_short_values`] applies to.
 pub const SHORT_VALUE_MAX: usize = 512;
@@ -149,6 +149,12 @@ pub trait KvStore: Send + Sync + 'static {
     /// on disk. Must take constant time and must not block.
     fn memory_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Reads the stored data to find damage; see [`Scrubber`]. The default scans every pair, unless the store is volatile. Override it
+    /// if scans use a cache or do not verify checksums.
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        if self.is_volatile() { Ok(()) } else { crate::scrub_pairs(self, scrubber) }
     }
 
     /// Returns true if all data is lost when the process restarts.

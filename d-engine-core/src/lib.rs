@@ -14,6 +14,7 @@ mod digest;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
+mod scrub;
 mod state_machine;
 mod storage;
 
@@ -33,6 +34,7 @@ pub use digest::{DigestView, StateDigest};
 pub use in_memory::{InMemory, InMemoryState};
 pub use kv_engine::{KvLog, KvStorageEngine};
 pub use kv_store::{Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};
+pub use scrub::{Scrubber, scrub_pairs};
 pub use state_machine::{
     ApplyResult, KEY_VALUE_MACHINE, KeyValueCounts, SnapshotView, StateMachine, UNNAMED_MACHINE, WatchSink,
 };

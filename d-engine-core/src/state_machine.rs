@@ -212,6 +212,12 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Reads the stored state to find damage; see [`Scrubber`](crate::Scrubber). The default does nothing, which suits a state
+    /// machine that stores only snapshots. A wrapper around the built-in state machine should forward this call.
+    fn scrub(&self, _scrubber: &mut dyn crate::Scrubber) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block. A wrapper around the
     /// built-in state machine should forward this call.
     fn limit_history(&self, _bytes: u64) {}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::{Entry, EntryKind, Error, HardState, LogId, Membership};
+use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber};
 
 /// A backend for the Raft log and the hard state.
 pub trait StorageEngine: Send + Sync + 'static {
@@ -81,7 +81,7 @@ pub trait LogStore: Send + Sync + 'static {
     ///
     /// Later entries are kept only if the log contains an entry at `up_to.index` with term `up_to.term`. Otherwise the whole log
     /// is discarded in one crash-atomic step, and restarts after `up_to`. A purge at or below the current boundary does nothing.
-    /// Laws: `purge_*`.
+    /// Damage to the entries before `up_to` should not prevent the purge. Laws: `purge_*`.
     async fn purge(&self, up_to: LogId) -> Result<(), Error>;
 
     /// Removes the entry at `from_index` and all later ones. Does nothing if the index is past the end of the log. The change is
@@ -158,6 +158,15 @@ pub trait LogStore: Send + Sync + 'static {
         }
         Ok(summary)
     }
+
+    /// Reads the stored log to find damage; see [`Scrubber`]. The default reads every entry with
+    /// [`read_limited`](LogStore::read_limited). Override it if that method uses a cache.
+    ///
+    /// # Errors
+    /// Returns `Corrupt` with the indexes that a purge must remove to get rid of the damage, if they are known.
+    async fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        crate::scrub::read_entries(self, scrubber).await
+    }
 }
 
 /// A summary of a log: the term at each index, and the membership entries.
@@ -225,5 +234,10 @@ pub trait MetaStore: Send + Sync + 'static {
     /// Makes all saved state durable. There is nothing to do if saving is already durable.
     fn flush(&self) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Reads the stored state to find damage; see [`Scrubber`]. The default loads the state.
+    fn scrub(&self, _scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        self.load_hard_state().map(drop)
     }
 }

@@ -8,6 +8,7 @@
 //! <dir>/LOCK            held while the store is open
 //! <dir>/checkpoint      the records in the portable snapshot's format (its log id and revision are unused here)
 //! <dir>/checkpoint.tmp  the next one while it is being written; removed by open
+//! <dir>/checkpoint.damaged-TIME  a copy of a checkpoint in which a scrub found damage
 //! ```
 
 use std::io::{self, Read, Write};
@@ -19,17 +20,19 @@ use bytes::Bytes;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter, Steady, SyncData};
 use d_engine_core::sync::lock;
 use d_engine_core::{
-    Direction, Error, KeyRange, KvStore, KvView, Result, SHORT_VALUE_MAX, Severity, WriteBatch, compact_pair,
+    Direction, Error, KeyRange, KvStore, KvView, Result, SHORT_VALUE_MAX, Scrubber, Severity, WriteBatch, compact_pair,
 };
 use d_engine_mem::{OrderedMap, SharedMap};
 
-use crate::vfs::{OsDisk, Vfs, VfsDir, VfsFile, VfsLock};
+use crate::vfs::{OsDisk, ReadOnlyDisk, Vfs, VfsDir, VfsFile, VfsLock};
 
 const LOCK: &str = "LOCK";
 const CHECKPOINT: &str = "checkpoint";
 const TEMPORARY: &str = "checkpoint.tmp";
 /// At least the number of pairs that [`OrderedMap::from_sorted`] holds before it copies the short ones.
 const PAIRS_HELD: usize = 256;
+/// A scrub reports its progress in steps of this size.
+const SCRUB_STEP_BYTES: usize = 1 << 20;
 
 /// A key-value store that lives in memory and is checkpointed to a file by [`flush`](KvStore::flush).
 ///
@@ -111,6 +114,16 @@ impl FileKvStore {
         })
     }
 
+    /// Verifies the checkpoint in `dir`, if there is one, without loading it or changing anything.
+    ///
+    /// # Errors
+    /// Returns `Corrupt` for a damaged checkpoint, `Unsupported` for one of a newer version, and `Io`.
+    pub fn check(dir: impl AsRef<Path>) -> Result<()> {
+        let path = dir.as_ref().join(CHECKPOINT);
+        let Some(file) = open_existing(&ReadOnlyDisk, &path)? else { return Ok(()) };
+        verify(&*file, &mut ()).map_err(|error| name_damage(&path, error))
+    }
+
     fn checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
         lock(&self.checkpoint)
     }
@@ -171,6 +184,35 @@ impl KvStore for FileKvStore {
         Ok(())
     }
 
+    /// Verifies the checkpoint file, and writes a new one from memory if it is damaged.
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        let (file, path, holds) = {
+            let checkpoint = self.checkpoint();
+            let path = checkpoint.dir.join(CHECKPOINT);
+            let Some(file) = open_existing(&*checkpoint.disk, &path)? else { return Ok(()) };
+            (file, path, checkpoint.holds)
+        };
+        let why = match verify(&*file, scrubber) {
+            Err(Error::Corrupt { place, .. }) => place,
+            Err(Error::Io { source, .. }) => format!("the read failed: {source}"),
+            verified => return verified,
+        };
+        let damage = Error::corrupt(format!("{}: {why}", path.display()));
+        let mut checkpoint = self.checkpoint();
+        // Otherwise it has been replaced meanwhile.
+        if checkpoint.holds == holds {
+            checkpoint.keep_copy(&*file);
+            let (view, writes) = self.map.read(|map| (map.clone(), self.writes.load(Ordering::Relaxed)))?;
+            if let Err(error) = checkpoint.write(view.slices(KeyRange::ALL).map(Ok)) {
+                return Err(Error::corrupt(format!("{}: {why}, and writing it again failed: {error}", path.display())));
+            }
+            checkpoint.holds = writes;
+        }
+        drop(checkpoint);
+        scrubber.repaired(damage);
+        Ok(())
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         Some(self.map.memory_bytes())
     }
@@ -227,6 +269,19 @@ impl Checkpoint {
             .inspect_err(|error| self.poisoned = Some(error.to_string()))
     }
 
+    /// Copies a damaged checkpoint, as far as it is readable and there is space. A rename would leave no checkpoint after a crash.
+    fn keep_copy(&self, file: &dyn VfsFile) {
+        let path = self.dir.join(format!("{CHECKPOINT}.damaged-{}", d_engine_core::command::unix_time_ms()));
+        let copy = || {
+            let (mut input, copy) =
+                (Input { len: file.len()?, input: Sequential { file, position: 0 } }, self.disk.create(&path)?);
+            io::copy(&mut input, &mut Sequential { file: &*copy, position: 0 })
+        };
+        if copy().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+            let _ = self.disk.remove(&path);
+        }
+    }
+
     fn write_temporary<B: AsRef<[u8]>>(
         &self,
         sorted: impl Iterator<Item = Result<(B, B)>>,
@@ -245,6 +300,27 @@ impl Checkpoint {
             .map_err(|source| Error::refused(format!("syncing the checkpoint {}", path.display()), source))?;
         Ok(file)
     }
+}
+
+fn open_existing(disk: &dyn Vfs, path: &Path) -> Result<Option<Arc<dyn VfsFile>>> {
+    match disk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some).map_err(|error| Error::refused(format!("opening {}", path.display()), error)),
+    }
+}
+
+/// Reads a checkpoint from the disk. The errors do not name the file.
+fn verify(file: &dyn VfsFile, scrubber: &mut dyn Scrubber) -> Result<()> {
+    let len = file.len()?;
+    file.forget(0, len);
+    let mut bytes = 0;
+    for record in SnapshotReader::new(Input { len, input: Sequential { file, position: 0 } })? {
+        bytes += record.map(|(key, value)| key.len() + value.len())?;
+        if bytes >= SCRUB_STEP_BYTES {
+            scrubber.pace(std::mem::take(&mut bytes))?;
+        }
+    }
+    scrubber.pace(bytes)
 }
 
 fn load(file: &dyn VfsFile, path: &Path) -> Result<OrderedMap> {

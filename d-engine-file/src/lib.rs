@@ -7,6 +7,7 @@
 //! <dir>/wal/{seq:016x}.wal       segments, growing from 1 MiB to 64 MiB
 //! <dir>/wal/next.tmp             the next segment, prepared ahead
 //! <dir>/wal/{seq:016x}.old       a purged segment whose file is written again
+//! <dir>/wal/{seq:016x}.damaged   a segment that was set aside; never read or removed
 //! ```
 //!
 //! * [`Files`]: the backend, which opens the two stores below.
@@ -29,6 +30,7 @@ mod inspect;
 mod kv_store;
 mod log;
 mod meta_store;
+mod salvage;
 mod slot_file;
 pub mod vfs;
 
@@ -38,6 +40,7 @@ pub use kv_store::FileKvStore;
 pub use log::FileLogStore;
 pub use log::verify::LogCheck;
 pub use meta_store::FileMetaStore;
+pub use salvage::LogRemains;
 
 use format::segment::PAGE;
 use log::state::LogState;
@@ -49,7 +52,8 @@ use vfs::{OsDisk, Vfs, VfsLock};
 /// acknowledged or whom it voted for makes the cluster lose writes.
 const RECOVERY: &str = "no files were changed. The cluster keeps running without this node as long as a quorum \
     remains. Replace this member with a node that has an empty data directory (`d-engine member replace`); \
-    never use an older copy of the directory, because it may be missing votes or acknowledged entries";
+    never use an older copy of the directory, because it may be missing votes or acknowledged entries. If a majority is \
+    damaged, salvage the state with `d-engine recover`";
 
 const LOCK: &str = "LOCK";
 const HARD_STATE: &str = "hard_state";
@@ -230,6 +234,11 @@ impl Paths {
         let state = LogState::new(random_uuid());
         SlotFile::create(self.disk.as_ref(), &self.file(LOG_STATE), log::state::TAG, &state.encode()).map(|_| ())
     }
+}
+
+/// Removes [`RECOVERY`] from the description of damage that an open log can still repair.
+fn without_advice(place: &str) -> &str {
+    place.trim_end_matches(RECOVERY).trim_end_matches("; ")
 }
 
 /// The error of a file that was removed while the node writes to it.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use d_engine_core::{Error, HardState, MetaStore, Result, Severity};
+use d_engine_core::{Error, HardState, MetaStore, Result, Scrubber, Severity};
 
 use crate::slot_file::SlotFile;
 use crate::vfs::{Vfs, VfsLock};
@@ -38,6 +38,13 @@ impl FileMetaStore {
         file.settle(&newest.payload)?;
         Ok(Self { file: Mutex::new(file), failure: OnceLock::new(), _lock: lock })
     }
+
+    /// Refuses all later writes, unless the failed one has changed nothing.
+    fn note_failure(&self, error: &Error) {
+        if error.severity() != Severity::Retryable {
+            let _ = self.failure.set(error.to_string());
+        }
+    }
 }
 
 fn decode(file: &SlotFile, payload: &[u8]) -> Result<Option<HardState>> {
@@ -53,11 +60,19 @@ impl MetaStore for FileMetaStore {
         if let Some(why) = self.failure.get() {
             return Err(Error::Poisoned { why: why.clone() });
         }
-        file.check_there().and_then(|()| file.save(&state.encode())).inspect_err(|error| {
-            if error.severity() != Severity::Retryable {
-                let _ = self.failure.set(error.to_string());
-            }
-        })
+        file.check_there().and_then(|()| file.save(&state.encode())).inspect_err(|error| self.note_failure(error))
+    }
+
+    /// Repairs a damaged slot from memory.
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        let file = lock(&self.file);
+        if let Some(why) = self.failure.get() {
+            return Err(Error::Poisoned { why: why.clone() });
+        }
+        let repaired = file.scrub().inspect_err(|error| self.note_failure(error))?;
+        drop(file);
+        repaired.into_iter().for_each(|damage| scrubber.repaired(damage));
+        self.load_hard_state().map(drop)
     }
 
     fn load_hard_state(&self) -> Result<Option<HardState>, Error> {

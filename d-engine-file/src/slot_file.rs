@@ -18,6 +18,8 @@ pub(crate) struct SlotFile {
     path: PathBuf,
     file: Arc<dyn VfsFile>,
     generation: u64,
+    /// The state of that generation, from which a scrub repairs the file.
+    payload: Vec<u8>,
     /// A save was refused between its two slots: the file shows the new state or the old one, and the old one counts, until
     /// something is saved.
     is_in_doubt: bool,
@@ -34,15 +36,16 @@ impl SlotFile {
         disk.rename(&temporary, path).map_err(|e| Error::refused(making("renaming"), e))?;
         let parent = path.parent().unwrap_or_else(|| Path::new("."));
         disk.sync_dir(parent).map_err(|e| Error::io(making("syncing the directory of"), e))?;
-        Ok(Self { tag, path: path.to_path_buf(), file, generation: 1, is_in_doubt: false })
+        Ok(Self { tag, path: path.to_path_buf(), file, generation: 1, payload: payload.to_vec(), is_in_doubt: false })
     }
 
     /// Opens an existing file and reads its newest state. Writes nothing: see [`SlotFile::settle`].
     pub(crate) fn open(disk: &dyn Vfs, path: &Path, tag: [u8; 4]) -> Result<(Self, Bytes)> {
         let file = disk.open(path).map_err(|e| Error::io(format!("opening {}", path.display()), e))?;
-        let mut this = Self { tag, path: path.to_path_buf(), file, generation: 0, is_in_doubt: false };
+        let mut this =
+            Self { tag, path: path.to_path_buf(), file, generation: 0, payload: Vec::new(), is_in_doubt: false };
         let newest = this.load()?;
-        this.generation = newest.generation;
+        (this.generation, this.payload) = (newest.generation, newest.payload.to_vec());
         Ok((this, newest.payload))
     }
 
@@ -62,6 +65,19 @@ impl SlotFile {
         Ok(())
     }
 
+    /// Writes the current state again unless both of its slots are intact. Returns the damage that this has repaired.
+    pub(crate) fn scrub(&self) -> Result<Option<Error>> {
+        let bytes = slot::encode(self.tag, self.generation, &self.payload)?;
+        self.file.forget(0, SLOT_FILE_LEN as u64);
+        let damaged = slot::offsets(self.generation).into_iter().find(|offset| !self.holds(*offset, &bytes));
+        let Some(offset) = damaged else { return Ok(None) };
+        self.settle(&self.payload)?;
+        Ok(Some(Error::corrupt(format!(
+            "{} offset {offset}: the slot differs from what was saved",
+            self.path.display()
+        ))))
+    }
+
     fn holds(&self, offset: u64, slot: &[u8]) -> bool {
         let mut found = vec![0u8; slot.len()];
         self.file.read_exact_at(&mut found, offset).is_ok() && found == slot
@@ -78,6 +94,7 @@ impl SlotFile {
         }
         self.sync()?;
         self.generation = generation;
+        payload.clone_into(&mut self.payload);
         self.is_in_doubt = false;
         Ok(())
     }

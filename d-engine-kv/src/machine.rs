@@ -517,6 +517,10 @@ impl StateMachine for KvStateMachine {
         self.store.flush()
     }
 
+    fn scrub(&self, scrubber: &mut dyn d_engine_core::Scrubber) -> Result<(), Error> {
+        self.store.scrub(scrubber)
+    }
+
     async fn reset(&self) -> Result<(), Error> {
         let mut live = write_lock(&self.applying);
         self.paging.holds.interrupt();

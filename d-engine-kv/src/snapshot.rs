@@ -99,10 +99,14 @@ impl Verified {
             )));
         }
         let mut input = ChecksumReader { input: file, digest: Sha256::new() };
-        let mut reader = SnapshotReader::new(&mut input)?;
+        let named = |error| match error {
+            Error::Corrupt { place, .. } => Error::corrupt(format!("{shown}: {place}")),
+            other => other,
+        };
+        let mut reader = SnapshotReader::new(&mut input).map_err(named)?;
         let header = reader.header();
         let mut content = Content::default();
-        while let Some((key, value)) = reader.next_record()? {
+        while let Some((key, value)) = reader.next_record().map_err(named)? {
             content.take_in(&key, value)?;
         }
         let ChecksumReader { input: file, digest } = input;

@@ -191,6 +191,10 @@ impl KvStore for SweptStore {
         self.inner.flush()
     }
 
+    fn scrub(&self, scrubber: &mut dyn d_engine_core::Scrubber) -> Result<()> {
+        self.inner.scrub(scrubber)
+    }
+
     fn never_waits(&self) -> bool {
         self.inner.never_waits()
     }

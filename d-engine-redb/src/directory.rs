@@ -80,6 +80,20 @@ impl Directory {
         fs::rename(self.path.join(REPLACEMENT), self.store_path()).map_err(self.failed("replacing the store"))
     }
 
+    /// Gives the store's file a second name, under which it outlasts its replacement. Returns that name.
+    pub(crate) fn keep_damaged(&self) -> io::Result<PathBuf> {
+        let path = self.path.join(format!("{STORE}.damaged-{}", d_engine_core::command::unix_time_ms()));
+        fs::hard_link(self.store_path(), &path).map(|()| path)
+    }
+
+    /// Drops the store's file from the page cache, so that a scrub reads the disk.
+    pub(crate) fn forget_cached(&self) {
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        if let Ok(file) = File::open(self.store_path()) {
+            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        }
+    }
+
     pub(crate) fn discard_replacement(&self) {
         // If this fails, the next replacement overwrites the file.
         let _ = fs::remove_file(self.path.join(REPLACEMENT));

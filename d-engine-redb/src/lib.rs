@@ -8,6 +8,7 @@
 //! LOCK        locked while the store is open; not empty once `store` exists
 //! store       a redb database, with a checksum for every page
 //! store.new   a replacement for `store` that is being written
+//! store.damaged-TIME   a file that a scrub has replaced
 //! ```
 
 use std::path::Path;

@@ -14,8 +14,9 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use d_engine_core::sync::lock;
 use d_engine_core::{Error, checksum};
 use redb::{BackendError, StorageBackend};
 
@@ -28,9 +29,11 @@ const SECTOR: usize = 512;
 const VERSION_AT: usize = SECTOR - 8;
 const CHECKSUM_AT: usize = SECTOR - CHECKSUM;
 const VERSION: u32 = 1;
+/// The number of pages in one word of [`Status::seen`], and in one step of a scrub.
+const WORD: usize = u64::BITS as usize;
 
 /// The file as redb sees it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Pages {
     pub(crate) file: Arc<dyn StorageBackend>,
     pub(crate) status: Arc<Status>,
@@ -45,6 +48,35 @@ pub(crate) struct Status {
     pub(crate) damage: OnceLock<String>,
     /// Rejects writes, so that redb does not write to a file that is no longer its own when it closes.
     pub(crate) is_retired: AtomicBool,
+    /// One bit for each page that has been read intact or written since the file was opened. Only such pages can be in redb's cache,
+    /// and only they are sure to match their checksums: any other may be a free page that was never written, or was torn by a crash.
+    pub(crate) seen: Mutex<Vec<u64>>,
+}
+
+impl Status {
+    fn note_seen(&self, first: u64, bytes: usize) {
+        let (mut seen, pages) = (lock(&self.seen), first as usize..first as usize + bytes / PAGE);
+        if seen.len() < pages.end.div_ceil(WORD) {
+            seen.resize(pages.end.div_ceil(WORD), 0);
+        }
+        pages.for_each(|page| seen[page / WORD] |= 1 << (page % WORD));
+    }
+
+    fn forget_from(&self, page: u64) {
+        let (mut seen, page) = (lock(&self.seen), page as usize);
+        seen.truncate(page / WORD + 1);
+        if let Some(word) = seen.get_mut(page / WORD) {
+            *word &= (1 << (page % WORD)) - 1;
+        }
+    }
+}
+
+/// The outcome of [`Pages::scrub`].
+pub(crate) enum Scrubbed {
+    /// This many bytes were read.
+    Intact(usize),
+    Damaged(Error),
+    End,
 }
 
 impl StorageBackend for Pages {
@@ -59,7 +91,9 @@ impl StorageBackend for Pages {
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
-        self.writable()?.set_len(file_bytes(whole_pages(bytes)?))
+        let (file, pages) = (self.writable()?, whole_pages(bytes)?);
+        self.status.forget_from(pages);
+        file.set_len(file_bytes(pages))
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
@@ -81,6 +115,7 @@ impl StorageBackend for Pages {
                     return Err(self.damaged(&format!("checksum mismatch in the page at offset {}", page_at(number))));
                 }
             }
+            self.status.note_seen(first, pages.len());
         }
         Ok(())
     }
@@ -96,12 +131,31 @@ impl StorageBackend for Pages {
                 (first..).zip(pages.chunks(PAGE)).flat_map(|(number, page)| sum(number, page)).collect();
             file.write(page_at(first), pages)?;
             file.write(checksum_at(first), &sums)?;
+            self.status.note_seen(first, pages.len());
         }
         Ok(())
     }
 }
 
 impl Pages {
+    /// Verifies the pages of one step that have been [seen](Status::seen), without failing redb. A page that is being written may
+    /// look damaged.
+    pub(crate) fn scrub(&self, step: usize) -> Scrubbed {
+        let Some(seen) = lock(&self.status.seen).get(step).copied() else { return Scrubbed::End };
+        // With a status of its own, so that the damage is not recorded as redb's.
+        let status = Arc::new(Status { path: self.status.path.clone(), ..Status::default() });
+        let (reader, mut page) = (Self { file: Arc::clone(&self.file), status }, [0; PAGE]);
+        let numbers = (0..WORD).filter(|bit| seen >> bit & 1 == 1).map(|bit| (step * WORD + bit) as u64);
+        let header = if step == 0 { reader.read_header(&mut []) } else { Ok(()) };
+        match header.and_then(|()| numbers.into_iter().try_for_each(|it| reader.read(it * PAGE as u64, &mut page))) {
+            Ok(()) => Scrubbed::Intact(seen.count_ones() as usize * PAGE),
+            Err(error) => Scrubbed::Damaged(Error::corrupt(match reader.status.damage.get() {
+                Some(damage) => damage.clone(),
+                None => format!("{}: the read failed: {error}", self.status.path.display()),
+            })),
+        }
+    }
+
     fn read_header(&self, out: &mut [u8]) -> Result<(), BackendError> {
         let mut sector = [0; SECTOR];
         self.read_file(page_at(0), &mut sector)?;

@@ -5,11 +5,12 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::{Arc, LockResult, Mutex, MutexGuard, PoisonError, RwLock};
 
-use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch};
+use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, scrub_pairs};
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 
 use crate::directory::Directory;
+use crate::pages::Scrubbed;
 use crate::recent::{self, Recent, next};
 use crate::tree::{Pair, Settings, Tree};
 
@@ -124,6 +125,24 @@ impl KvStore for RedbKvStore {
         self.directory.check_space(0)?;
         writer.advance(tree.delete(range))
     }
+
+    /// Verifies the pages that may be cached by reading them from the file, and all other pages by scanning the pairs. If every pair is
+    /// still readable despite a damaged page, this writes a new file.
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        self.directory.forget_cached();
+        for step in 0.. {
+            let scrubbed = self.current().tree.pages().scrub(step);
+            match scrubbed {
+                Scrubbed::Intact(bytes) => scrubber.pace(bytes)?,
+                Scrubbed::End => break,
+                Scrubbed::Damaged(_) => {
+                    let repaired = self.writer()?.repair(step)?;
+                    repaired.into_iter().for_each(|damage| scrubber.repaired(damage));
+                }
+            }
+        }
+        scrub_pairs(self, scrubber)
+    }
 }
 
 impl Drop for RedbKvStore {
@@ -168,6 +187,22 @@ impl Writer<'_> {
         let tree = replace_file(directory, *settings, sorted)?;
         self.store.current().tree.retire();
         self.advance(directory.sync().map(|()| tree))
+    }
+
+    /// Checks a step of the scrub again while nothing is written, and replaces the file if it is damaged. Returns the damage.
+    fn repair(&mut self, step: usize) -> Result<Option<Error>> {
+        let Scrubbed::Damaged(damage) = self.store.current().tree.pages().scrub(step) else { return Ok(None) };
+        let kept = self.store.directory.keep_damaged();
+        let replaced = self.commit().and_then(|()| {
+            let layers = self.store.current();
+            self.replace(&mut layers.tree.pairs(KeyRange::ALL)?)
+        });
+        if replaced.is_ok() {
+            return Ok(Some(damage));
+        }
+        // The damaged file still has its own name.
+        let _ = kept.and_then(std::fs::remove_file);
+        Err(damage)
     }
 
     /// Continues with a new commit, or poisons the store if the commit failed.

@@ -35,6 +35,7 @@ pub(crate) struct Tree {
 struct Database {
     redb: redb::Database,
     status: Arc<Status>,
+    pages: Pages,
     settings: Settings,
 }
 
@@ -100,6 +101,10 @@ impl Tree {
         self.database.commit(|table| Ok(table.retain_in((range.start, range.end), |_, _| false)?))
     }
 
+    pub(crate) fn pages(&self) -> &Pages {
+        &self.database.pages
+    }
+
     /// Ends all writes to the file, including those that redb makes when it closes. Reads keep working.
     pub(crate) fn retire(&self) {
         self.database.status.is_retired.store(true, Ordering::Relaxed);
@@ -119,9 +124,9 @@ impl Database {
     fn open(file: Arc<dyn StorageBackend>, path: PathBuf, settings: Settings) -> Result<Arc<Self>> {
         let status = Arc::new(Status { path, ..Status::default() });
         let pages = Pages { file, status: Arc::clone(&status) };
-        let opened = redb::Builder::new().set_cache_size(settings.cache_bytes).create_with_backend(pages);
+        let opened = redb::Builder::new().set_cache_size(settings.cache_bytes).create_with_backend(pages.clone());
         let redb = opened.map_err(|error| status.explain("opening", error))?;
-        Ok(Arc::new(Self { redb, status, settings }))
+        Ok(Arc::new(Self { redb, status, pages, settings }))
     }
 
     fn latest(self: &Arc<Self>) -> Result<Tree> {

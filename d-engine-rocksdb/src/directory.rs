@@ -175,12 +175,15 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
     if found == expected.as_bytes() {
         return Ok(true);
     }
-    Err(Error::unsupported(format!(
-        "{} contains \"{}\", but this build expects \"{}\"",
-        path.display(),
-        String::from_utf8_lossy(&found).trim(),
-        expected.trim()
-    )))
+    let found = String::from_utf8_lossy(&found);
+    let what =
+        format!("{} contains \"{}\", but this build expects \"{}\"", path.display(), found.trim(), expected.trim());
+    // The file has no checksum, so only one that no version could have written counts as damaged.
+    let is_well_formed = matches!(
+        found.strip_suffix('\n').unwrap_or_default().split(' ').collect::<Vec<_>>()[..],
+        ["d-engine-rocksdb" | "d-engine-sled", "log" | "data", version] if version.parse().is_ok_and(|it: u32| it > 0)
+    );
+    Err(if is_well_formed { Error::unsupported(what) } else { Error::corrupt(what) })
 }
 
 /// Gives a file of the directory new content, in one step for a crash. Durable once the directory is synced. After an error

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use bytes::Bytes;
 use d_engine_core::sync::{lock, read_lock, write_lock};
-use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch, WriteOp, checksum};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, WriteOp, checksum};
 use rocksdb::{Cache, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteOptions};
 
 use crate::directory::{Content, Directory, replace_file, sync_dir};
@@ -175,6 +175,17 @@ impl KvStore for RocksKvStore {
         let snapshot = generation.db().snapshot();
         f(&View { db: generation.db(), snapshot: Some(&snapshot), failures: &self.failures })?;
         Ok(true)
+    }
+
+    /// Verifies the manifest and the table files, bypassing RocksDB's block cache.
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        let mut from = Some(Vec::new());
+        while let Some(start) = from {
+            let generation = self.current();
+            let path = generation::path(self.directory.path(), generation.number());
+            from = crate::scrub::read_slice(generation.db(), &path, &start, &self.failures, scrubber)?;
+        }
+        Ok(())
     }
 }
 

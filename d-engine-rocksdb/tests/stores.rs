@@ -497,3 +497,56 @@ fn copy_all(from: &Path, to: &Path) {
         }
     }
 }
+
+fn put_random(store: &RocksKvStore, keys: std::ops::Range<u32>) {
+    let mut batch = WriteBatch::new();
+    for key in keys {
+        let value: Vec<u8> = (0..250)
+            .flat_map(|n: u32| d_engine_core::checksum(&[&(key * 250 + n).to_le_bytes()]).to_le_bytes())
+            .collect();
+        batch.put(key.to_be_bytes().to_vec(), value);
+    }
+    store.write(batch).and_then(|()| store.flush()).unwrap();
+}
+
+#[test]
+fn a_scrub_finds_a_flipped_bit_behind_the_block_cache_and_names_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = RocksKvStore::open(dir.path()).unwrap();
+    put_random(&store, 0..200);
+    store.scan(KeyRange::ALL, usize::MAX, Direction::Forward).unwrap();
+    store.scrub(&mut ()).unwrap();
+    let table = files(&dir.path().join("generation-0000000000000001"), ".sst").remove(0);
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[100_000] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    let scrubbed = store.scrub(&mut ());
+    assert!(matches!(&scrubbed, Err(Error::Corrupt { place, .. }) if place.contains(".sst")), "{scrubbed:?}");
+}
+
+#[test]
+fn a_scrub_finds_nothing_while_files_are_written_compacted_and_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = RocksKvStore::open(dir.path()).unwrap();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for round in 0..30 {
+                put_random(&store, round..round + 50);
+                if round % 12 == 11 {
+                    store.replace_all(&mut std::iter::empty()).unwrap();
+                }
+            }
+        });
+        while !writer.is_finished() {
+            store.scrub(&mut ()).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_garbled_format_file_is_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(RocksKvStore::open(dir.path()).unwrap());
+    fs::write(dir.path().join("FORMAT"), "d-engine-rocksdb dita 1\n").unwrap();
+    assert!(matches!(RocksKvStore::open(dir.path()), Err(Error::Corrupt { .. })));
+}

@@ -25,6 +25,8 @@
 //! Compressed data is a seeded checksum (u32) and an LZ4 block after it. Data is compressed only if that makes it
 //! shorter.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, Error, Reader};
 
@@ -181,7 +183,7 @@ pub(crate) struct Header {
     flags: u16,
     records: u32,
     raw_len: u32,
-    length: u64,
+    pub(crate) length: u64,
     pub(crate) place: Place,
     pub(crate) first_index: u64,
 }
@@ -210,8 +212,12 @@ pub(crate) struct Batch {
 
 /// The header at `offset`, if its checksum holds and it was written for this place.
 pub(crate) fn header_at(segment: &[u8], offset: u64, seed: &Seed) -> Option<Header> {
-    let start = usize::try_from(offset).ok()?;
-    let bytes = segment.get(start..start.checked_add(HEADER_LEN)?)?;
+    header_in(segment.get(usize::try_from(offset).ok()?..)?, offset, seed)
+}
+
+/// [`header_at`] for the part of a segment that starts at `offset`.
+pub(crate) fn header_in(rest: &[u8], offset: u64, seed: &Seed) -> Option<Header> {
+    let bytes = rest.get(..HEADER_LEN)?;
     if bytes[..4] != MAGIC || seed.checksum(&bytes[8..]).to_le_bytes() != bytes[4..8] {
         return None;
     }
@@ -236,20 +242,25 @@ fn parse_header(bytes: &[u8]) -> d_engine_core::Result<Header> {
 
 /// Reads and verifies the batch at `offset`; the entries share the bytes of `segment`.
 pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, Flaw> {
+    read_from(&segment.slice(offset.min(segment.len() as u64) as usize..), offset, seed)
+}
+
+/// [`read`] for the part of a segment that starts at `offset`.
+pub(crate) fn read_from(rest: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, Flaw> {
     let bad = |what: &str| Flaw::Bad(what.to_owned());
-    let header = header_at(segment, offset, seed).ok_or_else(|| bad("invalid or missing batch header"))?;
+    let header = header_in(rest, offset, seed).ok_or_else(|| bad("invalid or missing batch header"))?;
     if header.flags & !FLAG_LZ4 != 0 {
         return Err(Flaw::Unsupported(format!(
             "batch flags {:04x} (written by a newer version of d-engine)",
             header.flags
         )));
     }
-    let available = segment.len() as u64 - offset;
+    let available = rest.len() as u64;
     let data_start = HEADER_LEN as u64 + RECORD_LEN as u64 * u64::from(header.records);
     if header.length > available || data_start > header.length {
         return Err(bad("the batch extends past the end of the segment"));
     }
-    let batch = segment.slice(offset as usize..(offset + header.length) as usize);
+    let batch = rest.slice(..header.length as usize);
     let table = &batch[HEADER_LEN..data_start as usize];
     if seed.checksum(table) != header.table_sum {
         return Err(bad("checksum mismatch in the batch's record table"));
@@ -264,6 +275,41 @@ pub(crate) fn read(segment: &Bytes, offset: u64, seed: &Seed) -> Result<Batch, F
     let (change, seal) = read_records(&data, table, &header)?;
     let body = Body { offset: offset + data_start, packed };
     Ok(Batch { header, change, seal, body, end: offset + header.length.next_multiple_of(8) })
+}
+
+/// What is left of a batch that may be damaged.
+pub(crate) struct Salvaged {
+    /// The intact entries, which may have gaps.
+    pub(crate) change: Change,
+    /// The indexes of all its entries, if it had any.
+    pub(crate) indexes: Option<RangeInclusive<u64>>,
+    pub(crate) end: u64,
+}
+
+/// Reads the intact entries of the batch at `offset`. Returns `None` if there is no valid header.
+pub(crate) fn salvage(segment: &Bytes, offset: u64, seed: &Seed) -> Option<Salvaged> {
+    let header = header_at(segment, offset, seed)?;
+    let (first, end) = (header.first_index, offset + header.length.max(HEADER_LEN as u64).next_multiple_of(8));
+    let indexes = |count: u64| (first > 0).then(|| first..=first + count - 1);
+    if let Ok(Batch { change, .. }) = read(segment, offset, seed) {
+        return Some(Salvaged { indexes: indexes(change.entries.len() as u64), change, end });
+    }
+    let table = &segment[offset as usize + HEADER_LEN..];
+    let mut at = offset as usize + HEADER_LEN + RECORD_LEN * header.records as usize;
+    let (mut change, mut count) = (Change::default(), 0);
+    let records = table.chunks_exact(RECORD_LEN).take(header.records as usize);
+    for (len, sum, kind, term) in records.filter_map(|record| parse_record(record).ok()) {
+        if (kind, len) == (KIND_TRUNCATE_FROM, 0) {
+            continue;
+        }
+        let data = at..at + len as usize;
+        at = data.end;
+        if at <= segment.len() {
+            change.entries.extend(read_entry(segment.slice(data), first + count, term, sum).ok());
+        }
+        count += 1;
+    }
+    Some(Salvaged { change, indexes: indexes(count), end })
 }
 
 fn read_records(body: &Bytes, table: &[u8], header: &Header) -> Result<(Change, Option<Bytes>), Flaw> {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use d_engine_core::sync::lock;
-use d_engine_core::{Error, Result, Severity};
+use d_engine_core::{Error, Result, Scrubber, Severity};
 
 use crate::format::segment::Position;
 use crate::log::state::LogState;
@@ -109,6 +109,16 @@ impl LogFiles {
         self.is_in_doubt.store(guard.1.is_in_doubt(), Ordering::Release);
         saved.map_err(|error| self.fail(error))?;
         guard.0 = state;
+        Ok(())
+    }
+
+    pub(crate) fn scrub_state(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        let repaired = {
+            let guard = lock(&self.state);
+            self.check()?;
+            guard.1.scrub().map_err(|error| self.fail(error))?
+        };
+        repaired.into_iter().for_each(|damage| scrubber.repaired(damage));
         Ok(())
     }
 

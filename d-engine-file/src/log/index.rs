@@ -5,6 +5,7 @@
 //! reference, and a file with references is never used again.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use d_engine_core::{Entry, EntryKind, LogId, LogSummary, Membership, Result};
@@ -21,6 +22,8 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn VfsFile>,
     /// Where what counts in the file ends; 0 while the segment is the last one.
     pub(crate) end: u64,
+    /// A read has found damage in it, so its file is set aside instead of being removed.
+    pub(crate) is_damaged: bool,
     /// Index of its first entry, or of the next one if it has none.
     first: u64,
     spans: Vec<Span>,
@@ -127,11 +130,19 @@ impl LogIndex {
             last.spans.shrink_to_fit();
             last.packs.shrink_to_fit();
         }
-        self.segments.push_back(Segment { sequence, file, end: 0, first, spans: Vec::new(), packs: Vec::new() });
+        let (spans, packs) = (Vec::new(), Vec::new());
+        self.segments.push_back(Segment { sequence, file, end: 0, is_damaged: false, first, spans, packs });
     }
 
     pub(crate) fn segments(&self) -> impl Iterator<Item = &Segment> {
         self.segments.iter()
+    }
+
+    /// Marks a segment as damaged and returns the indexes of its live entries, or `None` if the segment was purged.
+    pub(crate) fn mark_damaged(&mut self, sequence: u64) -> Option<RangeInclusive<u64>> {
+        let segment = self.segments.iter_mut().find(|segment| segment.sequence == sequence)?;
+        segment.is_damaged = true;
+        Some(segment.first.max(self.floor.index + 1)..=segment.next() - 1)
     }
 
     /// What the last segment adds up to, which ends at `end`. Of entries before the boundary `purged`, only the places.

@@ -11,6 +11,7 @@ pub(crate) mod index;
 pub(crate) mod reader;
 pub(crate) mod recover;
 pub(crate) mod replay;
+mod scrub;
 mod segments;
 pub(crate) mod state;
 pub(crate) mod verify;
@@ -22,7 +23,7 @@ use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use async_trait::async_trait;
 use d_engine_core::sync::{lock, read_lock, write_lock};
-use d_engine_core::{Entry, Error, LogId, LogStore, LogSummary, Result, Severity};
+use d_engine_core::{Entry, Error, LogId, LogStore, LogSummary, Result, Scrubber, Severity};
 
 use crate::format::batch::{self, Change, Place};
 use crate::format::pack::{BUFFER_BYTES_MAX, Packer};
@@ -171,7 +172,14 @@ impl FileLogStore {
     /// Entries from memory or disk; ends early once `max_bytes` are reached, but not before the first.
     fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>> {
         let plan = Plan::new(&self.index(), range, max_bytes)?;
-        plan.read(&self.files.wal)
+        plan.read(&self.files.wal).inspect_err(|error| {
+            if let Error::Corrupt { indexes: Some(indexes), .. } = error {
+                let mut index = self.index_mut();
+                if let Some(sequence) = index.locate(*indexes.start()).map(|stored| stored.sequence) {
+                    index.mark_damaged(sequence);
+                }
+            }
+        })
     }
 
     /// Reads every byte that counts, and compares: batches, entries, and what the seals say of them. Writes may go on
@@ -254,7 +262,8 @@ impl LogStore for FileLogStore {
             // Where overwriting takes space, what is prepared ahead has it.
             Err(Error::NoSpace { .. }) if self.background.give_up_prepared() => purge(),
             done => done,
-        }
+        }?;
+        self.evacuate(&mut writer).map(drop)
     }
 
     async fn truncate(&self, from_index: u64) -> Result<(), Error> {
@@ -304,5 +313,10 @@ impl LogStore for FileLogStore {
     /// From memory: no entry is read again.
     async fn summary(&self) -> Result<LogSummary, Error> {
         self.index().summary()
+    }
+
+    /// Verifies every batch on disk. If all entries are still readable and few, this moves them and sets the damaged segment aside.
+    async fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        self.scrub_files(scrubber)
     }
 }

@@ -21,6 +21,8 @@ use crate::vfs::VfsFile;
 const READ_BYTES_MAX: u64 = 256 << 10;
 /// Bytes between two entries that are read along rather than skipped by another read.
 const READ_GAP_MAX: u64 = 16 << 10;
+const REMEDY: &str = "a running node that has applied the entry replaces it with a snapshot. If the node stops instead, replace \
+    this member (`d-engine member replace`), and never use an older copy of the directory";
 
 /// Where the entries of a range are: first some on disk, then some that memory has.
 #[derive(Debug, Default)]
@@ -187,10 +189,7 @@ impl Run {
 
     fn corrupt(&self, wal: &WalDir, at: usize, why: &str) -> Error {
         let index = self.first + at as u64;
-        Error::Corrupt {
-            place: format!("{}: {why}; {}", self.place(wal, at), crate::RECOVERY),
-            indexes: Some(index..=index),
-        }
+        Error::Corrupt { place: format!("{}: {why}; {REMEDY}", self.place(wal, at)), indexes: Some(index..=index) }
     }
 }
 

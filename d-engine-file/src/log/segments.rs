@@ -165,6 +165,12 @@ impl FileLogStore {
     fn remove(&self, segments: Vec<Segment>) -> Result<()> {
         let mut removed = Vec::new();
         for mut segment in segments {
+            if segment.is_damaged {
+                // If the file keeps its name, the next open removes it.
+                let _ = self.files.wal.set_aside(segment.sequence);
+                removed.push(segment);
+                continue;
+            }
             // A reader that still holds the file would find another segment's bytes in it; no new reader can get it.
             let unused = Arc::get_mut(&mut segment.file).is_some();
             if unused && self.background.wants_spare() && segment.is_short(self.segment_bytes_max) {

@@ -142,6 +142,12 @@ impl WalDir {
         Ok(Prepared { file: Arc::clone(file), length, path })
     }
 
+    /// Gives a damaged segment that the state file no longer counts a name under which it is kept.
+    pub(crate) fn set_aside(&self, sequence: u64) -> std::io::Result<()> {
+        let path = self.segment_path(sequence);
+        self.disk.rename(&path, &path.with_extension("damaged")).and_then(|()| self.sync())
+    }
+
     pub(crate) fn remove(&self, sequence: u64) -> Result<()> {
         let path = self.segment_path(sequence);
         self.disk.remove(&path).map_err(|e| Error::io(format!("removing {}", path.display()), e))

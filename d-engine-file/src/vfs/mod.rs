@@ -24,6 +24,9 @@ pub trait VfsFile: Debug + Send + Sync {
     /// Advises the system that these bytes are read soon, so that the disk may fetch them all at once.
     fn will_read(&self, _offset: u64, _len: u64) {}
 
+    /// Advises the system to drop these bytes from its page cache, so that the next read reaches the disk.
+    fn forget(&self, _offset: u64, _len: u64) {}
+
     /// Writes all of `data` at `offset`. Durable only after [`VfsFile::sync_data`].
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
 

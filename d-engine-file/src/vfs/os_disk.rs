@@ -109,6 +109,12 @@ impl VfsFile for OsFile {
         let _ = rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::WillNeed);
     }
 
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    fn forget(&self, offset: u64, len: u64) {
+        let len = std::num::NonZeroU64::new(len);
+        let _ = rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::DontNeed);
+    }
+
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(data, offset)
     }

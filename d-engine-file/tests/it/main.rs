@@ -12,3 +12,4 @@ mod golden;
 mod kv_store;
 mod log_store;
 mod recycling;
+mod scrub;

@@ -93,3 +93,70 @@ fn a_file_of_version_1_opens() {
     fs::write(dir.path().join("store"), include_bytes!("../data/store-1")).unwrap();
     assert!(contents(&open(dir.path())).into_iter().eq(pairs(0..20, 300)));
 }
+
+#[derive(Default)]
+struct Repairs(Vec<Error>);
+
+impl d_engine_core::Scrubber for Repairs {
+    fn pace(&mut self, _: usize) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn repaired(&mut self, damage: Error) {
+        self.0.push(damage);
+    }
+}
+
+/// Flips a bit in the value of key 7.
+fn corrupt(dir: &Path) {
+    use std::os::unix::fs::FileExt as _;
+    let path = dir.join("store");
+    let at = fs::read(&path).unwrap().windows(500).position(|found| found == [7; 500]).unwrap();
+    fs::File::options().write(true).open(path).unwrap().write_all_at(&[6], at as u64 + 100).unwrap();
+}
+
+#[test]
+fn a_scrub_finds_damage_behind_the_cache_and_repairs_it_from_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.replace_all(&mut pairs(0..200, 500).map(Ok)).unwrap();
+    let before = contents(&store);
+    corrupt(dir.path());
+    let mut repairs = Repairs::default();
+    (0..2).for_each(|_| store.scrub(&mut repairs).unwrap());
+    assert_eq!((repairs.0.len(), fs::read_dir(dir.path()).unwrap().count()), (1, 3), "the damaged file is kept");
+    drop(store);
+    assert!(contents(&open(dir.path())) == before);
+}
+
+#[test]
+fn a_scrub_reports_damage_in_a_page_that_was_never_read() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).replace_all(&mut pairs(0..200, 500).map(Ok)).unwrap();
+    corrupt(dir.path());
+    let scrubbed = open(dir.path()).scrub(&mut ());
+    assert!(matches!(&scrubbed, Err(Error::Corrupt { place, .. }) if place.contains("store")), "{scrubbed:?}");
+}
+
+#[test]
+fn a_scrub_finds_nothing_while_the_file_grows_shrinks_and_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut repairs) = (open(dir.path()), Repairs::default());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for round in 0..30 {
+                put(&store, pairs(0..60, 1000 * round));
+                store.flush().unwrap();
+                match round % 5 {
+                    2 => store.delete_range(KeyRange::ALL).unwrap(),
+                    4 => store.replace_all(&mut pairs(0..9, 50).map(Ok)).unwrap(),
+                    _ => {}
+                }
+            }
+        });
+        while !writer.is_finished() {
+            store.scrub(&mut repairs).unwrap();
+        }
+    });
+    assert!(repairs.0.is_empty(), "{:?}", repairs.0);
+}

@@ -57,6 +57,7 @@ macro_rules! __storage_engine_laws {
                 a_new_store_is_empty
                 persist_is_contiguous
                 entries_come_back_as_they_were
+                a_no_op_keeps_its_data
                 entry_answers_for_every_index
                 get_entries_is_a_slice
                 read_limited_ends_at_the_byte_limit
@@ -104,6 +105,7 @@ macro_rules! __storage_engine_laws {
                 a_failed_save_of_the_vote_poisons
                 a_full_disk_is_clean_and_retryable
                 purge_shrinks_disk_use
+                purge_succeeds_over_damaged_entries
             }
         }
     };

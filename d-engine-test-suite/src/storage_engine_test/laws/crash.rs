@@ -135,6 +135,57 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
     held()
 }
 
+/// A purge removes damaged entries and keeps the later ones, also across a reopen.
+///
+/// This is not checked for a store that refuses every call once it has found damage. Its node is repaired from a peer instead.
+pub async fn purge_succeeds_over_damaged_entries<B: StorageEngineBuilder>(builder: &B, child: &Child) -> LawResult {
+    let why = Why("a node repairs damaged log entries by taking a snapshot and purging them; otherwise, it must stop");
+    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
+    let Some(store) = Log(BuilderIn::OwnDirectory(builder)).at(dir.path()) else {
+        return checked_elsewhere(child, why, SUITE, "purge_succeeds_over_damaged_entries");
+    };
+    let engine = why.ok("opening a store in an empty directory", store.open().await)?;
+    if engine.is_volatile() {
+        return not_checked("the engine is volatile");
+    }
+    // Incompressible, and large enough not to share a block with the entries that stay.
+    let (mut random, mut data) = (fastrand::Rng::with_seed(12), vec![0; 40_000]);
+    let entry = |index| {
+        random.fill(&mut data);
+        Entry::new(index, 1, EntryKind::Command, &data)
+    };
+    let written: Vec<_> = (1..=12).map(entry).collect();
+    why.ok("persisting entries", engine.log_store().persist_entries(written.clone()).await)?;
+    why.ok("flush()", engine.log_store().flush().await)?;
+    let engine = why.ok("reopening the store", open_again(|| drop(engine), || store.0.build()).await)?;
+    why.ok("corrupting entry 3", corrupt(dir.path(), &written[2].data[20_000..20_016]).map_err(Error::from))?;
+    let (log, boundary) = (engine.log_store(), LogId::new(1, 9));
+    if !matches!(log.entry(3).await, Err(Error::Corrupt { .. })) {
+        return not_checked("the store reads the entry from memory, or stores it in another form");
+    }
+    if log.entry(boundary.index).await.is_err() {
+        return not_checked("the store refuses all reads once it has found damage");
+    }
+    why.ok("purging up to entry 9 while entry 3 is corrupt", log.purge(boundary).await)?;
+    expect_log(&*log, why, "after purging a corrupt entry", boundary, &written[9..]).await?;
+    let engine = why.ok("reopening the store", open_again(|| drop((log, engine)), || store.0.build()).await)?;
+    expect_log(&*engine.log_store(), why, "after reopening the store", boundary, &written[9..]).await?;
+    held()
+}
+
+/// Flips a bit of `bytes` in every file below `dir` that contains them.
+fn corrupt(dir: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    use std::os::unix::fs::FileExt;
+    for path in files_below(dir)? {
+        // The store may remove files in the background.
+        let Ok(content) = std::fs::read(&path) else { continue };
+        if let Some(at) = content.windows(bytes.len()).position(|found| found == bytes) {
+            std::fs::File::options().write(true).open(&path)?.write_all_at(&[bytes[0] ^ 1], at as u64)?;
+        }
+    }
+    Ok(())
+}
+
 /// Waits for at most `time` until a directory takes no more than `limit` bytes; what it takes then.
 fn shrink(dir: &Path, limit: u64, time: Duration) -> std::io::Result<u64> {
     let started = Instant::now();

@@ -21,6 +21,22 @@ pub async fn handles_outlive_the_engine<B: StorageEngineBuilder>(builder: &B) ->
     held()
 }
 
+/// A no-op entry is stored with its data, also across a reopen.
+pub async fn a_no_op_keeps_its_data<B: StorageEngineBuilder>(builder: &B) -> LawResult {
+    let why = Why("consistency checks are no-ops with data, so a replica that drops the data is never checked");
+    let mut engine = fresh(builder, why).await?;
+    let written = [&b"\x01check"[..], b"", &[0; 300]];
+    let written: Vec<_> = (1..).zip(written).map(|(index, data)| Entry::new(index, 1, EntryKind::Noop, data)).collect();
+    why.ok("persisting no-ops with data", engine.log_store().persist_entries(written.clone()).await)?;
+    why.ok("flush()", engine.log_store().flush().await)?;
+    expect_log(&*engine.log_store(), why, "after persisting no-ops with data", LogId::default(), &written).await?;
+    if !engine.is_volatile() {
+        engine = reopen(builder, why, engine).await?;
+        expect_log(&*engine.log_store(), why, "after reopening the store", LogId::default(), &written).await?;
+    }
+    held()
+}
+
 /// Flushed entries survive a reopen, including entries appended after an earlier reopen.
 pub async fn flushed_entries_survive_a_reopen<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     let why = Why("flushed entries are acknowledged, so they must survive a restart; otherwise, committed writes can \
