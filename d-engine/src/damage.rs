@@ -121,6 +121,20 @@ impl Marker {
     }
 }
 
+/// Whether an error proves that stored data is unreadable.
+pub(crate) fn is_damage(error: &Error) -> bool {
+    /// `EIO`, and on Linux the `EBADMSG` and `EUCLEAN` of a file system that has found a wrong checksum.
+    const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
+    match error {
+        Error::Corrupt { .. } => true,
+        Error::Io { source, .. } => {
+            matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+                || cfg!(unix) && source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code))
+        }
+        _ => false,
+    }
+}
+
 /// Runs `read` on the files at `path`. Some databases panic on damaged files, so a panic counts as damage.
 pub(crate) fn unless_panic<T>(path: &Path, read: impl FnOnce() -> Result<T>) -> Result<T> {
     catch(read)

@@ -49,7 +49,7 @@ pub enum StartupError {
         path: String,
     },
     /// The storage cannot be opened or read.
-    #[error("{doing}: {source}")]
+    #[error("{doing}: {source}{}", remedy(.doing, .source))]
     Storage {
         /// The operation that failed.
         doing: &'static str,
@@ -200,6 +200,20 @@ pub enum StartupError {
         /// What the node is waiting for.
         why: String,
     },
+}
+
+pub(crate) const STORAGE_REMEDY: &str = ". Start the node with repair.automatic = true, or replace it (`d-engine member replace`). \
+    If a majority is damaged, salvage the state with `d-engine recover`";
+
+/// Returns the remedy for a damaged data directory, unless the store has given one.
+fn remedy(doing: &str, source: &d_engine_core::Error) -> &'static str {
+    let is_own_data = ["the log", "the hard state", "the snapshots", "the state machine", "the key-value store"]
+        .iter()
+        .any(|part| doing.contains(part) && !doing.starts_with("replaying"));
+    match source {
+        d_engine_core::Error::Corrupt { place, .. } if is_own_data && !place.contains("`d-engine ") => STORAGE_REMEDY,
+        _ => "",
+    }
 }
 
 fn how_to_add(engine: Engine) -> String {

@@ -252,8 +252,8 @@ pub mod storage {
     pub use crate::lifecycle::renewed::open_renewed;
     pub use d_engine_core::{
         Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
-        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Result, StorageEngine, WriteBatch,
-        WriteOp, async_trait,
+        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Result, Scrubber, StorageEngine,
+        WriteBatch, WriteOp, async_trait, scrub_pairs,
     };
 }
 
@@ -261,8 +261,10 @@ pub mod storage {
 pub mod recovery {
     pub use crate::open::open_repaired;
     pub use crate::rebuild::{
-        NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, Survivor, replay, restore,
+        NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
+        replay, restore,
     };
+    pub use crate::snapshots::store::check::check_snapshots;
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
     #[doc(hidden)]
     pub use d_engine_kv::Seed;

@@ -26,7 +26,7 @@ use crate::requests::JUMP_MAX;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
-pub use recover::{Recovered, Survivor};
+pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::replay;
 pub use restore::{NewCluster, Restore, restore};
 
@@ -155,6 +155,17 @@ pub enum RebuildError {
         /// The data directory.
         dir: String,
         /// The reason.
+        why: String,
+    },
+    /// A consistency check has found that the state in the directory differs from the majority's.
+    #[error(
+        "{dir} holds wrong data: {why}. Use the directory of another node, or an archive. If there is none, pass \
+         --allow-diverged (SalvageOptions::allow_diverged). Nothing was changed"
+    )]
+    Diverged {
+        /// The data directory.
+        dir: String,
+        /// The result of the check.
         why: String,
     },
     /// The new data directory is complete, but could not be swapped with the old one.

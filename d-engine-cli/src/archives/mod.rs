@@ -6,6 +6,7 @@ mod restore;
 mod revisions;
 mod save;
 mod source;
+mod stopped;
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! recover: makes a cluster of one from the directory of a stopped node, when the quorum is lost for good.
 
 use std::io::{BufRead as _, IsTerminal as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use d_engine::{RebuildError, Recovered, StartupError, Survivor};
@@ -9,15 +9,14 @@ use serde_json::json;
 
 use super::restore::{print_start, start_command};
 use super::revisions::{RevisionArguments, print_note, warn_of_users};
-use crate::common::engine::available;
-use crate::common::failure::{Failure, OrFail as _};
+use super::stopped::{SalvageArguments, as_json, open_stopped};
+use crate::common::failure::Failure;
 use crate::common::output::{Format, print_error};
-use crate::program;
 
 /// Creates a new single-node cluster from a stopped node's data directory after a permanent loss of quorum
 ///
 /// Acknowledged writes that never reached this node are lost. If a majority of the voters can still be started, start them instead.
-/// The old data directory is kept.
+/// A damaged directory is salvaged as far as possible. The old data directory is kept.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     /// Data directory of the stopped node
@@ -31,15 +30,31 @@ pub(crate) struct Recover {
     access_off: bool,
     #[command(flatten)]
     revisions: RevisionArguments,
+    /// ID of the node; required only if its hard state is unreadable
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    id: Option<u64>,
+    #[command(flatten)]
+    salvage: SalvageArguments,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
 
 pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
-    let Recover { force_new_cluster: dir, yes, access_off, revisions, output } = arguments;
+    let Recover { force_new_cluster: dir, yes, access_off, revisions, id, salvage, output } = arguments;
     let asked = revisions.revisions()?;
-    let survivor = open_stopped(&dir).await?;
+    let survivor = open_stopped(&dir, salvage, id).await?;
+    let again = |id| format!("d-engine recover --force-new-cluster {} --id {id}", dir.display());
+    if survivor.node() == 0 {
+        let why = "the hard state is unreadable, so the node's ID is unknown; pass it with --id. Nothing was changed";
+        return Err(Failure::usage(why).next(again("ID".to_owned())));
+    }
+    if let Some(id) = id.filter(|id| *id != survivor.node()) {
+        let why =
+            format!("{} belongs to node {}, not to node {id}. Nothing was changed", dir.display(), survivor.node());
+        return Err(Failure::usage(why).next(again(survivor.node().to_string())));
+    }
+    let salvaged = as_json(survivor.salvaged());
     warning(&survivor).iter().for_each(print_error);
     if !yes && !is_confirmed(&survivor)? {
         return Err(
@@ -51,19 +66,10 @@ pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
     let survivor = if access_off { survivor.access_off() } else { survivor };
     let recovered = survivor.revisions(asked).force_new_cluster().await.map_err(|error| refusal(&error))?;
     let start = start_command(&dir, node, &address);
-    print_recovered(node, &dir.display().to_string(), &recovered, &start, output);
+    print_recovered(node, &dir.display().to_string(), (&recovered, salvaged), &start, output);
     print_note(asked, recovered.revisions);
     warn_of_users("this node's log");
     Ok(())
-}
-
-/// Opens the directory of a stopped node, on the storage engine that it was made with.
-pub(super) async fn open_stopped(dir: &Path) -> Result<Survivor, Failure> {
-    let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
-    engine.map_or(Ok(()), available)?;
-    let engine = engine.unwrap_or_else(program::default_engine);
-    let opened = Survivor::open(dir, move |dir| program::stores(dir, engine)).await;
-    opened.map_err(|error| refusal(&error))
 }
 
 /// Which writes may be lost, which may become committed, and what else there is to do.
@@ -124,7 +130,13 @@ fn is_confirmed(survivor: &Survivor) -> Result<bool, Failure> {
     Ok(answer.trim() == "yes")
 }
 
-fn print_recovered(node: u64, dir: &str, recovered: &Recovered, start: &str, format: Format) {
+fn print_recovered(
+    node: u64,
+    dir: &str,
+    (recovered, salvaged): (&Recovered, serde_json::Value),
+    start: &str,
+    format: Format,
+) {
     let Recovered { cluster, at, applied, old, .. } = recovered;
     let (cluster, index, old) = (format!("{cluster:032x}"), at.index, old.display().to_string());
     format.print(
@@ -133,7 +145,8 @@ fn print_recovered(node: u64, dir: &str, recovered: &Recovered, start: &str, for
              data directory was moved to {old}"
         ),
         format_args!("{node}\t{dir}\t{cluster}\t{index}\t{old}"),
-        json!({ "node": node, "dir": dir, "cluster": cluster, "index": index, "applied": applied, "old": old }),
+        json!({ "node": node, "dir": dir, "cluster": cluster, "index": index, "applied": applied, "old": old,
+            "salvaged": salvaged }),
     );
     if format == Format::Table {
         print_start(start);
@@ -148,6 +161,7 @@ pub(super) fn refusal(error: &RebuildError) -> Failure {
         RebuildError::Startup(StartupError::HalfMade { .. }) => {
             Failure::new(error).next("d-engine snapshot restore --help")
         }
+        RebuildError::Diverged { .. } => Failure::new(error).next("d-engine snapshot save --dir ANOTHER_DIR FILE"),
         _ => Failure::new(error).next("d-engine log inspect DIR"),
     }
 }

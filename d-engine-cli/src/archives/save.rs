@@ -7,9 +7,10 @@ use clap::Args;
 use d_engine::archive::{ArchiveHead, SaveOptions};
 use d_engine::{Error, SnapshotChecksum, SnapshotSource};
 use d_engine_net::{Client, ClientError, Download};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::recover::{open_stopped, refusal};
+use super::recover::refusal;
+use super::stopped::{SalvageArguments, as_json, open_stopped};
 use super::unusable;
 use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
@@ -33,9 +34,12 @@ pub(crate) struct Save {
     /// acknowledged writes
     #[arg(long)]
     local: bool,
-    /// Saves the state from a stopped node's data directory, up to the last entry that the node applied
+    /// Saves the state from a stopped node's data directory, up to the last entry that the node applied. A damaged
+    /// directory is salvaged as far as possible
     #[arg(long, value_name = "DIR", conflicts_with = "local")]
     dir: Option<PathBuf>,
+    #[command(flatten)]
+    salvage: SalvageArguments,
     #[command(flatten)]
     client: ClientArguments,
 }
@@ -49,7 +53,7 @@ pub(super) async fn save(arguments: Save) -> Result<(), Failure> {
 }
 
 async fn save_all(arguments: Save) -> Result<(), Failure> {
-    let Save { file, force, local, dir, client } = arguments;
+    let Save { file, force, local, dir, salvage, client } = arguments;
     let options = if force { SaveOptions::default().replacing() } else { SaveOptions::default() };
     let to_output = file == Path::new("-");
     let name = quoted(&file.display().to_string());
@@ -63,9 +67,9 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
         let why = format!("{} already exists and was not overwritten", file.display());
         return Err(Failure::new(why).next(format!("d-engine snapshot save --force {name}")));
     }
-    let source: Box<dyn SnapshotSource> = match dir {
-        Some(dir) => from_directory(&dir).await?,
-        None => Box::new(download(&client.connect()?, local).await?),
+    let (source, salvaged): (Box<dyn SnapshotSource>, _) = match dir {
+        Some(dir) => from_directory(&dir, salvage).await?,
+        None => (Box::new(download(&client.connect()?, local).await?), Value::Null),
     };
     let size = source.head().metadata.size;
     let bar = progress_bar(size, "{bar:40} {bytes}/{total_bytes}  {bytes_per_sec}").filter(|_| size > SMALL);
@@ -85,7 +89,7 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
     }
     match saved {
         Ok((head, checksum)) => {
-            print_saved(&file, &head, checksum, client.output);
+            print_saved(&file, &head, checksum, salvaged, client.output);
             Ok(())
         }
         Err(error @ Error::Backend(_)) => {
@@ -118,9 +122,10 @@ async fn download(connection: &Client, local: bool) -> Result<Download, Failure>
     })
 }
 
-/// The state of a stopped node.
-async fn from_directory(dir: &Path) -> Result<Box<dyn SnapshotSource>, Failure> {
-    let stopped = open_stopped(dir).await?;
+/// The state of a stopped node, and what was salvaged.
+async fn from_directory(dir: &Path, salvage: SalvageArguments) -> Result<(Box<dyn SnapshotSource>, Value), Failure> {
+    let stopped = open_stopped(dir, salvage, None).await?;
+    let salvaged = as_json(stopped.salvaged());
     let (applied, last) = (stopped.applied().index, stopped.last().index);
     let source = stopped.into_snapshot().await.map_err(|error| refusal(&error))?;
     if last > applied {
@@ -131,10 +136,10 @@ async fn from_directory(dir: &Path) -> Result<Box<dyn SnapshotSource>, Failure> 
             applied + 1
         ));
     }
-    Ok(source)
+    Ok((source, salvaged))
 }
 
-fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, format: Format) {
+fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, salvaged: Value, format: Format) {
     // An archive in a pipe cannot be read back.
     let (path, verified) = match file == Path::new("-") {
         true => ("standard output".to_owned(), ""),
@@ -150,7 +155,7 @@ fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, form
         format_args!("{path}\t{checksum}\t{index}\t{size}"),
         json!({
             "file": path, "checksum": checksum.to_string(), "node": node, "index": index, "term": term,
-            "snapshot_bytes": size,
+            "snapshot_bytes": size, "salvaged": salvaged,
         }),
     );
 }

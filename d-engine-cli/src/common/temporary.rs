@@ -17,14 +17,19 @@ pub(crate) struct Temporary {
 impl Temporary {
     /// Makes one; `purpose` is part of its name.
     pub(crate) fn new(purpose: &str) -> io::Result<Self> {
+        Self::within(&std::env::temp_dir(), purpose)
+    }
+
+    /// Makes one in `parent`.
+    pub(crate) fn within(parent: &Path, purpose: &str) -> io::Result<Self> {
         let beginning = format!("d-engine-{purpose}-");
-        remove_abandoned(&std::env::temp_dir(), &beginning);
+        remove_abandoned(parent, &beginning);
         loop {
             let mut builder = tempfile::Builder::new();
             // Copies of the log lie in it.
             #[cfg(unix)]
             builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-            let directory = builder.prefix(&beginning).tempdir()?;
+            let directory = builder.prefix(&beginning).tempdir_in(parent)?;
             let path = directory.path().join(MARK);
             let lock = File::create(&path)?;
             // Another command may have removed it before the lock.

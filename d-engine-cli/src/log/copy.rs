@@ -12,6 +12,8 @@ use crate::common::temporary::Temporary;
 
 /// Entries per read.
 const CHUNK: u64 = 1024;
+const REMEDY: &str = "; start the node with repair.automatic = true, or replace it (`d-engine member replace`). If a majority is \
+    damaged, salvage the state with `d-engine recover`";
 
 impl View {
     /// Opens a copy of the directory, which itself stays unchanged.
@@ -42,10 +44,12 @@ impl View {
         if lock.is_none() && is_empty && view.damage.is_empty() {
             return Err(no_log("it has neither entries nor a hard state"));
         }
-        // Errors name the directory: the copy is removed before they are printed.
         for damage in &mut view.damage {
-            if let Error::Corrupt { place, .. } = damage {
-                *place = place.replace(&copy.display().to_string(), &dir.display().to_string());
+            name_original(damage, &copy, dir);
+            if let Error::Corrupt { place, .. } = damage
+                && !place.contains("d-engine member replace")
+            {
+                place.push_str(REMEDY);
             }
         }
         Ok(view)
@@ -69,14 +73,24 @@ impl View {
             Err(error) => view.damage.push(error),
         }
         // A summary may come from memory.
-        if let Err(error) = read_all(log).await {
+        if let Err(error) = read_all(log).await
+            && view.damage.iter().all(|known| known.to_string() != error.to_string())
+        {
             view.damage.push(error);
         }
         view
     }
 }
 
-fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+/// Makes an error name the original directory, because the copy is removed before the error is printed.
+pub(super) fn name_original(error: &mut Error, copy: &Path, dir: &Path) {
+    if let Error::Corrupt { place, .. } = error {
+        let (copy, dir) = (copy.display().to_string(), dir.display().to_string());
+        *place = if place.contains(&copy) { place.replace(&copy, &dir) } else { format!("{dir}: {place}") };
+    }
+}
+
+pub(super) fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;

@@ -2,6 +2,7 @@
 
 mod copy;
 mod print;
+mod state;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use view::View;
 pub(crate) enum Log {
     /// Shows segments, index ranges, terms, the purge boundary, the hard state and any corruption
     Inspect(Target),
-    /// Reads and verifies every entry; exits with code 1 if corruption is found
+    /// Verifies every log entry, the snapshots and the stored state; exits with code 1 if corruption is found
     Check(Target),
 }
 
@@ -43,26 +44,45 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
         Log::Inspect(target) => {
             let view = read(&target).await?;
             print::view(&view, target.output);
-            damage(&view).iter().for_each(print_error);
+            damage(&view, &view.dir).iter().for_each(print_error);
             Ok(())
         }
         Log::Check(target) => {
-            let view = read(&target).await?;
+            let mut view = read(&target).await?;
+            if view.dir != target.dir {
+                view.damage
+                    .extend(state::damage(&target.dir, &std::env::temp_dir()).or_try("d-engine log check --help")?);
+            }
             print::check(&view, target.output);
             let next = format!("d-engine log inspect {}", target.dir.display());
-            damage(&view).map_or(Ok(()), |damage| Err(Failure::new(damage).next(next)))
+            damage(&view, &target.dir).map_or(Ok(()), |damage| Err(Failure::new(damage).next(next)))
         }
     }
 }
 
+/// Returns the damage in the data directory of a stopped node, as far as it can be checked. Opening the directory reports the rest.
+pub(crate) async fn damage_in(dir: &Path) -> Vec<Error> {
+    let log = dir.join("log");
+    let mut damage = match engine_of(&log) {
+        Ok(engine) => match View::read(engine, &log).await {
+            Err(Error::Locked { .. }) => return Vec::new(),
+            view => view.map(|view| view.damage).unwrap_or_default(),
+        },
+        Err(_) => Vec::new(),
+    };
+    damage.extend(state::damage(dir, dir).or_else(|_| state::damage(dir, &std::env::temp_dir())).unwrap_or_default());
+    damage.retain(|error| matches!(error, Error::Corrupt { .. } | Error::Io { .. }));
+    damage
+}
+
 /// How many places are damaged, and the first of them.
-fn damage(view: &View) -> Option<String> {
+fn damage(view: &View, dir: &Path) -> Option<String> {
     let first = view.damage.first()?;
     let places = match view.damage.len() {
         1 => "in 1 location".to_owned(),
         places => format!("in {} locations, starting with", thousands(places as u64)),
     };
-    Some(format!("{} is corrupt {places}: {first}", view.dir.display()))
+    Some(format!("{} is corrupt {places}: {first}", dir.display()))
 }
 
 async fn read(target: &Target) -> Result<View, Failure> {

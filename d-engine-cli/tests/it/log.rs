@@ -153,3 +153,37 @@ fn a_directory_of_sled_is_shown_through_the_traits_of_a_copy() {
 fn a_directory_of_rocksdb_is_shown_through_the_traits_of_a_copy() {
     shows_a_directory_of("rocksdb", |dir| d_engine::rocksdb::RocksStorageEngine::open(dir).unwrap());
 }
+
+/// Damages the key-value data of a stopped node, checks the directory, and salvages it from the log.
+fn checks_and_salvages_the_data_of(engine: &str, file: &str) {
+    let place = tempfile::tempdir().unwrap();
+    let (dir, archive) = (place.path().join("n1"), place.path().join("archive"));
+    let (address, value) = (crate::common::free_address(), "v".repeat(300));
+    let server = Server::start(&dir, 1, &address, &["--engine", engine]);
+    server.wait_for_line("leads");
+    server.run(&["put", "key", &value]).ok();
+    assert_eq!(server.terminate(), 0);
+    let bytes = fs::read(dir.join(file)).unwrap();
+    fs::write(dir.join(file), bytes.into_iter().map(|it| if it == b'v' { b'w' } else { it }).collect::<Vec<_>>())
+        .unwrap();
+    look("check", &dir, &[]).failed(1, dir.join(file).to_str().unwrap());
+
+    let (before, path) = (image(&dir), dir.to_str().unwrap());
+    let saved = run(&["snapshot", "save", "--dir", path, archive.to_str().unwrap(), "-o", "json"]);
+    assert!(saved.code == 0 && saved.err.contains("INCLUDED from the log: entries 1 to"), "{saved:?}");
+    assert!(json(&saved.out)["salvaged"]["lost"].is_null() && image(&dir) == before);
+    run(&["recover", "--yes", "--id", "2", "--force-new-cluster", path]).failed(2, "belongs to node 1");
+    run(&["recover", "--yes", "--force-new-cluster", path]).ok();
+    assert_eq!(Server::leading(&dir, 1, &address).run(&["get", "key"]).ok(), value);
+}
+
+#[test]
+fn a_damaged_checkpoint_is_found_and_its_state_salvaged() {
+    checks_and_salvages_the_data_of("file", "kv/checkpoint");
+}
+
+#[cfg(feature = "redb")]
+#[test]
+fn a_damaged_redb_database_is_found_and_its_state_salvaged() {
+    checks_and_salvages_the_data_of("redb", "kv/store");
+}

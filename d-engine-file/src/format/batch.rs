@@ -364,6 +364,7 @@ fn read_entry(data: Bytes, index: u64, term: u64, sum: u32) -> Result<Entry, Fla
         Ok(entry) if entry.index == index && entry.term == term => Ok(entry),
         Ok(entry) => Err(Flaw::Bad(format!("found entry {}, expected {term}.{index}", entry.id()))),
         Err(Error::Unsupported { what }) => Err(Flaw::Unsupported(what)),
+        Err(Error::Corrupt { place, .. }) => Err(Flaw::Bad(place)),
         Err(error) => Err(Flaw::Bad(error.to_string())),
     }
 }

@@ -102,6 +102,8 @@ impl Shutdown {
 
     fn close(&self) {
         self.node.events.close();
+        // The scrub's thread is parked between its reads.
+        lock(&self.threads).iter().for_each(|thread| thread.thread().unpark());
         // A machine that is stopped ends them itself; this one may have failed, or its thread hang.
         self.node.end_watches();
         self.node.snapshots.forget_receipt();

@@ -30,6 +30,7 @@ use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
+use crate::requests::scrub::Scrubbed;
 use crate::requests::{self, NodeCore, Service};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::others::Others;
@@ -121,6 +122,7 @@ async fn run(setup: Setup) -> Started {
 
     let runtime = Handle::current();
     let (disk_queue, apply_queue) = (Arc::new(DiskQueue::new()), Arc::new(ApplyQueue::new()));
+    let scrubbed = Scrubbed { log: Arc::clone(&log), meta: Arc::clone(&meta), machine: Arc::clone(&machine) };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk =
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
@@ -166,7 +168,7 @@ async fn run(setup: Setup) -> Started {
         stall_limit: node.config.stall_limit(),
     });
     let threads = spawn_threads(&node, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
-    let threads = threads.map_err(|error| {
+    let mut threads = threads.map_err(|error| {
         node.transport.abort();
         // Those that did start end with their queues.
         events.close();
@@ -174,6 +176,9 @@ async fn run(setup: Setup) -> Started {
         apply_queue.close();
         StartupError::system("starting the node's threads")(error)
     })?;
+    if !is_volatile {
+        threads.extend(node.start_scrubs(scrubbed));
+    }
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
     node.watch_cluster(is_networked);

@@ -4,6 +4,8 @@
 //! committed, and its state machine must not hold it if the old cluster comes back after all. The state is handed over to a
 //! new directory, the rest of the log is applied there, and the new directory then replaces the old one (`replace.rs`).
 
+mod salvage;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use tokio::runtime::Handle;
 
 use super::replace::{self, Replacement};
 use super::replay::{Replayer, snapshot_of, write_snapshot};
+use super::scratch::Scratch;
 use super::{Making, NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::lifecycle::marker::{self, REPLACED, RESTORING};
 use crate::lifecycle::recovery::{Stores, boot, recover};
@@ -24,6 +27,7 @@ use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
 use crate::util::fs::{create_dir, io_error};
 use crate::{NodeConfig, NodeId, StartupError};
+pub use salvage::{SalvageOptions, Salvaged};
 
 /// Bytes of entries that are read and applied at once.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -49,6 +53,8 @@ pub struct Survivor {
     last: LogId,
     access_off: bool,
     revisions: Revisions,
+    /// After a salvage: its report, the directory that the stores above are in, and the lock on the original. Dropped last.
+    salvaged: Option<(Salvaged, Scratch, Option<fs::File>)>,
 }
 
 /// The result of [`Survivor::force_new_cluster`].
@@ -74,27 +80,37 @@ impl Survivor {
     /// at the end of the log. It does not apply any entries.
     ///
     /// # Errors
-    /// Fails if the directory is in use by a running node, is corrupt, or does not belong to a cluster.
+    /// Fails if the directory is in use by a running node, is marked as diverged, or does not belong to a cluster. If it is
+    /// corrupt, use [`salvage`](Survivor::salvage).
     pub async fn open(
         dir: impl AsRef<Path>,
         open: impl Fn(&Path) -> Result<NodeStores, Error> + Send + Sync + 'static,
     ) -> Result<Self, RebuildError> {
         let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
         blocking(move || {
-            // Opening the stores of what does not exist would make it.
-            let dir = fs::canonicalize(&dir).map_err(StartupError::system("opening the data directory"))?;
-            if marker::is_set(&dir, RESTORING) {
-                return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
-            }
-            replace::resume(&dir).map_err(RebuildError::storage("completing an interrupted recovery"))?;
-            let names = fs::read_dir(&dir).map_err(StartupError::system("opening the data directory"))?;
-            if names.count() == 0 {
-                return Err(not_recoverable(&dir, "it is empty".to_owned()));
-            }
+            let dir = Self::admit(&dir, false)?;
             let stores = open(&dir).map_err(RebuildError::storage("opening the data directory"))?;
             Self::look(dir, Arc::new(open), stores, &runtime)
         })
         .await
+    }
+
+    /// Returns the canonical path of a directory that may be opened.
+    fn admit(dir: &Path, allow_diverged: bool) -> Result<PathBuf, RebuildError> {
+        // Opening the stores of what does not exist would make it.
+        let dir = fs::canonicalize(dir).map_err(StartupError::system("opening the data directory"))?;
+        if marker::is_set(&dir, RESTORING) {
+            return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
+        }
+        replace::resume(&dir).map_err(RebuildError::storage("completing an interrupted recovery"))?;
+        let names = fs::read_dir(&dir).map_err(StartupError::system("opening the data directory"))?;
+        if names.count() == 0 {
+            return Err(not_recoverable(&dir, "it is empty".to_owned()));
+        }
+        if !allow_diverged {
+            salvage::check_not_diverged(&dir)?;
+        }
+        Ok(dir)
     }
 
     fn look(dir: PathBuf, open: Arc<OpenStores>, stores: NodeStores, runtime: &Handle) -> Result<Self, RebuildError> {
@@ -141,6 +157,7 @@ impl Survivor {
             last,
             access_off,
             revisions: Revisions::Keep,
+            salvaged: None,
         })
     }
 
@@ -164,7 +181,7 @@ impl Survivor {
         &self.dir
     }
 
-    /// Returns the id of the node that the directory belongs to.
+    /// Returns the id of the node that the directory belongs to, or 0 if a salvage could not determine it.
     pub fn node(&self) -> NodeId {
         self.identity.node
     }
@@ -174,7 +191,8 @@ impl Survivor {
         &self.membership
     }
 
-    /// Returns the last entry that the node applied. All entries up to this one were committed.
+    /// Returns the last entry that the node applied. All entries up to this one were committed, unless they were
+    /// [salvaged](Survivor::salvaged) from the log.
     pub fn applied(&self) -> LogId {
         self.applied
     }
@@ -202,7 +220,10 @@ impl Survivor {
         let configuration =
             configuration.ok_or_else(|| Error::invalid("no entries have been applied in this directory yet"))?;
         // Under this name the next start removes it, should it stay.
-        let place = self.dir.join("snapshots").join("building");
+        let place = match &self.salvaged {
+            Some((_, scratch, _)) => scratch.subdirectory("result")?,
+            None => self.dir.join("snapshots").join("building"),
+        };
         snapshot_of(self.machine(), &self.runtime, &configuration.membership, place, self.node(), self.names.clone())
     }
 
@@ -231,6 +252,11 @@ impl Survivor {
     }
 
     fn rebuild(mut self) -> Result<Recovered, RebuildError> {
+        if self.node() == 0 {
+            let why =
+                "its hard state is unreadable, so the node's id is unknown; pass it with --id (SalvageOptions::node)";
+            return Err(not_recoverable(&self.dir, why.to_owned()));
+        }
         let random = boot()?;
         let (node, cluster) = (self.identity.node, random.cluster.max(1));
         let address = self.membership.member(node).map(|member| member.address.clone()).unwrap_or_default();
@@ -248,9 +274,13 @@ impl Survivor {
             }
             RebuildError::storage("creating the new cluster's directory")(error)
         })?;
-        let (revisions, applied) = (self.revisions, self.last.index.saturating_sub(self.applied.index));
+        let (revisions, applied) = (self.revisions, self.entries_from_log());
         self.retire(cluster).map_err(RebuildError::storage("marking the old directory"))?;
         Ok(Recovered { cluster, at, applied, old: replacement.finish()?, revisions })
+    }
+
+    fn entries_from_log(&self) -> u64 {
+        self.salvaged().map_or(self.last.index.saturating_sub(self.applied.index), |it| it.last - it.committed)
     }
 
     /// Builds the new directory; gives the last entry of its state.

@@ -115,7 +115,6 @@ impl NodeCore {
     }
 
     /// See [`Purger::purge`].
-    #[allow(dead_code)]
     pub(crate) async fn purge_damaged(&self, last: u64, error: &Error) -> Result<(), String> {
         self.purger().purge(last, error).await
     }

@@ -24,6 +24,7 @@ mod promotion;
 mod quota;
 mod rejoin;
 mod relay;
+pub(crate) mod scrub;
 mod service;
 mod snapshots;
 mod status;

@@ -7,9 +7,11 @@
 //! | `building`, `receiving` | unfinished | removed |
 //! | `installing` | received, verified, and on its way into the state machine: the mark of an installation | the start goes on with it |
 //! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | found again |
+//! | `damaged_INDEX_TIME` | a damaged snapshot that was set aside | ignored |
 //!
 //! What is installed, sent or purged, and when, is the driver's decision.
 
+pub(crate) mod check;
 mod files;
 mod receiving;
 pub(crate) mod volatile;
@@ -19,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use d_engine_core::{Error, LogId, Membership, Result, Severity, SnapshotChecksum, SnapshotMetadata};
+use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
 use tokio::sync::oneshot;
 
 use files::DATA;
@@ -69,7 +71,7 @@ pub(crate) struct Configuration {
 struct Shelf {
     /// Oldest first.
     kept: Vec<Arc<Record>>,
-    /// Found damaged. They stay on disk, for want of something better, until another one is kept.
+    /// Found damaged. They are set aside once another one is kept.
     damaged: Vec<Arc<Record>>,
     marked: Option<Marked>,
     /// Why the last build has failed.
@@ -190,31 +192,6 @@ impl SnapshotStore {
         self.shelf().kept.last().cloned()
     }
 
-    /// Reads the newest snapshot from one end to the other. One that is damaged, or gone, does not count any more; false:
-    /// there is none, or there is a better one to be made.
-    pub(crate) fn check_newest(&self) -> Result<bool> {
-        let Some(record) = self.newest() else { return Ok(false) };
-        let path = self.dir_of(record.at()).join(DATA);
-        let why = match files::digest(&path) {
-            Ok(found) if found == (record.digest, record.metadata.size) => return Ok(self.shelf().damaged.is_empty()),
-            Ok((digest, size)) => format!(
-                "checksum mismatch: the file ({size} bytes) has SHA-256 {digest}, \
-                expected {}",
-                record.digest
-            ),
-            // Nothing is wrong with the file.
-            Err(error) if error.severity() == Severity::Retryable => return Err(error),
-            Err(error) => error.to_string(),
-        };
-        tracing::error!(path = %path.display(), why, "a snapshot on disk is corrupt; taking a new snapshot");
-        let mut shelf = self.shelf();
-        if let Some(place) = shelf.kept.iter().position(|kept| Arc::ptr_eq(kept, &record)) {
-            let record = shelf.kept.remove(place);
-            shelf.damaged.push(record);
-        }
-        Ok(false)
-    }
-
     /// The newest snapshot and its file, which stays readable although the snapshot is removed meanwhile. `None` also as long
     /// as a damaged one has not been replaced: a replica that got an older one would need another right after it.
     pub(crate) fn open_newest(&self) -> Result<Option<(Arc<Record>, File)>> {
@@ -295,16 +272,18 @@ impl SnapshotStore {
     /// Names a snapshot. Gives those that are not kept any more; they are removed without the lock, since that may take long.
     fn keep(&self, shelf: &mut Shelf, dir: &Path, record: Arc<Record>) -> Result<Vec<Arc<Record>>> {
         let named = self.dir_of(record.at());
+        if shelf.damaged.iter().any(|damaged| damaged.at() == record.at()) {
+            self.set_aside(record.at());
+        }
         files::remove(&named)?;
         fs::rename(dir, &named).map_err(io_error("naming", dir))?;
         self.sync()?;
-        let mut old = std::mem::take(&mut shelf.damaged);
-        old.retain(|other| other.at() != record.at());
+        shelf.damaged.drain(..).filter(|other| other.at() != record.at()).for_each(|other| self.set_aside(other.at()));
         shelf.kept.retain(|other| other.at() != record.at());
         shelf.kept.push(record);
         shelf.kept.sort_by_key(|record| record.at().index);
         let surplus = shelf.kept.len().saturating_sub(self.kept_max.max(1));
-        old.extend(shelf.kept.drain(..surplus));
+        let mut old: Vec<_> = shelf.kept.drain(..surplus).collect();
         // A single spare must not keep deleted data on an idle node's disk. An operator who keeps more snapshots wants the old ones.
         if let [spare, newest] = &shelf.kept[..]
             && self.kept_max == 2
@@ -498,7 +477,7 @@ fn load_named(path: &Path, name: &str, cluster: u128) -> Option<Arc<Record>> {
             None
         }
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "ignoring a corrupt snapshot");
+            tracing::warn!(path = %path.display(), %error, "ignoring a corrupt snapshot; the scrub takes a new one if it is needed");
             None
         }
     }

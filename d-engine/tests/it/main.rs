@@ -31,6 +31,7 @@ mod rebuild;
 mod released_data;
 mod repair;
 mod replay;
+mod scrub;
 mod single_node_file;
 mod slow_disks;
 mod slow_links;

@@ -2,13 +2,11 @@
 //!
 //! A wrong configuration, a missing permission, a full disk and a newer format are never damage.
 
-use std::io::ErrorKind;
-
-use d_engine_core::Error;
 use d_engine_raft::StartError;
 
 use crate::StartupError;
-use crate::damage::Damage;
+use crate::damage::{Damage, is_damage};
+use crate::error::STORAGE_REMEDY;
 
 /// Returns the damage that `error` proves.
 pub(super) fn of(error: &StartupError) -> Option<Damage> {
@@ -40,24 +38,16 @@ pub(super) fn of(error: &StartupError) -> Option<Damage> {
 /// Returns the message of `error` without the advice for a manual repair.
 pub(super) fn cause(error: &StartupError) -> String {
     let text = error.to_string();
-    text.split(". Nothing was changed").next().unwrap_or_default().to_owned()
-}
-
-pub(super) fn is_damage(error: &Error) -> bool {
-    /// `EIO`, and on Linux the `EBADMSG` and `EUCLEAN` of a file system that has found a wrong checksum.
-    const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
-    match error {
-        Error::Corrupt { .. } => true,
-        Error::Io { source, .. } => {
-            matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
-                || cfg!(unix) && source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code))
-        }
-        _ => false,
-    }
+    let advice = [". Nothing was changed", "; no files were changed", STORAGE_REMEDY].map(|advice| text.find(advice));
+    text[..advice.into_iter().flatten().min().unwrap_or(text.len())].to_owned()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
+    use d_engine_core::Error;
+
     use super::*;
 
     #[test]

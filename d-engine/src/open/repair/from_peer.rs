@@ -101,7 +101,7 @@ impl Repair<'_> {
                     reached("purged");
                     Journal::open(dir).finish(marker, Method::Purge).map(|()| true)
                 }
-                Err(error) if diagnosis::is_damage(&error) => Ok(false),
+                Err(error) if crate::damage::is_damage(&error) => Ok(false),
                 other => other,
             }
         })

@@ -1,11 +1,11 @@
 //! One snapshot on disk: a directory with the file, and a slot file with what the engine knows about it.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, slot};
+use d_engine_core::{Error, LogId, Result, Scrubber, SnapshotChecksum, SnapshotMetadata, slot};
 
 use crate::util::fs::{create, io_error, sync_dir, sync_file};
 
@@ -27,6 +27,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Reads the record of the snapshot in `dir`.
+    pub(crate) fn load(dir: &Path) -> Result<Self> {
+        load(dir)
+    }
+
     pub(crate) fn at(&self) -> LogId {
         self.metadata.last_included
     }
@@ -84,10 +89,28 @@ pub(super) fn load(dir: &Path) -> Result<Record> {
 
 /// SHA-256 of a file and its length, by reading it.
 pub(super) fn digest(path: &Path) -> Result<(SnapshotChecksum, u64)> {
-    let mut file = File::open(path).map_err(io_error("opening", path))?;
-    let mut sum = ChecksumWriter::new(io::sink());
-    let len = io::copy(&mut file, &mut sum).map_err(io_error("reading", path))?;
-    Ok((sum.finish().1, len))
+    digest_of(&File::open(path).map_err(io_error("opening", path))?, path, &mut ())
+}
+
+/// Like [`digest`], but paced, and bypassing the page cache where that is possible.
+pub(super) fn digest_from_disk(path: &Path, scrubber: &mut dyn Scrubber) -> Result<(SnapshotChecksum, u64)> {
+    let file = File::open(path).map_err(io_error("opening", path))?;
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    digest_of(&file, path, scrubber)
+}
+
+fn digest_of(file: &File, path: &Path, scrubber: &mut dyn Scrubber) -> Result<(SnapshotChecksum, u64)> {
+    const STEP_BYTES: u64 = 1 << 20;
+    let (mut sum, mut len) = (ChecksumWriter::new(io::sink()), 0);
+    loop {
+        let read = io::copy(&mut file.take(STEP_BYTES), &mut sum).map_err(io_error("reading", path))?;
+        if read == 0 {
+            return Ok((sum.finish().1, len));
+        }
+        len += read;
+        scrubber.pace(read as usize)?;
+    }
 }
 
 /// Gives the one file that a state machine has written its name. Files next to it for this node alone stay.

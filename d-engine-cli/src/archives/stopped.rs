@@ -1,0 +1,96 @@
+//! Opens the data directory of a stopped node, and salvages it if it is damaged.
+
+use std::path::Path;
+
+use clap::Args;
+use d_engine::recovery::{SalvageOptions, Salvaged};
+use d_engine::{Error, Survivor};
+
+use super::recover::refusal;
+use crate::common::engine::available;
+use crate::common::failure::{Failure, OrFail as _};
+use crate::common::output::print_error;
+use crate::program;
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct SalvageArguments {
+    /// Uses a data directory although a consistency check has found that its state differs from the majority's
+    #[arg(long)]
+    allow_diverged: bool,
+}
+
+/// Opens the directory on the storage engine that it was created with. `node` is used only if the hard state is unreadable.
+pub(super) async fn open_stopped(
+    dir: &Path,
+    arguments: SalvageArguments,
+    node: Option<u64>,
+) -> Result<Survivor, Failure> {
+    let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
+    engine.map_or(Ok(()), available)?;
+    let engine = engine.unwrap_or_else(program::default_engine);
+    let open = move |dir: &Path| program::stores(dir, engine);
+    // Checked first, because opening would move a damaged state aside, and does not read everything.
+    let damage = crate::log::damage_in(dir).await;
+    if damage.is_empty() && !dir.join("REPAIR").exists() {
+        return Survivor::open(dir, open).await.map_err(|error| refusal(&error));
+    }
+    damage.iter().for_each(|error| print_error(without_advice(error)));
+    let mut options = SalvageOptions::default();
+    (options.node, options.allow_diverged) = (node, arguments.allow_diverged);
+    let survivor = Survivor::salvage(dir, options, open).await.map_err(|error| refusal(&error))?;
+    survivor.salvaged().iter().flat_map(|salvaged| report(dir, salvaged)).for_each(print_error);
+    Ok(survivor)
+}
+
+/// Removes the remedy, which is meant for a cluster that still has a quorum.
+fn without_advice(error: &Error) -> String {
+    error.to_string().split("; ").next().unwrap_or_default().to_owned()
+}
+
+fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {
+    let Salvaged { snapshot, committed, last, lost, is_log_lost, is_diverged, .. } = salvaged;
+    let mut lines = vec![format!(
+        "WARNING: {} is damaged or marked for repair. Its state was salvaged up to entry {last}, and its files were not changed.",
+        dir.display()
+    )];
+    if *is_diverged {
+        lines.push(
+            "  - WRONG DATA: a consistency check has found that this state differs from the majority's.".to_owned(),
+        );
+    }
+    if *committed > 0 {
+        let source = snapshot.as_ref().map_or("the stored state".to_owned(), |path| path.display().to_string());
+        lines.push(format!("  - Entries up to {committed} come from {source}."));
+    }
+    if last > committed {
+        lines.push(format!(
+            "  - INCLUDED from the log: {}. The end of a log may never have been committed or acknowledged.",
+            entries(committed + 1, *last)
+        ));
+    }
+    lines.push(match lost {
+        Some(lost) => format!(
+            "  - LOST: {}, because entry {} is unreadable, and any later entries. Another node's directory may have them.",
+            entries(*lost.start(), *lost.end()),
+            lost.start()
+        ),
+        None if *is_log_lost => format!(
+            "  - LOST: all entries after {last}, because the log is unreadable. Another node's directory may have them."
+        ),
+        None => format!("  - No later entry was found. If the cluster had entries after {last}, they are lost."),
+    });
+    lines
+}
+
+fn entries(first: u64, last: u64) -> String {
+    if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
+}
+
+/// The `salvaged` field of the JSON output.
+pub(super) fn as_json(salvaged: Option<&Salvaged>) -> serde_json::Value {
+    salvaged.map_or(serde_json::Value::Null, |salvaged| {
+        let lost = salvaged.lost.as_ref().map(|lost| serde_json::json!({ "first": lost.start(), "last": lost.end() }));
+        serde_json::json!({ "committed": salvaged.committed, "last": salvaged.last, "lost": lost,
+ "log_lost": salvaged.is_log_lost, "diverged": salvaged.is_diverged })
+    })
+}

@@ -1,0 +1,54 @@
+//! Verifies the snapshots and the key-value data that a data directory holds in addition to its log.
+
+use std::path::Path;
+
+use d_engine::config::Engine;
+use d_engine::file::FileKvStore;
+use d_engine::storage::BackendOptions;
+use d_engine::{AnyBackend, Error};
+
+use super::copy::{copy_dir, name_original};
+use crate::common::temporary::Temporary;
+
+/// Returns the damage in the data directory `dir` of a stopped node, and changes nothing. A database is copied to `temporary` first.
+pub(super) fn damage(dir: &Path, temporary: &Path) -> Result<Vec<Error>, Error> {
+    let mut damage = d_engine::recovery::check_snapshots(dir);
+    let data = dir.join("kv");
+    // A checkpoint identifies its backend, even if the label is damaged.
+    let engine = if data.join("checkpoint").exists() { Some(Engine::File) } else { d_engine::engine_of(dir)? };
+    let checked = match engine.filter(|_| data.is_dir()).map(|engine| (engine, engine.backend())) {
+        None => Ok(()),
+        Some((Engine::File, _)) => FileKvStore::check(&data),
+        Some((_, Some(backend))) => check_copy(backend, &data, temporary),
+        Some((engine, None)) => {
+            let note =
+                format!("note: {} was not checked, because this binary lacks the {engine} engine", data.display());
+            crate::common::output::print_error(note);
+            Ok(())
+        }
+    };
+    match checked {
+        Err(error @ (Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),
+        checked => damage.extend(checked.err()),
+    }
+    Ok(damage)
+}
+
+fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path) -> Result<(), Error> {
+    let doing = format!("copying {} to {}", data.display(), temporary.display());
+    let temporary =
+        Temporary::within(temporary, "copy").map_err(|source| Error::Shortage { doing: doing.clone(), source })?;
+    let copy = temporary.path().join("data");
+    copy_dir(data, &copy).map_err(|error| Error::refused(doing, error))?;
+    let checked = (backend.open_data)(&copy, &BackendOptions::default()).and_then(|store| store.scrub(&mut ()));
+    checked.map_err(|mut error| {
+        name_original(&mut error, &copy, data);
+        if let Error::Corrupt { place, .. } = &mut error {
+            place.push_str(&format!(
+                "; move {} away, so that the node rebuilds it from its snapshot and log",
+                data.display()
+            ));
+        }
+        error
+    })
+}

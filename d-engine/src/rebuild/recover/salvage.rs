@@ -1,0 +1,379 @@
+//! The last resort: the newest consistent state in a damaged data directory.
+//!
+//! The state starts from the stored state or the newest intact snapshot, and continues with the log up to its first gap. Opening a store
+//! may write to it, so only copies in a working directory are opened.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member, MemberKind, Membership};
+use tokio::runtime::Handle;
+
+use super::{CHUNK_BYTES, Survivor, not_recoverable};
+use crate::damage::{Damage, Marker, Stage, is_damage, unless_panic};
+use crate::lifecycle::names;
+use crate::rebuild::scratch::Scratch;
+use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
+use crate::snapshots::store::check::{stored, verify};
+use crate::snapshots::store::{Configuration, Record};
+use crate::util::fs::{io_error, parent};
+use crate::{NodeConfig, NodeId};
+
+const LOG: &str = "log";
+
+/// Options for [`Survivor::salvage`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct SalvageOptions {
+    /// The id of the node, for when the hard state is unreadable and the cluster had several members.
+    pub node: Option<NodeId>,
+    /// Accepts the state of a replica that differed from the majority, and therefore holds wrong data.
+    pub allow_diverged: bool,
+}
+
+/// What [`Survivor::salvage`] could read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The snapshot that the state starts from, if the stored state was damaged, missing or older.
+    pub snapshot: Option<PathBuf>,
+    /// The last entry of the state that the salvage started from. All entries up to this one were committed.
+    pub committed: u64,
+    /// The last entry that is included. Those after [`committed`](Salvaged::committed) come from the log, and may not have been committed.
+    pub last: u64,
+    /// The entries that the log is known to have had, but that are damaged or follow a damaged one. If the end of the log is
+    /// unreadable, later entries are lost too.
+    pub lost: Option<RangeInclusive<u64>>,
+    /// The log could not be opened at all, so every entry after [`last`](Salvaged::last) is lost, and their number is unknown.
+    pub is_log_lost: bool,
+    /// The state differed from the majority's, and was salvaged only because of [`SalvageOptions::allow_diverged`].
+    pub is_diverged: bool,
+}
+
+impl Survivor {
+    /// Salvages the newest consistent state from the damaged data directory of a stopped node, or from a copy that a repair has set aside.
+    ///
+    /// Unlike [`open`](Survivor::open), this changes no file in the directory, and applies the readable part of the log.
+    /// [`salvaged`](Survivor::salvaged) says what is included and what is lost. It needs space for a copy of the directory: next to it,
+    /// inside it, or else in the temporary directory. `open` must keep the log in the subdirectory `log`, as every backend does.
+    ///
+    /// # Errors
+    /// Fails if the directory is in use, if it is marked as diverged and `options` does not allow that, or if no state is left.
+    pub async fn salvage(
+        dir: impl AsRef<Path>,
+        options: SalvageOptions,
+        open: impl Fn(&Path) -> Result<NodeStores, Error> + Send + Sync + 'static,
+    ) -> Result<Self, RebuildError> {
+        let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
+        blocking(move || {
+            let dir = Self::admit(&dir, options.allow_diverged)?;
+            let lock = lock(&dir).map_err(failed)?;
+            let scratch = Scratch::create(parent(&dir)).or_else(|_| Scratch::create(&dir));
+            let scratch = scratch.or_else(|_| Scratch::create(&std::env::temp_dir())).map_err(failed)?;
+            Salvage { dir, open: Arc::new(open), runtime, scratch }.run(options, lock)
+        })
+        .await
+    }
+
+    /// Returns what was salvaged, or `None` if the directory was [opened](Survivor::open) normally.
+    pub fn salvaged(&self) -> Option<&Salvaged> {
+        self.salvaged.as_ref().map(|(salvaged, ..)| salvaged)
+    }
+}
+
+/// Refuses the directory of a replica whose state differed from the majority's.
+pub(super) fn check_not_diverged(dir: &Path) -> Result<(), RebuildError> {
+    match Marker::read(dir).map_err(failed)? {
+        // A later stage of the repair keeps only the reason.
+        Some(Marker { stage, why, .. })
+            if stage == Stage::Found(Damage::Diverged)
+                || stage != Stage::Rejoining && why.contains("differs from the majority") =>
+        {
+            Err(RebuildError::Diverged { dir: dir.display().to_string(), why })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn failed(error: Error) -> RebuildError {
+    RebuildError::storage("salvaging the data directory")(error)
+}
+
+/// Keeps a node from starting in the directory.
+fn lock(dir: &Path) -> Result<Option<File>, Error> {
+    let Ok(file) = File::open(dir.join(LOG).join("LOCK")) else { return Ok(None) };
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
+        _ => Ok(Some(file)),
+    }
+}
+
+struct Salvage {
+    dir: PathBuf,
+    open: Arc<OpenStores>,
+    runtime: Handle,
+    scratch: Scratch,
+}
+
+impl Salvage {
+    fn run(self, options: SalvageOptions, lock: Option<File>) -> Result<Survivor, RebuildError> {
+        let mut log = self.log().map_err(failed)?;
+        let hard_state = log.hard_state();
+        let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
+        let (stores, dir) = self.state().map_err(failed)?;
+        let (machine, names) = (Arc::clone(&stores.machine), names::of(&dir, &*stores.machine)?);
+        // A name that is not text is damaged, and proves nothing.
+        if let Err(error @ crate::StartupError::OtherMachine { .. }) = names::check(&self.dir, &names) {
+            return Err(error.into());
+        }
+        let mut memberships = Vec::new();
+        let snapshot = self.install_newest_snapshot(&stores, identity, &mut memberships).map_err(failed)?;
+        let base = machine.last_applied();
+
+        // The entries that are needed come first, because some stores refuse every read once they have met damage.
+        let mut last = base;
+        let is_same_history = log.entries(base.index, 1).map_err(failed)?.first().is_none_or(|it| it.id() == base);
+        while is_same_history
+            && let Some(mut entries) = following(log.entries(last.index + 1, CHUNK_BYTES).map_err(failed)?, &mut last)
+        {
+            memberships.extend(entries.iter().filter_map(membership_in));
+            entries.retain(|entry| entry.kind == EntryKind::Command);
+            if !entries.is_empty() {
+                self.runtime.block_on(machine.apply(entries)).map_err(failed)?;
+            }
+        }
+        memberships.extend(log.memberships(base.index));
+        let known = if is_same_history { log.last_index() } else { 0 };
+        let lost = Some(last.index + 1..=known).filter(|lost| !lost.is_empty());
+        let applied = machine.last_applied();
+        if applied.index == 0 {
+            let why = "neither its state nor a snapshot is intact, and its log is purged or unreadable; use the \
+                directory of another node, or restore an archive";
+            return Err(not_recoverable(&self.dir, why.to_owned()));
+        }
+
+        memberships.sort_by_key(|(index, _)| *index);
+        let before = memberships.iter().rev().find(|(index, _)| *index <= applied.index);
+        let mut membership =
+            before.or(memberships.first()).map(|(_, it)| it.clone()).unwrap_or_else(|| unknown(identity));
+        let only_member = (membership.members.len() == 1).then(|| membership.members[0].node);
+        let node = identity.map(|identity| identity.node).or(options.node).or(only_member).unwrap_or(0);
+        let configuration = Configuration { index: applied.index, membership: membership.clone() };
+        // The newest membership has the address that the node had last.
+        membership = memberships.pop().map_or(membership, |(_, newest)| newest);
+        let (is_log_lost, is_diverged) = (log.last_index() == 0, check_not_diverged(&self.dir).is_err());
+        let salvaged = Salvaged { snapshot, committed: base.index, last: last.index, lost, is_log_lost, is_diverged };
+        drop(log);
+        Ok(Survivor {
+            dir: self.dir,
+            open: self.open,
+            log: stores.log,
+            _meta: stores.meta,
+            machine: Some(stores.machine),
+            names,
+            runtime: self.runtime,
+            term: hard_state.map_or(0, |state| state.term).max(last.term),
+            identity: Identity::unformed(node, 0).form(membership.cluster),
+            membership,
+            applied,
+            applied_configuration: Some(Arc::new(configuration)),
+            last: applied,
+            access_off: false,
+            revisions: Revisions::Keep,
+            salvaged: Some((salvaged, self.scratch, lock)),
+        })
+    }
+
+    fn log(&self) -> Result<Log, Error> {
+        #[cfg(feature = "embedded")]
+        if self.dir.join(LOG).join("wal").is_dir() {
+            let remains = d_engine_file::LogRemains::read(self.dir.join(LOG));
+            // Another backend may have a directory named `wal` too.
+            if remains.last_index() > 0 || remains.hard_state().is_some() {
+                return Ok(Log::Files(remains));
+            }
+        }
+        let opened = self.open_copy("log", |name| name == LOG)?;
+        Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))
+    }
+
+    /// Opens a copy of the stored state if all of it is readable, and an empty state machine otherwise.
+    fn state(&self) -> Result<(NodeStores, PathBuf), Error> {
+        let is_state = |name: &str| {
+            let is_label = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+            !is_label
+                && !name.starts_with('.')
+                && !name.contains("damaged")
+                && ![LOG, "snapshots", "lost+found"].contains(&name)
+        };
+        if let Some((stores, dir)) = self.open_copy("state", is_state)? {
+            let machine = &stores.machine;
+            if unless_damaged(&dir, || machine.start().and_then(|()| machine.scrub(&mut ())))?.is_some() {
+                return Ok((stores, dir));
+            }
+        }
+        let dir = self.scratch.subdirectory("empty")?;
+        let stores = (self.open)(&dir)?;
+        stores.machine.start()?;
+        Ok((stores, dir))
+    }
+
+    /// Opens new stores in which the files that `is_wanted` are copies. Returns `None` if they are too damaged for that.
+    fn open_copy(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Option<(NodeStores, PathBuf)>, Error> {
+        let to = self.scratch.subdirectory(name)?;
+        // This labels the directory, which would otherwise be refused for its unknown contents.
+        drop((self.open)(&to)?);
+        unless_damaged(&self.dir, || {
+            for entry in fs::read_dir(&self.dir).map_err(io_error("listing", &self.dir))?.flatten() {
+                if entry.file_name().to_str().is_some_and(&is_wanted) {
+                    copy(&entry.path(), &to.join(entry.file_name())).map_err(io_error("copying", &entry.path()))?;
+                }
+            }
+            Ok(((self.open)(&to)?, to.clone()))
+        })
+    }
+
+    /// Installs the newest intact snapshot if it is ahead of the state, and returns its path. Collects the snapshots' memberships.
+    fn install_newest_snapshot(
+        &self,
+        stores: &NodeStores,
+        identity: Option<Identity>,
+        memberships: &mut Vec<(u64, Membership)>,
+    ) -> Result<Option<PathBuf>, Error> {
+        let is_ours = |record: &Record| identity.is_none_or(|identity| identity.cluster == record.metadata.cluster);
+        let found =
+            stored(&self.dir.join("snapshots")).into_iter().filter_map(|dir| Some((Record::load(&dir).ok()?, dir)));
+        let mut found: Vec<_> = found.filter(|(record, _)| is_ours(record)).collect();
+        found.sort_by_key(|(record, _)| record.at().index);
+        memberships.extend(found.iter().map(|(record, _)| (record.at().index, record.metadata.membership.clone())));
+        let applied = stores.machine.last_applied().index;
+        for (_, dir) in found.iter().rev().take_while(|(record, _)| record.at().index > applied) {
+            if let Some((record, path)) = unless_damaged(dir, || verify(dir, &mut ()))? {
+                // A copy, because a state machine may move the file into place.
+                let to = self.scratch.subdirectory("snapshot")?.join("snapshot.bin");
+                fs::copy(&path, &to).map_err(io_error("copying", &path))?;
+                self.runtime.block_on(stores.machine.apply_snapshot_from_file(&record.metadata, to))?;
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The readable part of a log.
+enum Log {
+    #[cfg(feature = "embedded")]
+    Files(d_engine_file::LogRemains),
+    Store(NodeStores, Handle),
+    Unreadable,
+}
+
+impl Log {
+    fn hard_state(&self) -> Option<HardState> {
+        match self {
+            #[cfg(feature = "embedded")]
+            Self::Files(remains) => remains.hard_state(),
+            Self::Store(stores, _) => unless_panic(Path::new(LOG), || stores.meta.load_hard_state()).ok().flatten(),
+            Self::Unreadable => None,
+        }
+    }
+
+    fn last_index(&self) -> u64 {
+        match self {
+            #[cfg(feature = "embedded")]
+            Self::Files(remains) => remains.last_index(),
+            Self::Store(stores, _) => stores.log.last_index(),
+            Self::Unreadable => 0,
+        }
+    }
+
+    /// Returns some entries starting at `first`, or none if that entry is unavailable.
+    fn entries(&mut self, first: u64, max_bytes: usize) -> Result<Vec<Entry>, Error> {
+        match self {
+            #[cfg(feature = "embedded")]
+            Self::Files(remains) => remains.entries(first),
+            Self::Store(stores, runtime) => {
+                // One at a time, because a longer read would fail as a whole, and the store may then refuse all others.
+                let mut found = Vec::new();
+                let mut bytes = 0;
+                while bytes < max_bytes && first > stores.log.purged().index {
+                    let read = || runtime.block_on(stores.log.entry(first + found.len() as u64));
+                    let Some(Some(entry)) = unless_damaged(Path::new(LOG), read)? else { break };
+                    bytes += entry.encoded_len();
+                    found.push(entry);
+                }
+                Ok(found)
+            }
+            Self::Unreadable => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the readable membership entries, at least those up to `last`.
+    fn memberships(&mut self, last: u64) -> Vec<(u64, Membership)> {
+        let mut next = match self {
+            #[cfg(feature = "embedded")]
+            Self::Files(remains) => return remains.memberships().to_vec(),
+            Self::Store(stores, _) => stores.log.purged().index + 1,
+            Self::Unreadable => return Vec::new(),
+        };
+        let mut found = Vec::new();
+        while next <= last.min(self.last_index()) {
+            let entries = self.entries(next, CHUNK_BYTES).unwrap_or_default();
+            found.extend(entries.iter().filter_map(membership_in));
+            next += entries.len().max(1) as u64;
+        }
+        found
+    }
+}
+
+/// Keeps the entries that can follow `last`, and advances it. Returns `None` if there are none.
+fn following(mut entries: Vec<Entry>, last: &mut LogId) -> Option<Vec<Entry>> {
+    entries.retain(|entry| {
+        let follows = entry.index == last.index + 1 && entry.term >= last.term;
+        if follows {
+            *last = entry.id();
+        }
+        follows
+    });
+    Some(entries).filter(|entries| !entries.is_empty())
+}
+
+fn membership_in(entry: &Entry) -> Option<(u64, Membership)> {
+    let data = (entry.kind == EntryKind::Membership).then_some(&entry.data)?;
+    Some((entry.index, Membership::decode(data).ok()?))
+}
+
+/// Replaces a membership of which no copy is left.
+fn unknown(identity: Option<Identity>) -> Membership {
+    let config = NodeConfig::default();
+    let (timeout_ms, drift_ppm) = (config.raft.election_timeout_min_ms, config.announced_clock_drift_ppm());
+    let settings = d_engine_core::ClusterSettings::new(timeout_ms, drift_ppm, d_engine_raft::FEATURE_LEVEL);
+    let member = |it: Identity| Member::new(it.node, it.incarnation, "", MemberKind::Voter);
+    Membership::new(identity.map_or(1, |it| it.cluster), identity.map(member).into_iter().collect(), settings)
+}
+
+/// Returns `None` if `read` meets damage. Any other error, such as a full disk, must not make the salvage settle for an older state.
+fn unless_damaged<T>(path: &Path, read: impl FnOnce() -> Result<T, Error>) -> Result<Option<T>, Error> {
+    match unless_panic(path, read) {
+        Err(error) if is_damage(&error) => {
+            tracing::debug!(%error, "the salvage skips damaged data");
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
+
+/// Copies a file or a directory, replacing what is at `to`.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return if from.is_file() { fs::copy(from, to).map(drop) } else { Ok(()) };
+    }
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    fs::create_dir(to)?;
+    fs::read_dir(from)?.try_for_each(|entry| entry.and_then(|entry| copy(&entry.path(), &to.join(entry.file_name()))))
+}
