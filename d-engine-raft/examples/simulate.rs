@@ -120,6 +120,10 @@ fn summarise(report: &Report, progress: &Progress) {
         total.snapshots,
         total.installed
     );
+    println!(
+        "{} purges of damaged entries, {} repairs from a peer, {} rejoins",
+        total.damage_purges, total.repaired, total.rejoined
+    );
     println!("longest until settled: {:.3} s, seed {}", total.settled_after.as_secs_f64(), report.slowest_seed);
     println!("faults: {}", total.faults);
     println!("trace hash {:016x}", total.trace_hash);
