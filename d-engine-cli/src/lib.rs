@@ -44,7 +44,7 @@ const LAST_MOMENT: Duration = Duration::from_secs(1);
 
 const AFTER_HELP: &str = "\
 Try it with three nodes on this machine:
-  d-engine demo                 kills the leader under load and verifies every response
+  d-engine demo                 kills the leader, corrupts a node, and verifies every response
   d-engine up                   runs a cluster until Ctrl-C; then, in another terminal:
   d-engine put colour blue
   d-engine get colour
@@ -78,7 +78,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs three local nodes, kills the leader under load, and verifies every response
+    /// Runs three local nodes, kills the leader under load, corrupts a node's files, and verifies every response
     Demo(local::demo::Demo),
     Up(local::up::Up),
     /// Runs one node until it receives SIGINT (Ctrl-C) or SIGTERM

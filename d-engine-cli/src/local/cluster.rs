@@ -222,6 +222,10 @@ impl LocalCluster {
     pub(crate) fn start_node(&mut self, id: u64) -> Result<(), String> {
         let mut command = self.serve(&self.program, id, false);
         command.args(["--engine", self.engine.name()]);
+        // The demo corrupts a node's files.
+        if self.temporary.is_some() {
+            command.args(["--set", "repair.automatic=true"]);
+        }
         if is_unsafe(self.engine) {
             command.arg("--allow-unsafe-voters");
         }

@@ -18,6 +18,8 @@ fn a_small_demo_finds_everything_right() {
     assert!(found["watched_events"].as_u64().unwrap() > 0, "{ran:?}");
     assert!(found["history_operations"].as_u64().unwrap() > 100, "{ran:?}");
     assert_eq!(found["not_linearizable"], 0, "{ran:?}");
+    assert!(found["repaired_ms"].is_u64() && found["equal_after_repair"] == true, "{ran:?}");
+    assert!(ran.err.contains("rejoined with a fresh copy") && !ran.err.contains("member replace"), "{ran:?}");
     assert!(found["kept"].is_null(), "{ran:?}");
     assert!(found["acked_writes"].as_u64().unwrap() >= 2200, "{ran:?}");
     for measured in ["failover_ms", "writes_per_s", "reads_per_s", "unknown_writes", "election_timeout_max_ms"] {
@@ -38,11 +40,15 @@ fn a_kept_cluster_goes_on_and_says_how_to_talk_to_it_and_to_end_it() {
     let pids: Vec<u32> =
         found["kept"]["pids"].as_array().unwrap().iter().map(|pid| pid.as_u64().unwrap() as u32).collect();
     let endpoints = found["kept"]["endpoints"].as_str().unwrap();
+    let status = run(&["status", "--endpoints", endpoints]);
     let counted = run(&["range", "demo/", "--count", "--endpoints", endpoints]);
     signal("TERM", &pids);
     eventually("the nodes have ended", || pids.iter().all(|pid| !is_alive(*pid)));
     assert_eq!((ran.code, pids.len()), (0, 3), "{ran:?}");
     assert!(counted.ok().contains("500"));
+    for shown in ["consistency: all replicas were equal", "repair: node "] {
+        assert!(status.err.contains(shown), "{shown:?} in {status:?}");
+    }
     let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
     assert!(ran.err.contains(&format!("kill {}", pids.join(" "))) && ran.err.contains(endpoints), "{ran:?}");
     assert!(std::path::Path::new(found["kept"]["directory"].as_str().unwrap()).join("cluster.json").exists());

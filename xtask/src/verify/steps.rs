@@ -127,7 +127,7 @@ pub(super) const STEPS: &[Step] = &[
     built(
         Everyday,
         "demo",
-        "three processes survive kill -9 of the leader under load",
+        "three processes survive kill -9 of the leader under load, and corrupted files",
         Programs(&["d-engine demo --json"]),
     ),
     // Fixed seeds inject the same faults in every run. `cargo xtask chaos` tries new ones.

@@ -1,9 +1,10 @@
-//! demo: runs three nodes as processes on this machine, kills the leader under load, and checks every answer.
+//! demo: runs three nodes as local processes, kills the leader under load, corrupts a follower's files, and checks every response.
 //!
-//! Writes, overwrites, linearizable reads, watches on every node, kill -9 of the leader, failover, catch-up. At the end no
+//! Writes, overwrites, linearizable reads, watches on every node, kill -9 of the leader, failover, catch-up, repair. At the end no
 //! acknowledged write may be missing, every watch must have got every change once and in order, and the three nodes must have
 //! the same state.
 
+mod damage;
 mod history;
 mod load;
 mod progress;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use d_engine::config::Engine;
 use d_engine_harness::processes::log_tails;
-use d_engine_net::{Client, Digest};
+use d_engine_net::{CheckVerdict, Client, ClusterObserver, Digest};
 use tokio::time::sleep;
 
 use super::cluster::{DEADLINE, LocalCluster};
@@ -25,7 +26,7 @@ use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{make_room_for, print_error};
 use crate::common::signals::interrupted;
-use crate::common::text::thousands;
+use crate::common::text::{counted, thousands};
 use history::History;
 use load::Load;
 use progress::Progress;
@@ -144,7 +145,7 @@ async fn run(arguments: &Demo, cluster: &mut LocalCluster, report: &mut Report) 
     run.idle().await;
     let killed = run.kill_leader_under_load().await?;
     run.catch_up(killed).await?;
-    run.read("check").await
+    run.repair().await
 }
 
 impl Run<'_> {
@@ -268,6 +269,28 @@ impl Run<'_> {
         }
     }
 
+    /// Corrupts a follower's files, reads every key while that node repairs itself, and then compares the replicas.
+    async fn repair(&mut self) -> Result<(), String> {
+        let node = self.cluster.leader_of(&self.client).await? % NODES + 1;
+        self.cluster.kill(node)?;
+        let directory = self.cluster.data(node);
+        let files = damage::overwrite_files(&directory)
+            .map_err(|error| format!("cannot overwrite the files in {}: {error}", directory.display()))?;
+        print_error(format_args!(
+            "killed node {node}, corrupted {} in its data directory, and restarted it",
+            counted(files, "file")
+        ));
+        self.cluster.start_node(node)?;
+        let repaired = await_repair(self.client.observe(), node);
+        let ((took, how), ()) = tokio::try_join!(repaired, self.read("check"))?;
+        self.report.repaired_ms = Some(took);
+        print_error(how);
+        let check = self.client.verify().await.map_err(|error| format!("cannot compare the replicas: {error}"))?;
+        print_error(format_args!("node {node} was voting again {took} ms after its restart; {check}"));
+        self.report.equal_after_repair = check.verdict == CheckVerdict::Equal;
+        Ok(())
+    }
+
     /// The state digests of the nodes that answer.
     async fn digests(&self) -> Vec<Digest> {
         let mut digests = Vec::new();
@@ -277,6 +300,20 @@ impl Run<'_> {
         }
         digests
     }
+}
+
+/// Waits until `node` reports a repair and votes. Returns the milliseconds until then, and a description of the repair.
+async fn await_repair(mut observer: ClusterObserver, node: u64) -> Result<(u64, String), String> {
+    let started = Instant::now();
+    while started.elapsed() < DEADLINE {
+        let view = observer.look(DEADLINE).await;
+        let repair = view.notes().into_iter().find(|note| note.topic == "repair" && note.nodes == [node]);
+        if let Some(note) = repair.filter(|_| view.voters_taking_part as u64 == NODES) {
+            return Ok((millis(started.elapsed()), note.text));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Err(format!("node {node} did not repair itself within {} s", DEADLINE.as_secs()))
 }
 
 fn millis(time: Duration) -> u64 {

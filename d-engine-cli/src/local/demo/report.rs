@@ -26,6 +26,9 @@ pub(super) struct Report {
     pub(super) failover_ms: Option<u64>,
     pub(super) caught_up_ms: Option<u64>,
     pub(super) digests_equal: bool,
+    /// From the restart of the node with corrupted files until it votes again.
+    pub(super) repaired_ms: Option<u64>,
+    pub(super) equal_after_repair: bool,
     /// Per node.
     #[serde(serialize_with = "tenths")]
     pub(super) idle_cpu_percent: Vec<f64>,
@@ -71,6 +74,7 @@ impl Report {
             && self.history_operations.is_some()
             && self.not_linearizable == 0
             && self.digests_equal
+            && self.equal_after_repair
     }
 
     /// Why it is not [`ok`](Report::ok).
@@ -90,6 +94,9 @@ impl Report {
         }
         if !self.digests_equal && self.failure.is_none() {
             reasons.push("the nodes have different states".to_owned());
+        }
+        if !self.equal_after_repair && self.failure.is_none() {
+            reasons.push("the check after the repair did not find all replicas equal".to_owned());
         }
         reasons.extend(self.examples.iter().cloned());
         reasons.join("; ")
@@ -112,8 +119,8 @@ impl Report {
     pub(super) fn write_page(&self, path: &Path) -> Result<(), String> {
         let mut page = Page::new("d-engine demo");
         page.paragraph(
-            "Three nodes run on one machine under load. The leader is killed, and every response is verified. The \
-             plots show the writes before and after the kill, in 50 ms intervals.",
+            "Three nodes run on one machine under load. The leader is killed, a follower's files are corrupted, and \
+             every response is verified. The plots show the writes before and after the kill, in 50 ms intervals.",
         );
         self.plots.iter().for_each(|plot| page.plot(plot));
         page.table(&["measurement".to_owned(), "result".to_owned()], &self.rows());
@@ -141,11 +148,13 @@ impl Report {
                 format!("{} (election timeout up to {} ms)", millis(self.failover_ms), election_timeout_max_ms()),
             ),
             ("time for the restarted node to catch up", millis(self.caught_up_ms)),
+            ("time for a corrupted node to repair itself", millis(self.repaired_ms)),
             ("watches during the failover", self.watches()),
             ("concurrent clients on the same keys", self.linearizability()),
             (
                 "state on all three nodes",
-                if self.digests_equal { "identical" } else { "DIFFERENT OR NOT CHECKED" }.to_owned(),
+                if self.digests_equal && self.equal_after_repair { "identical" } else { "DIFFERENT OR NOT CHECKED" }
+                    .to_owned(),
             ),
             ("idle CPU per node", self.idle_cpu()),
             ("memory per node", self.rss()),
@@ -245,12 +254,14 @@ mod tests {
     fn only_correctness_decides() {
         let right = || Report {
             digests_equal: true,
+            equal_after_repair: true,
             watched_events: Some(1),
             history_operations: Some(1),
             failover_ms: Some(60_000),
             ..Report::new(3)
         };
         assert!(right().ok());
+        assert!(!Report { equal_after_repair: false, ..right() }.ok());
         assert!(!Report { lost_writes: 1, ..right() }.ok());
         assert!(!Report { wrong_reads: 1, ..right() }.ok());
         assert!(!Report { wrong_events: 1, ..right() }.ok());

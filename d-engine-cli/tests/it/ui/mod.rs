@@ -39,6 +39,8 @@ fn the_page_shows_the_leader_then_a_killed_node_then_its_return() {
     shows(&mut page, "Can tolerate 1 node failure", "2", "Leader");
     shows(&mut page, "Can tolerate 1 node failure", "3", "Follower");
     eventually("the last events", || page.text("#events").contains("Node 2 leads in term"));
+    cluster.run(&["verify"]).ok();
+    eventually("the last check", || page.text("#notes").contains("All replicas were equal"));
     if let Some(directory) = &pictures {
         std::thread::sleep(Duration::from_secs(LOAD_S));
         picture(&mut page, &directory.join("ui.png"), 1120, "light");
