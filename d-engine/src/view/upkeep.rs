@@ -17,7 +17,6 @@ pub(crate) struct Upkeep {
     pub(crate) backup: Option<BackupReport>,
 }
 
-#[allow(dead_code, reason = "the checks and the scrubber call these")]
 impl View {
     /// Returns the latest results. The backup's lag is computed here, so that it grows while an upload hangs.
     pub(crate) fn upkeep(&self) -> Upkeep {
