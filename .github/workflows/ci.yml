@@ -54,7 +54,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [soak, clients, packages, manual, timed, macos]
+        lane: [backup, soak, clients, packages, manual, timed, macos]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -63,7 +63,7 @@ jobs:
         uses: actions/setup-node@v4
         with:
           node-version: 20
-      - if: matrix.lane == 'clients'
+      - if: matrix.lane == 'clients' || matrix.lane == 'backup'
         uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal

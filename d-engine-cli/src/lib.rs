@@ -11,6 +11,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool writes to its standard streams")]
 
 mod archives;
+mod backup;
 mod bench;
 mod certs;
 mod cluster;
@@ -115,6 +116,9 @@ enum Command {
     /// Saves the state to an archive, inspects an archive, or restores one into a new cluster
     #[command(subcommand)]
     Snapshot(archives::Snapshot),
+    /// Lists and verifies a continuous backup, and fetches its state at a point in time
+    #[command(subcommand)]
+    Backup(backup::Backup),
     Recover(archives::recover::Recover),
     Config(serve::config::ConfigArguments),
     #[command(subcommand)]
@@ -210,6 +214,7 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Leader(command) => cluster::leader::leader(command).await,
         Command::Access(command) => cluster::access::access(command).await,
         Command::Snapshot(command) => archives::snapshot(command).await,
+        Command::Backup(command) => backup::backup(command).await,
         Command::Recover(arguments) => archives::recover::recover(arguments).await,
         Command::Up(arguments) => local::up::up(arguments).await,
         Command::Demo(arguments) => local::demo::demo(arguments).await,

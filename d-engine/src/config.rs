@@ -35,8 +35,8 @@ pub use compression::Compression;
 pub use engine::Engine;
 pub use key::{Key, key, keys, section_about};
 pub use keys::{
-    ClusterSection, EtcdSection, HttpSection, LimitsSection, NodeSection, RaftSection, RepairSection, SnapshotSection,
-    StorageSection, TlsSection,
+    BackupSection, ClusterSection, EtcdSection, HttpSection, LimitsSection, NodeSection, RaftSection, RepairSection,
+    SnapshotSection, StorageSection, TlsSection,
 };
 pub use load::{Explained, Origin};
 pub use problem::{ConfigErrors, ConfigProblem, Place};
@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub snapshot: SnapshotSection,
     /// Consistency checks, scrubbing and automatic repair.
     pub repair: RepairSection,
+    /// Continuous backup, which the d-engine-backup crate runs.
+    pub backup: BackupSection,
     /// TLS for peer and client connections.
     pub tls: TlsSection,
     /// HTTP endpoints for probes, metrics scrapers and browsers.

@@ -3,10 +3,12 @@
 //! `verify` checks the source tree and never writes to it; `fix` and `codegen` change it.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
-/// Arguments of cargo that select every member that builds without RocksDB. It is a macro so that `concat!` accepts it.
+/// Arguments of cargo that select every member that builds without RocksDB, except continuous backup, which has its own lane. It is a
+/// macro so that `concat!` accepts it.
 macro_rules! without_rocksdb {
     () => {
-        " --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster "
+        " --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
+         --exclude=d-engine-backup "
     };
 }
 

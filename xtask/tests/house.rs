@@ -34,6 +34,7 @@ const NORMAL: &[(&str, &[&str])] = &[
     ("d-engine-net", &["d-engine-core", "d-engine-raft", "d-engine-api"]),
     ("d-engine", &["d-engine-types", "d-engine-core", "d-engine-raft", "d-engine-kv", "d-engine-api"]),
     ("d-engine-etcd", &["d-engine", "d-engine-core", "d-engine-api", "d-engine-net"]),
+    ("d-engine-backup", &["d-engine"]),
     ("d-engine-harness", &[]),
     ("d-engine-cli", &["d-engine", "d-engine-net", "d-engine-raft", "d-engine-test-suite", "d-engine-harness"]),
 ];
@@ -41,7 +42,7 @@ const NORMAL: &[(&str, &[&str])] = &[
 /// Who may depend on whom behind a feature.
 const OPTIONAL: &[(&str, &[&str])] = &[
     ("d-engine-raft", &["d-engine-test-suite"]),
-    ("d-engine-cli", &["d-engine-etcd", "d-engine-redb"]),
+    ("d-engine-cli", &["d-engine-backup", "d-engine-etcd", "d-engine-redb"]),
     (
         "d-engine",
         &["d-engine-net", "d-engine-mem", "d-engine-file", "d-engine-rocksdb", "d-engine-sled", "d-engine-test-suite"],

@@ -158,6 +158,8 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     }
     exposure::warn_if_unencrypted(&config);
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);
+    let backup = crate::backup::Uploader::new(&config)?;
+    backup.url().into_iter().for_each(|url| info(format_args!("node {id} backs up to {url}")));
     if arguments.check {
         return check::check(&config).await;
     }
@@ -199,6 +201,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             () = events::log_until_end(&node, &warnings) => {}
             () = warnings.if_join_has_no_effect(&node) => {}
             () = exposure::warn_if_open(&node) => {}
+            () = backup.run(&node) => {}
             () = supervisor::report(&node, request_timeout) => {}
         }
         if !restarts {

@@ -23,6 +23,7 @@ mod load_balancers;
 mod log;
 mod metrics;
 mod mistakes;
+mod no_backup;
 mod otel;
 mod proxies;
 mod retries;

@@ -169,6 +169,9 @@ impl Key {
         match self.name {
             // Certificates turn it on.
             "tls.mode" => TlsSection::effective_mode(&config.tls).to_string(),
+            "backup.url" if value.shown().contains(['@', '?']) && !value.shown().starts_with("file:") => {
+                "(hidden, because it may contain credentials)".to_owned()
+            }
             _ if value.is_unset() => "(none)".to_owned(),
             _ => value.shown(),
         }

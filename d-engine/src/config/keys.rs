@@ -237,6 +237,35 @@ sections! {
         scrub_bytes_per_s: u64 = 32 << 20, BYTES_PER_S.from(1);
     }
 
+    /// Continuous backup, run by `d-engine serve` and the d-engine-backup crate.
+    backup: BackupSection {
+        /// Location of the backup: s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///DIRECTORY.
+        ///
+        /// Set the same value on every member. One location holds one cluster, so a restored cluster needs a new one. Credentials and
+        /// endpoints come from the environment, for example from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
+        url: Option<String> = None, PLAIN.like("s3://bucket/prod");
+        /// Interval between uploads of the log.
+        ///
+        /// If all nodes are lost, so are the writes of at most this interval plus the time of one upload.
+        interval_s: u64 = 5, SECONDS.from(1).to(86_400);
+        /// Interval between bases, which are full copies of the state.
+        ///
+        /// A base is also uploaded once the log since the last one is larger than both that base and 64 MiB.
+        base_interval_s: u64 = 86_400, SECONDS.from(1);
+        /// Number of days for which every point stays restorable; 0 keeps everything.
+        keep_days: u32 = 7;
+        /// Maximum size of the entries that a node keeps in its log only because they have not been uploaded.
+        ///
+        /// If an outage of the store exceeds it, the backup has a gap, and resumes with a new base.
+        backlog_bytes: u64 = 1 << 30, BYTES.from(1 << 20);
+        /// File with the keys that encrypt the backup, one per line; if unset, the backup is not encrypted.
+        ///
+        /// Generate a key with `openssl rand -hex 32`. The first key encrypts, and all of them decrypt.
+        key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/backup.key").with(&["backup.url"]);
+        /// Ask the cloud's instance metadata service for credentials if the environment has none.
+        instance_credentials: bool = false, PLAIN.with(&["backup.url"]);
+    }
+
     /// TLS for peer and client connections. Files are PEM or DER, and can be replaced while the node is running.
     tls: TlsSection {
         /// Whether connections use TLS; defaults to required if a certificate is set, and to off otherwise.

@@ -3,6 +3,7 @@
 //! libFuzzer calls them in the workspace above; `tests/corpus.rs` calls them with the committed corpora. Checksums would
 //! keep a fuzzer from everything behind them, so most targets also mend the checksums of what they are given.
 
+mod backup;
 mod codecs;
 mod disk;
 mod node;
@@ -10,6 +11,7 @@ mod seeds;
 mod source;
 mod wal;
 
+pub use backup::backup;
 pub use codecs::{command, config, entry, machine, slot, snapshot, wire};
 pub use node::raft;
 pub use seeds::seeds;
@@ -29,6 +31,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("wire", wire),
     ("raft", raft),
     ("config", config),
+    ("backup", backup),
 ];
 
 /// The target of that name.

@@ -19,6 +19,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "wire" => wire(),
         "raft" => any(25, 40..400),
         "config" => config(),
+        "backup" => crate::backup::seeds(),
         _ => Vec::new(),
     }
 }

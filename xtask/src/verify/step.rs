@@ -26,6 +26,8 @@ pub(super) enum Lane {
     Everyday,
     /// Everything that uses RocksDB; requires a C++ compiler and libclang
     Rocksdb,
+    /// Continuous backup, also against an S3 server on loopback; requires SeaweedFS
+    Backup,
     /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler and the git history
     Soak,
     /// Clients in other languages, the test suites of etcd's clients, load balancers, the browser and OpenTelemetry

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use super::step::Lane::{Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soak, Timed};
+use super::step::Lane::{Backup, Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soak, Timed};
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
@@ -24,6 +24,13 @@ macro_rules! rocksdb {
     () => {
         " --locked -p unify-features -p d-engine -p d-engine-cli -p d-engine-rocksdb -p mixed-cluster -p rocksdb-cluster \
          -p three-nodes-standalone --features=d-engine-cli/rocksdb,three-nodes-standalone/rocksdb "
+    };
+}
+
+/// Arguments of cargo that select continuous backup. Its HTTP client changes the features of common dependencies, so no other step does.
+macro_rules! backup {
+    () => {
+        " --locked -p unify-features -p d-engine-backup -p d-engine-cli --features=d-engine-cli/backup "
     };
 }
 
@@ -247,12 +254,21 @@ pub(super) const STEPS: &[Step] = &[
         "the template and the SQLite example work outside the checkout",
         Tests("--locked -p xtask --test=standalone"),
     ),
-    built(
+    step(
         Packages,
-        "machines",
-        "three nodes each from the Debian package, the compose file and the Kubernetes manifests",
-        Xtask("dist --debug --check"),
-    )
+        "backup-build",
+        "the binary builds with continuous backup, as it is shipped",
+        Cargo(concat!("build", backup!(), "--bins --example=demo")),
+    ),
+    Step {
+        needs: &["build", "backup-build"],
+        ..step(
+            Packages,
+            "machines",
+            "three nodes each from the Debian package, the compose file and the Kubernetes manifests",
+            Xtask("dist --debug --check"),
+        )
+    }
     .with(NAMESPACES),
     step(
         Soak,
@@ -286,6 +302,33 @@ pub(super) const STEPS: &[Step] = &[
         "peers",
         "the comparison benchmarks build without the other systems, and pass their tests",
         Tests("--locked --manifest-path=benches/peers/Cargo.toml --no-default-features"),
+    ),
+    step(
+        Backup,
+        "backup-tests",
+        "tests of continuous backup, on a store with faults",
+        Tests("--locked -p unify-features -p d-engine-backup --features=d-engine-cli/backup"),
+    ),
+    step(Backup, "backup-binary", "the binary with continuous backup", Tests(concat!(backup!(), "--test=backup"))),
+    step(
+        Backup,
+        "backup-s3",
+        "backup and restore through a real S3 server on loopback",
+        Tests(concat!(backup!(), "--test=backup -- --ignored s3::")),
+    )
+    .with(SEAWEEDFS),
+    step(
+        Backup,
+        "backup-lints",
+        "clippy finds nothing in continuous backup",
+        Cargo(concat!("clippy", backup!(), "--all-targets -- -D warnings")),
+    )
+    .with(CLIPPY),
+    step(
+        Backup,
+        "backup-docs",
+        "its rustdoc builds without warnings",
+        Cargo(concat!("doc", backup!(), "--no-deps --lib --example=demo --config=build.rustdocflags=['-Dwarnings']")),
     ),
     // These steps come last, because they replace the binary with one that includes RocksDB.
     step(
@@ -342,6 +385,7 @@ const KUBERNETES: Tool = Tool { name: "Kubernetes' control plane", is_present: i
 const PATRONI: Tool = Tool { name: "Patroni and PostgreSQL", is_present: interop::has_patroni };
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
 const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };
+const SEAWEEDFS: Tool = Tool { name: "SeaweedFS", is_present: has_seaweedfs };
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
 const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
 const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux, curl and dpkg", is_present: dist::check::can_run };
@@ -351,6 +395,11 @@ const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present
 /// Debian installs servers in /usr/sbin, which is only in root's PATH.
 fn has_server(name: &str) -> bool {
     [name.to_owned(), format!("/usr/sbin/{name}")].iter().any(|program| succeeds(Command::new(program).arg("-v")))
+}
+
+fn has_seaweedfs() -> bool {
+    crate::target().is_ok_and(|target| target.join("seaweedfs/bin/weed").exists())
+        || succeeds(Command::new("weed").arg("version"))
 }
 
 const fn step(lane: Lane, name: &'static str, title: &'static str, work: Work) -> Step {

@@ -1,0 +1,144 @@
+//! The listing of one cluster's objects, and what follows from it: what can be restored, what is missing and what has expired.
+
+use std::ops::RangeInclusive;
+use std::time::SystemTime;
+
+use crate::name::{Kind, Object};
+use crate::time::from_ms;
+
+/// A range of the log in which every entry can be restored. Between two stretches of a cluster, there is a gap.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stretch {
+    /// The cluster id.
+    pub cluster: u128,
+    /// The index of the oldest base.
+    pub first_index: u64,
+    /// The earliest time that can be restored.
+    pub first_time: SystemTime,
+    /// The index of the last entry.
+    pub last_index: u64,
+    /// The latest time that can be restored.
+    pub last_time: SystemTime,
+    /// The number of bases.
+    pub bases: u64,
+    /// The number of objects, including the bases.
+    pub objects: u64,
+    /// The stored size of these objects, in bytes.
+    pub bytes: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Chain {
+    /// Oldest first.
+    pub(crate) bases: Vec<Object>,
+    /// By first entry. They can overlap, after a change of leader or a lost response.
+    pub(crate) logs: Vec<Object>,
+}
+
+impl Chain {
+    pub(crate) fn new(mut objects: Vec<Object>) -> Self {
+        objects.sort_by_key(|object| (object.first, object.last, object.time_ms));
+        let (bases, logs) = objects.into_iter().partition(|object| object.kind == Kind::Base);
+        Self { bases, logs }
+    }
+
+    /// Returns the last entry that the log reaches from entry `from` without a gap.
+    pub(crate) fn reach(&self, from: u64) -> u64 {
+        self.logs.iter().fold(from, |end, log| if log.first - 1 <= end { end.max(log.last) } else { end })
+    }
+
+    /// Returns the log objects that hold entries after `after`, up to `to`.
+    pub(crate) fn logs_between(&self, after: u64, to: u64) -> Vec<Object> {
+        self.logs.iter().filter(|log| after < to && log.last > after && log.first <= to).copied().collect()
+    }
+
+    pub(crate) fn bases_in(&self, stretch: &Stretch) -> Vec<Object> {
+        let indexes = stretch.first_index..=stretch.last_index;
+        self.bases.iter().filter(|base| indexes.contains(&base.last)).copied().collect()
+    }
+
+    pub(crate) fn stretches(&self) -> Vec<Stretch> {
+        let mut stretches: Vec<Stretch> = Vec::new();
+        for base in &self.bases {
+            if stretches.last().is_some_and(|stretch| base.last <= stretch.last_index) {
+                continue;
+            }
+            let (first_index, last_index) = (base.last, self.reach(base.last));
+            let mut objects = self.logs_between(first_index, last_index);
+            let logs = objects.len();
+            objects.extend(self.bases.iter().filter(|base| (first_index..=last_index).contains(&base.last)));
+            stretches.push(Stretch {
+                cluster: base.cluster,
+                first_index,
+                first_time: from_ms(base.time_ms),
+                last_index,
+                last_time: from_ms(objects.iter().map(|object| object.time_ms).fold(0, u64::max)),
+                bases: (objects.len() - logs) as u64,
+                objects: objects.len() as u64,
+                bytes: objects.iter().map(|object| object.size).sum(),
+            });
+        }
+        stretches
+    }
+
+    /// Returns the entries that must once have followed `stretch`.
+    ///
+    /// After an outage, the upload resumes with a base. So if the log resumes without one, an object has been lost.
+    pub(crate) fn missing_after(&self, stretch: &Stretch) -> Option<RangeInclusive<u64>> {
+        let end = stretch.last_index;
+        let log = self.logs.iter().find(|log| log.first > end)?;
+        let has_base = self.bases.iter().any(|base| base.last > end && base.last <= log.first);
+        (!has_base).then(|| end + 1..=log.first - 1)
+    }
+
+    /// Returns the bases and the log objects that are not needed to restore any time from `since_ms` on. Two bases always remain, and so
+    /// does the last entry of the oldest one.
+    pub(crate) fn expired(&self, since_ms: u64) -> [Vec<Object>; 2] {
+        let old = self.bases.iter().take_while(|base| base.time_ms <= since_ms).count();
+        let count = old.saturating_sub(1).min(self.bases.len().saturating_sub(2));
+        let start = self.bases.get(count).map_or(0, |base| base.last);
+        [self.bases[..count].to_vec(), self.logs.iter().filter(|log| log.last < start).copied().collect()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each object has its last index as its time.
+    fn chain(bases: &[u64], logs: &[(u64, u64)]) -> Chain {
+        let object = |kind, first, last| Object { kind, cluster: 1, first, last, time_ms: last, size: 1 };
+        let bases = bases.iter().map(|index| object(Kind::Base, *index, *index));
+        Chain::new(bases.chain(logs.iter().map(|(first, last)| object(Kind::Log, *first, *last))).collect())
+    }
+
+    fn ranges(chain: &Chain) -> Vec<(u64, u64, Option<RangeInclusive<u64>>)> {
+        let range = |stretch: &Stretch| (stretch.first_index, stretch.last_index, chain.missing_after(stretch));
+        chain.stretches().iter().map(range).collect()
+    }
+
+    #[test]
+    fn overlaps_join_and_an_outage_is_told_from_a_lost_object() {
+        assert_eq!(ranges(&chain(&[2, 8], &[(1, 1), (3, 6), (3, 4), (5, 9), (10, 10)])), [(2, 10, None)]);
+        assert_eq!(ranges(&chain(&[2, 20], &[(3, 6), (20, 20), (21, 22)])), [(2, 6, None), (20, 22, None)]);
+        assert_eq!(ranges(&chain(&[2, 20], &[(3, 6), (10, 22)])), [(2, 6, Some(7..=9)), (20, 22, None)]);
+        assert_eq!(ranges(&chain(&[2], &[(5, 6)])), [(2, 2, Some(3..=4))]);
+    }
+
+    #[test]
+    fn a_crash_at_any_step_of_retention_leaves_the_whole_window_and_two_bases() {
+        let whole = chain(&[0, 10, 20, 30, 40], &(0..15).map(|n| (n * 3 + 1, n * 3 + 3)).collect::<Vec<_>>());
+        for since in 0..60 {
+            let expired = whole.expired(since).concat();
+            for done in 0..=expired.len() {
+                let left = whole.bases.iter().chain(&whole.logs).filter(|object| !expired[..done].contains(object));
+                let left = Chain::new(left.copied().collect());
+                let [(first, 45, None)] = ranges(&left)[..] else { panic!("since {since}, step {done}: {left:?}") };
+                assert!(first <= since && left.bases.len() >= 2, "since {since}, step {done}");
+                assert_eq!(left.expired(since).concat(), expired[done..], "the next run finishes the work");
+            }
+            assert_eq!(whole.expired(since)[0].len() as u64, (since / 10).min(3));
+        }
+    }
+}

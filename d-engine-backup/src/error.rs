@@ -1,0 +1,134 @@
+//! The errors of this crate.
+
+use std::ops::RangeInclusive;
+
+use d_engine::ClientError;
+use d_engine::recovery::RebuildError;
+
+/// An error from a backup operation. No message contains credentials or keys.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// A URL, a key file or a time is invalid, or credentials are missing.
+    #[error("{why}")]
+    Config {
+        /// The problem and its remedy.
+        why: String,
+    },
+    /// A request to the store failed.
+    #[error("cannot {doing} {url}: {why}")]
+    Store {
+        /// The operation.
+        doing: &'static str,
+        /// The location or the object.
+        url: String,
+        /// The cause.
+        why: String,
+    },
+    /// The location holds no backup.
+    #[error("{url} holds no backup; check the URL, including its path")]
+    Empty {
+        /// The location.
+        url: String,
+    },
+    /// The location holds several clusters and none was chosen, or it does not hold the chosen one.
+    #[error("{url} holds {}; choose one of these clusters: {}", which(*.wanted), ids(.found))]
+    WhichCluster {
+        /// The location.
+        url: String,
+        /// The chosen cluster.
+        wanted: Option<u128>,
+        /// The clusters at the location.
+        found: Vec<u128>,
+    },
+    /// A node was told to upload to the location of another cluster.
+    #[error(
+        "{url} holds the backup of another cluster ({found:032x}), so nothing is uploaded or deleted there; set backup.url \
+         to a new location. A restored or recovered cluster counts as another cluster"
+    )]
+    OtherCluster {
+        /// The location.
+        url: String,
+        /// The cluster at the location.
+        found: u128,
+    },
+    /// The location holds entries that the node's cluster has not committed, although the cluster id is the same.
+    #[error(
+        "{url} holds the backup of another cluster with the same id (entry {index} is not this cluster's), so nothing is \
+         uploaded or deleted there; set backup.url to a new location. This happens if an archive is restored twice, or if \
+         data directories are rolled back"
+    )]
+    OtherHistory {
+        /// The location.
+        url: String,
+        /// An entry that differs.
+        index: u64,
+    },
+    /// An object is encrypted with a key that was not given.
+    #[error("{object} is encrypted with the key {needed:016x}, but {}", given_keys(.given))]
+    WrongKey {
+        /// The object.
+        object: String,
+        /// The id of its key.
+        needed: u64,
+        /// The ids of the keys that were given.
+        given: Vec<u64>,
+    },
+    /// An object is damaged, or contradicts another one.
+    #[error("damaged data in {object}: {why}")]
+    Damaged {
+        /// The object.
+        object: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// An object of the log is missing.
+    #[error(
+        "{url} is missing the object with entries {} to {}; the last entry before it that can be restored is {}",
+        .entries.start(), .entries.end(), .entries.start().saturating_sub(1)
+    )]
+    Missing {
+        /// The location.
+        url: String,
+        /// The missing entries.
+        entries: RangeInclusive<u64>,
+    },
+    /// The requested time or index is not in the backup.
+    #[error("{why}")]
+    OutOfRange {
+        /// The request, and the nearest points that can be restored.
+        why: String,
+    },
+    /// The node could not provide a snapshot or its log.
+    #[error("cannot read the node's data for the backup: {0}")]
+    Node(#[from] ClientError),
+    /// A local file could not be read or written, or an object has a newer format.
+    #[error(transparent)]
+    Local(#[from] d_engine::Error),
+    /// The state machine could not load a base or apply the log.
+    #[error(transparent)]
+    Replay(#[from] RebuildError),
+}
+
+impl BackupError {
+    /// Whether the stored objects are at fault, rather than the connection, the key or this machine.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Missing { .. })
+    }
+}
+
+fn which(wanted: Option<u128>) -> String {
+    wanted.map_or("the backups of several clusters".to_owned(), |id| format!("no backup of cluster {id:032x}"))
+}
+
+fn ids(clusters: &[u128]) -> String {
+    clusters.iter().map(|id| format!("{id:032x}")).collect::<Vec<_>>().join(", ")
+}
+
+fn given_keys(given: &[u64]) -> String {
+    if given.is_empty() {
+        return "no key was given; set backup.key_file, or pass --key-file".to_owned();
+    }
+    let given: Vec<String> = given.iter().map(|id| format!("{id:016x}")).collect();
+    format!("the key file has only {}; add the right key to it, on a line of its own", given.join(" and "))
+}

@@ -1,0 +1,130 @@
+//! Checks that a backup can be restored, by restoring all of it.
+
+use std::path::Path;
+
+use d_engine::Error;
+use d_engine::archive::Archive;
+use d_engine::recovery::NodeStores;
+use futures_util::StreamExt as _;
+
+use crate::name::Object;
+use crate::reading::Reading;
+use crate::{Backup, BackupError, blocking};
+
+/// The result of [`Backup::verify`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Verified {
+    /// The number of objects that were checked.
+    pub objects: u64,
+    /// Their stored size, in bytes.
+    pub bytes: u64,
+    /// The number of entries that were replayed.
+    pub entries: u64,
+    /// The number of bases that were found equal to the result of a replay.
+    pub compared: u64,
+    /// The number of objects that are not encrypted. A key does not authenticate these.
+    pub unencrypted_objects: u64,
+    /// One sentence for each damaged or missing object, and for each base that differs from the replay. Empty if the backup is intact.
+    pub problems: Vec<String>,
+}
+
+impl Backup {
+    /// Downloads and checks every object, replays the log from each base to the next, and compares the result with that base.
+    ///
+    /// If the snapshots
+    /// are not identical, the base is not counted as compared. Temporary files are created in `work_dir`, which needs room for about five
+    /// copies of the state. The other arguments are those of [`fetch`](Self::fetch).
+    ///
+    /// # Errors
+    /// Fails if the check cannot be completed, for example because the store is unreachable or the key is wrong. Damage is not an error;
+    /// see [`Verified::problems`].
+    pub async fn verify(
+        &self,
+        cluster: Option<u128>,
+        open: impl Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static,
+        work_dir: &Path,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<Verified, BackupError> {
+        let chain = self.chain_of(cluster).await?;
+        let stretches = chain.stretches();
+        let dir = tempfile::Builder::new().prefix("d-engine-verify-").tempdir_in(work_dir);
+        let dir = dir.map_err(|error| Error::io(format!("creating a directory in {}", work_dir.display()), error))?;
+        let reading = Reading::new(self.bucket.clone(), progress);
+        let mut check = Check { reading, open, dir: dir.path(), verified: Verified::default() };
+        check.verified.objects = stretches.iter().map(|stretch| stretch.objects).sum();
+        check.verified.bytes = stretches.iter().map(|stretch| stretch.bytes).sum();
+        check.reading.notes().total = check.verified.bytes;
+        for stretch in &stretches {
+            let bases = chain.bases_in(stretch);
+            let mut replayed = None;
+            for (at, base) in bases.iter().enumerate() {
+                let to = bases.get(at + 1).map_or(stretch.last_index, |next| next.last);
+                replayed = check.base_and_log(base, replayed, chain.logs_between(base.last, to), to).await?;
+            }
+            if let Some(entries) = chain.missing_after(stretch) {
+                check.reading.note_damage(&BackupError::Missing { url: self.url().to_owned(), entries });
+            }
+        }
+        let notes = check.reading.notes();
+        Ok(Verified {
+            unencrypted_objects: notes.unencrypted.len() as u64,
+            problems: notes.damage.clone(),
+            ..check.verified
+        })
+    }
+}
+
+struct Check<'a, F> {
+    reading: Reading,
+    open: F,
+    dir: &'a Path,
+    verified: Verified,
+}
+
+impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> Check<'_, F> {
+    /// Compares `base` with the replay that led to it, and returns the replay from `base` to entry `to`, unless damage prevents it.
+    async fn base_and_log(
+        &mut self,
+        base: &Object,
+        replayed: Option<Archive>,
+        logs: Vec<Object>,
+        to: u64,
+    ) -> Result<Option<Archive>, BackupError> {
+        match self.try_base_and_log(base, replayed, logs.clone(), to).await {
+            Ok(archive) => return Ok(Some(archive)),
+            Err(error) if error.is_damage() => self.reading.note_damage(&error),
+            Err(error) => return Err(error),
+        }
+        // The replay has stopped at the first problem; reading the objects notes the others.
+        let mut logs = self.reading.logs(logs);
+        while let Some((_, log)) = logs.next().await {
+            if let Some(error) = log.err().filter(|error| !error.is_damage()) {
+                return Err(error);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn try_base_and_log(
+        &mut self,
+        base: &Object,
+        replayed: Option<Archive>,
+        logs: Vec<Object>,
+        to: u64,
+    ) -> Result<Archive, BackupError> {
+        let archive = self.reading.base(base, self.dir).await?;
+        self.verified.compared +=
+            u64::from(replayed.is_some_and(|replayed| replayed.head().digest == archive.head().digest));
+        let out = self.dir.join("replayed");
+        self.reading.replay(archive, logs, to, self.open.clone(), &out).await?;
+        self.verified.entries += to - base.last;
+        let open = move || {
+            let archive = Archive::open(&out)?;
+            // The open file stays readable.
+            std::fs::remove_file(&out).map_err(|error| Error::io(format!("removing {}", out.display()), error))?;
+            Ok(archive)
+        };
+        blocking(open).await
+    }
+}

@@ -1,0 +1,9 @@
+//! Real nodes that back up into a store with faults.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod common;
+mod damage;
+mod faulty;
+mod golden;
+mod uploads;

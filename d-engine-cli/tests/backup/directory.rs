@@ -1,0 +1,61 @@
+//! A backup in a directory, and bad input.
+
+use crate::Store;
+use crate::common::{Ran, free_address, json};
+
+#[test]
+fn a_destroyed_node_is_restored_to_a_point_in_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path("key"), format!("{}\r\n", "5a".repeat(32))).unwrap();
+    std::fs::write(path("wrong"), "6b".repeat(32)).unwrap();
+    let mut store = Store { url: format!("file://{}", path("my backup")), variables: Vec::new() };
+    store.backup("list", &[]).failed(1, "holds no backup");
+    assert!(!dir.path().join("my backup").exists());
+    store.variables.push(("D_ENGINE__BACKUP__KEY_FILE", path("key")));
+    store.survives_a_disaster(store.serve(&dir.path().join("data"), &free_address()), dir.path());
+
+    let out = path("out");
+    store.backup("fetch", &[&path("time")]).failed(1, "was not overwritten");
+    store.backup("fetch", &[&out, "--key-file", &path("wrong")]).failed(1, "the key file has only");
+    store.backup("fetch", &[&out, "--key-file", &path("absent")]).failed(2, "cannot be read");
+    store.backup("fetch", &[&out, "--time", "30 days ago"]).failed(1, "before the oldest point");
+    store.backup("fetch", &[&out, "--time", "2026-12-24 09:14"]).failed(2, "without a time zone");
+    store.backup("fetch", &[&out, "--cluster", "1"]).failed(1, "no backup of cluster");
+    store.variables.push(("TZ", "CET-1CEST,M3.5.0,M10.5.0/3".to_owned()));
+    store.backup("fetch", &[&out, "--time", "2020-07-01 12:00 local"]).failed(1, "2020-07-01T10:00:00.000Z is before");
+    store.backup("fetch", &[&out, "--time", "2020-10-25 02:30 local"]).failed(2, "occurred twice");
+    store.backup("fetch", &[&out, "--time", "2020-03-29 02:30 local"]).failed(2, "does not exist");
+
+    let cluster = dir.path().join("my backup").read_dir().unwrap().next().unwrap().unwrap().path();
+    let log = cluster.join("log").read_dir().unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+    std::fs::write(&log, "junk").unwrap();
+    let name = log.file_name().unwrap().to_str().unwrap();
+    store.backup("fetch", &[&out]).failed(1, name);
+    let verified = store.backup("verify", &["--json"]);
+    assert!(verified.code == 1 && json(&verified.out)["problems"][0].as_str().unwrap().contains(name), "{verified:?}");
+    assert_eq!(json(&verified.err)["exit"], 1);
+    assert!(!dir.path().join("out").exists());
+}
+
+#[test]
+fn a_wrong_url_or_missing_credentials_stop_serve_at_once_and_show_no_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    // If the check for credentials were broken, these requests would stay on loopback.
+    let nobody = format!("http://{}", free_address());
+    for (url, cause) in [
+        ("s3://bucket/prod", "no credentials were found"),
+        ("s3://id:hunter2@bucket/prod", "must not contain credentials"),
+        ("bucket/prod", "is not a URL"),
+    ] {
+        let variables = ["AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"].map(|name| (name, nobody.clone())).into();
+        let (store, setting) = (Store { url: url.to_owned(), variables }, format!("backup.url={url}"));
+        let mut serve = store.command(&["serve", "--exit-with-parent", "--listen", &free_address(), "--set", &setting]);
+        let served = Ran::from(serve.arg("--data").arg(dir.path().join("data")).output().unwrap());
+        let shown = Ran::from(store.command(&["config", "--set", &setting]).output().unwrap());
+        for ran in [served.failed(2, cause), store.backup("list", &[]).failed(2, cause), shown] {
+            assert!(!format!("{ran:?}").contains("hunter2"), "{ran:?}");
+        }
+    }
+    assert!(!dir.path().join("data").exists());
+}
