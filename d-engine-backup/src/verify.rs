@@ -4,7 +4,7 @@ use std::path::Path;
 
 use d_engine::Error;
 use d_engine::archive::Archive;
-use d_engine::recovery::NodeStores;
+use d_engine::recovery::{NodeStores, state_digest};
 use futures_util::StreamExt as _;
 
 use crate::name::Object;
@@ -32,7 +32,7 @@ pub struct Verified {
 impl Backup {
     /// Downloads and checks every object, replays the log from each base to the next, and compares the result with that base.
     ///
-    /// If the snapshots
+    /// Two states are compared by their [digests](d_engine::StateMachine::begin_digest). If the state machine has none and the snapshots
     /// are not identical, the base is not counted as compared. Temporary files are created in `work_dir`, which needs room for about five
     /// copies of the state. The other arguments are those of [`fetch`](Self::fetch).
     ///
@@ -113,9 +113,23 @@ impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> 
         logs: Vec<Object>,
         to: u64,
     ) -> Result<Archive, BackupError> {
-        let archive = self.reading.base(base, self.dir).await?;
-        self.verified.compared +=
-            u64::from(replayed.is_some_and(|replayed| replayed.head().digest == archive.head().digest));
+        let mut archive = self.reading.base(base, self.dir).await?;
+        if let Some(mut replayed) = replayed {
+            let mut is_equal = (replayed.head().digest == archive.head().digest).then_some(true);
+            if is_equal.is_none() {
+                let (expected, found);
+                (replayed, expected) = state_digest(replayed, self.open.clone(), self.dir).await?;
+                (archive, found) = state_digest(archive, self.open.clone(), self.dir).await?;
+                is_equal = expected.zip(found).map(|(expected, found)| expected == found);
+            }
+            drop(replayed);
+            self.verified.compared += u64::from(is_equal == Some(true));
+            if is_equal == Some(false) {
+                let why = "its state differs from a replay of the log since the previous base; the state machine is not \
+                           deterministic, or the state of the node that uploaded one of these bases was damaged";
+                self.reading.note_damage(&self.reading.bucket.damaged(base, why.to_owned()));
+            }
+        }
         let out = self.dir.join("replayed");
         self.reading.replay(archive, logs, to, self.open.clone(), &out).await?;
         self.verified.entries += to - base.last;

@@ -262,7 +262,7 @@ pub mod recovery {
     pub use crate::open::open_repaired;
     pub use crate::rebuild::{
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
-        replay, restore,
+        replay, restore, state_digest,
     };
     pub use crate::snapshots::store::check::check_snapshots;
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};

@@ -27,7 +27,7 @@ use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
-pub use replay::replay;
+pub use replay::{replay, state_digest};
 pub use restore::{NewCluster, Restore, restore};
 
 /// What a restore or recovery does with the revisions of the key-value store.

@@ -8,7 +8,7 @@ use d_engine::archive::Archive;
 use d_engine::cluster::BackupReport;
 use d_engine::config::Engine;
 use d_engine::recovery::{NodeStores, Restore, restore};
-use d_engine::state_machine::{Bytes, InMemory, InMemoryState};
+use d_engine::state_machine::{Bytes, InMemory, InMemoryState, StateDigest};
 use d_engine::{Error, Node, NodeBuilder, NodeConfig};
 use d_engine_backup::{Backup, BackupError, BackupOptions, Fetched, Point, Verified};
 use tempfile::TempDir;
@@ -43,6 +43,10 @@ impl InMemoryState for Journal {
 
     fn restore(saved: &[u8]) -> Result<Self, Error> {
         Ok(Self(saved.to_vec()))
+    }
+
+    fn digest(&self) -> Option<StateDigest> {
+        Some(StateDigest::of(1, &self.0))
     }
 }
 

@@ -80,6 +80,15 @@ async fn an_older_base_replaces_a_damaged_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn verify_finds_a_state_machine_that_is_not_deterministic() {
+    let mut setup = Setup::start(options()).await;
+    setup.upload("?").await;
+    setup.add_base(options()).await;
+    let verified = verify(&setup.backup).await;
+    assert!(verified.compared == 0 && verified.problems[0].contains("not deterministic"), "{verified:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn overlapping_objects_that_differ_are_refused() {
     let setup = Setup::start(options()).await;
     let path = |name: &str| setup.dir.path().join(name);

@@ -5,7 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use d_engine_api::{PartNames, SnapshotSource};
-use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotChecksum, StateMachine, UNNAMED_MACHINE};
+use d_engine_core::{
+    Entry, EntryKind, Error, LogId, Membership, SnapshotChecksum, StateDigest, StateMachine, UNNAMED_MACHINE,
+};
 use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt as _};
 use tokio::runtime::Handle;
@@ -35,13 +37,13 @@ use crate::util::fs::{create, io_error, parent};
 /// # Cancel safety
 /// Dropping the future never leaves a partial archive at `out`.
 pub async fn replay(
-    base: Archive,
+    mut base: Archive,
     entries: impl Stream<Item = Result<Vec<Entry>, Error>> + Send + 'static,
     open: impl FnOnce(&Path) -> Result<NodeStores, Error> + Send + 'static,
     out: &Path,
 ) -> Result<ArchiveHead, RebuildError> {
     let (path, runtime) = (out.to_path_buf(), Handle::current());
-    let mut loaded = blocking(move || Loaded::new(base, open, &path, runtime)).await?;
+    let mut loaded = blocking(move || Loaded::new(&mut base, open, &path, runtime)).await?;
     let mut entries = pin!(entries);
     let mut next = entries.next().await;
     while let Some(chunk) = next {
@@ -54,6 +56,25 @@ pub async fn replay(
     let snapshot = blocking(move || loaded.into_snapshot().map_err(failed)).await?;
     let archive = save(snapshot, out, SaveOptions::default(), |_, _| {}).await.map_err(failed)?;
     Ok(archive.head().clone())
+}
+
+/// Loads an archive into a state machine in a temporary directory in `dir`, and returns the archive with the digest of its state, if the
+/// state machine offers one. Equal states can have different snapshots, so `d-engine-backup` compares these digests.
+#[doc(hidden)]
+pub async fn state_digest(
+    mut archive: Archive,
+    open: impl FnOnce(&Path) -> Result<NodeStores, Error> + Send + 'static,
+    dir: &Path,
+) -> Result<(Archive, Option<StateDigest>), RebuildError> {
+    let (unused, runtime) = (dir.join(".digest"), Handle::current());
+    blocking(move || {
+        let loaded = Loaded::new(&mut archive, open, &unused, runtime)?;
+        let view = loaded.replayer.machine.begin_digest().map_err(failed)?;
+        let digest = view.map(|view| view.digest(&mut |_| Ok(()))).transpose().map_err(failed)?;
+        loaded.replayer.machine.stop().map_err(failed)?;
+        Ok((archive, digest))
+    })
+    .await
 }
 
 fn failed(error: Error) -> RebuildError {
@@ -72,7 +93,7 @@ struct Loaded {
 
 impl Loaded {
     fn new(
-        mut base: Archive,
+        base: &mut Archive,
         open: impl FnOnce(&Path) -> Result<NodeStores, Error>,
         out: &Path,
         runtime: Handle,
@@ -91,12 +112,12 @@ impl Loaded {
             wanted: names.state_machine.clone(),
         };
         if let Some(found) = head.names.as_ref().filter(|found| !names.may_read(&found.state_machine)) {
-            return Err(other_machine(&base, &found.state_machine));
+            return Err(other_machine(base, &found.state_machine));
         }
-        let file = extract(&mut base, &scratch).map_err(failed)?;
+        let file = extract(base, &scratch).map_err(failed)?;
         match runtime.block_on(stores.machine.apply_snapshot_from_file(&head.metadata, file.clone())) {
             // The checksums show that these are the bytes that some state machine wrote.
-            Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(&base, UNNAMED_MACHINE)),
+            Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(base, UNNAMED_MACHINE)),
             installed => installed.map_err(failed)?,
         }
         // This only frees space early; the working directory is removed in any case.
