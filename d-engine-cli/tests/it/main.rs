@@ -34,4 +34,5 @@ mod transfer;
 mod ui;
 mod unavailable;
 mod up;
+mod verify;
 mod watches;

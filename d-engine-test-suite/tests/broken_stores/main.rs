@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
+mod digests;
 mod fault;
 mod in_memory;
 mod toy_dir;
