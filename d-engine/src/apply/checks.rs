@@ -3,6 +3,7 @@
 //! A replica compares only a digest that it computed in this run with the verdict on that same entry. The replay of old entries
 //! therefore cannot stop it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
@@ -25,6 +26,8 @@ use crate::view::View;
 pub(crate) const DIVERGED: &str = "differs from the majority";
 /// The hashing thread sleeps only when it is this far ahead of its rate.
 const SLEEP_MIN: Duration = Duration::from_millis(5);
+/// Hashing is this many times slower while commands are being applied, so that it takes little CPU time from them.
+const BUSY_SLOWDOWN: f64 = 3.0;
 /// The interval between two measurements of the memory during a check.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -45,6 +48,8 @@ struct Replica {
     view: Arc<View>,
     events: Weak<EventLoop>,
     bytes_per_s: u64,
+    /// Commands were applied since the hashing thread's last step.
+    is_busy: AtomicBool,
     comparison: Mutex<Comparison>,
 }
 
@@ -61,7 +66,14 @@ impl Checks {
     pub(crate) fn new(view: &Arc<View>, events: &Arc<EventLoop>, applied: u64, bytes_per_s: u64) -> Self {
         let (status, view, events) = (view.status(), Arc::clone(view), Arc::downgrade(events));
         Self {
-            replica: Arc::new(Replica { node: status.node, view, events, bytes_per_s, comparison: Mutex::default() }),
+            replica: Arc::new(Replica {
+                node: status.node,
+                view,
+                events,
+                bytes_per_s,
+                is_busy: false.into(),
+                comparison: Mutex::default(),
+            }),
             started_at: status.last,
             answers: (applied == 0).then_some((0, 0)),
             hashing: None,
@@ -70,6 +82,7 @@ impl Checks {
 
     /// Adds the responses to a chunk of commands to the checksum.
     pub(super) fn answered(&mut self, results: &[ApplyResult]) {
+        self.replica.is_busy.store(!results.is_empty(), Ordering::Relaxed);
         if let Some((_, crc)) = &mut self.answers {
             *crc = results.iter().fold(*crc, |crc, result| checksum(&[&crc.to_le_bytes(), &result.response]));
         }
@@ -159,8 +172,10 @@ impl Replica {
         let (mut due, mut measured_at) = (Instant::now(), Instant::now());
         view.digest(&mut |bytes| {
             let now = Instant::now();
+            let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
             // Time that was lost is not made up for with a burst.
-            due = due.max(now - SLEEP_MIN) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.max(1) as f64);
+            due = due.max(now - SLEEP_MIN)
+                + Duration::from_secs_f64(slowdown * bytes as f64 / self.bytes_per_s.max(1) as f64);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
             if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
                 return Err(Error::backend("the check was cancelled"));
