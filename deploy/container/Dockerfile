@@ -1,13 +1,15 @@
-# An image that contains only the static binary. Build it from the root of the repository:
+# An image that contains only the static binary and the CA certificates that backups over HTTPS require.
+# Build it from the root of the repository:
 #   docker build -f deploy/container/Dockerfile -t d-engine .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /d-engine
 COPY . .
-RUN cargo rustc --locked --package=d-engine-cli --bin=d-engine --profile=dist -- -C target-feature=+crt-static
+RUN cargo rustc --locked --package=d-engine-cli --bin=d-engine --features=backup --profile=dist -- -C target-feature=+crt-static
 RUN mkdir -p /volumes/data
 
 FROM scratch
 COPY --from=build /d-engine/target/dist/d-engine /usr/bin/d-engine
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A new volume inherits the owner of the directory that it is mounted on.
 COPY --from=build --chown=65532:65532 /volumes/ /
 ENV D_ENGINE__NODE__DATA_DIR=/data

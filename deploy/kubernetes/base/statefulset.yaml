@@ -67,6 +67,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          # Continuous backup is on if this secret exists. It holds D_ENGINE__BACKUP__URL and the credentials; see docs/deploy.md.
+          envFrom:
+            - secretRef:
+                name: d-engine-backup
+                optional: true
           ports:
             - name: node
               containerPort: 9081

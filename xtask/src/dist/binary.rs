@@ -10,7 +10,8 @@ use crate::{Failed, cargo_command, libclang, root, run, target};
 
 /// Cargo's arguments. Only the program itself is compiled for a static binary: its dependencies need nothing special.
 pub(super) fn arguments() -> Vec<String> {
-    let words = "rustc --locked --package=d-engine-cli --bin=d-engine --profile=dist -- -C target-feature=+crt-static";
+    let words = "rustc --locked --package=d-engine-cli --bin=d-engine --features=backup --profile=dist \
+                 -- -C target-feature=+crt-static";
     words.split(' ').map(str::to_owned).collect()
 }
 

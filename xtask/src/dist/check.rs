@@ -18,6 +18,7 @@ mod names;
 mod network;
 mod package;
 mod pod;
+mod runbook;
 
 /// Where everything lies; a file system in memory, which only this process sees.
 const PLACE: &str = "/run/d-engine";

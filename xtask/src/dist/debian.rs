@@ -77,6 +77,7 @@ Architecture: {architecture}
 Maintainer: {MAINTAINER}
 Installed-Size: {size}
 Depends: adduser
+Recommends: ca-certificates
 Section: database
 Priority: optional
 Description: replicated, durable key-value store on Raft

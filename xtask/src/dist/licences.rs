@@ -27,7 +27,7 @@ A binary with RocksDB also holds the GNU C++ library, GPL-3.0-or-later with the 
 pub(super) fn of_dependencies(arguments: &Arguments) -> Result<String, String> {
     let features: &[&str] = if arguments.rocksdb { &["--features=d-engine-cli/rocksdb"] } else { &[] };
     let tree = ["tree", "--locked", "--package=d-engine-cli", "--edges=normal", "--prefix=none", "--format={p}"];
-    let tree = cargo(&[&tree[..], features].concat())?;
+    let tree = cargo(&[&tree[..], &["--features=d-engine-cli/backup"], features].concat())?;
     let used: BTreeSet<(&str, &str)> = tree.lines().filter_map(name_and_version).collect();
     let metadata = ["metadata", "--locked", "--format-version=1", "--all-features", "--filter-platform=host-tuple"];
     let metadata: Value =

@@ -64,7 +64,7 @@ impl Image {
                 // A debug build needs libraries; the image's binary does not, and ldd names none.
                 let each = format!("$(ldd {binary} | grep -o '/[^ ]*')");
                 shell(&format!("for library in {each}; do cp --parents -L $library {}; done", root.display()))?;
-            } else {
+            } else if from == "/volumes/" {
                 // An empty directory for each volume.
                 let volume = root.join(self.one("VOLUME")?.trim_start_matches('/'));
                 shell(&format!("mkdir -p {0} && chown {owner} {0}", volume.display()))?;

@@ -1,4 +1,5 @@
-//! Runs the pods of `deploy/kubernetes` and the procedures of `docs/deploy.md`: without TLS on IPv4, and with TLS on IPv6 only.
+//! Runs the pods of `deploy/kubernetes` and the procedures of `docs/deploy.md`: without TLS on IPv4, and with TLS on IPv6 only. The
+//! cluster without TLS also goes through `docs/disaster.md`.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -12,7 +13,7 @@ use super::containers::{Image, resolve, root_of};
 use super::names::Names;
 use super::network::{HOSTS_MAX, Network, hosts};
 use super::pod::Pod;
-use super::{PLACE, eventually, output, passed, read, shell};
+use super::{PLACE, eventually, output, passed, read, runbook, shell};
 
 /// The resolver options of a pod in the namespace `default`.
 const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
@@ -26,12 +27,20 @@ const KUBECTL: &str = r#"kubectl() {
     for flag; do path=${flag#--from-file=}; if [ -d $path ]; then cp $path/* $secret; else cp $path $secret; fi; done
 }"#;
 
+/// Replaces `kubectl exec [-i] POD -- d-engine` with the function that has the pod's name.
+const KUBECTL_EXEC: &str = r#"kubectl() {
+    [ "$1" = exec ]; shift
+    if [ "$1" = -i ]; then shift; "$1" "${@:4}"; else "$1" "${@:4}" </dev/null; fi
+}"#;
+
 pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(), String> {
     let mut set = parse("kubernetes/base/statefulset.yaml")?;
     let service = client_service(&set)?;
     let deployment = Deployment { binary, network, names, service: &service };
     deployment.run("kubernetes", &set, |_| Ok(()))?;
-    passed("the pods of kubernetes/base form a cluster, replace a lost volume, shrink, and grow again");
+    passed(
+        "the pods of kubernetes/base form a cluster, are restored and recovered, replace a lost volume, shrink, and grow again",
+    );
 
     let changes = Vec::<Change>::deserialize(parse("kubernetes/tls/statefulset.yaml")?);
     let changes = changes.map_err(|error| format!("the patch for TLS: {error}"))?;
@@ -47,7 +56,7 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
         scrape(network, host)
     })?;
     passed(
-        "so do those of kubernetes/tls, on IPv6 only; each has one key, and prometheus/kubernetes-tls.yml can scrape it",
+        "those of kubernetes/tls change their members too, on IPv6 only; each has one key, and prometheus/kubernetes-tls.yml can scrape it",
     );
     Ok(())
 }
@@ -142,6 +151,9 @@ impl Deployment<'_> {
             resolve(&root, self.network, RESOLVER)?;
             delete_claim(title, host)?;
             pod.mount_secrets(host, &Path::new(PLACE).join("secrets"), &root)?;
+            // The volume is a mount point, and the root is read-only.
+            let mounts = "mount --bind $r $r && mount --bind $r/data $r/data && mount -o remount,bind,ro $r";
+            shell(&format!("r={}; {mounts}", root.display()))?;
             self.names.set(&format!("d-engine-{host}.d-engine.{DOMAIN}"), self.network.address(host));
             arguments.push(pod.arguments(host)?);
         }
@@ -165,12 +177,17 @@ impl Deployment<'_> {
             command.args(&entry);
             command
         };
-        let joins = Cell::new(false);
+        let (joins, is_idle) = (Cell::new(false), Cell::new(false));
+        let idle =
+            parse("kubernetes/maintenance/statefulset.yaml")?["spec"]["template"]["spec"]["containers"][0].take();
+        let idle =
+            Vec::<String>::deserialize(&idle["args"]).map_err(|error| format!("the maintenance pod: {error}"))?;
         let start = |host: usize| {
             let edited =
                 |argument| if joins.get() && str::starts_with(argument, "--peers") { join.as_str() } else { argument };
             let mut command = exec(host, &root_of(title, host));
-            command.args(arguments[host - 1].iter().map(String::as_str).map(edited));
+            let arguments = if is_idle.get() { &idle } else { &arguments[host - 1] };
+            command.args(arguments.iter().map(String::as_str).map(edited));
             command
         };
         let mut cluster = Cluster::new(title, start, |host| exec(host, &workstation));
@@ -190,6 +207,50 @@ impl Deployment<'_> {
             wait_until_ready(&cluster, host)?;
             eventually(|| output(exec(HOSTS_MAX, &application).args(["get", "meanwhile", &endpoint])))?;
             inspect(host)?;
+        }
+
+        // `kubectl exec` has no client certificate.
+        let procedures = ["Restore on Kubernetes", "Recover on Kubernetes"].into_iter().filter(|_| !secret.exists());
+        let pods = hosts().map(|host| shell_function(host, &exec(host, &root_of(title, host))));
+        let mut script = format!("cd {PLACE}\n{KUBECTL_EXEC}\n{}", pods.collect::<String>());
+        for procedure in procedures {
+            let before = runbook::put(&cluster, "before")?;
+            for line in runbook::blocks(procedure)?.concat() {
+                let words: Vec<&str> = line.split(' ').collect();
+                let mut named = hosts().filter(|host| {
+                    line.contains(&format!("-d-engine-{host}")) || line.contains(&format!("/d-engine-{host}"))
+                });
+                match words[..] {
+                    ["kubectl", "scale", "statefulset", "d-engine", "--replicas=0"] => {
+                        hosts().try_for_each(|host| cluster.stop(host))?;
+                    }
+                    ["kubectl", "wait", "--for=delete", ..] => {}
+                    ["kubectl", "delete", "pvc", ..] => named.try_for_each(|host| delete_claim(title, host))?,
+                    ["kubectl", "apply", "-k", overlay] => {
+                        is_idle.set(overlay == "deploy/kubernetes/maintenance");
+                        hosts().try_for_each(|host| cluster.start(host))?;
+                    }
+                    ["kubectl", "rollout", "status", ..] if is_idle.get() => {
+                        let status = ["status", "--endpoints=127.0.0.1:9099"];
+                        hosts().try_for_each(|host| cluster.ask(host, &status, "leader").map(drop))?;
+                    }
+                    ["kubectl", "rollout", "status", ..] => {
+                        hosts().try_for_each(|host| wait_until_ready(&cluster, host))?
+                    }
+                    ["kubectl", "wait", "--for=condition=Ready", ..] => {
+                        named.try_for_each(|host| wait_until_ready(&cluster, host))?;
+                    }
+                    ["kubectl", "wait", ..] => {
+                        named.try_for_each(|host| eventually(|| pod.probe_liveness(self.network.address(host))))?;
+                    }
+                    [_assignment] => script += &format!("{line}\n"),
+                    _ => {
+                        let ran = output(Command::new("bash").args(["-euc", &format!("{script}{line}")]));
+                        ran.map_err(|why| cluster.report(&why))?;
+                    }
+                }
+            }
+            runbook::check_rebuilt(&cluster, before)?;
         }
 
         let replace_volume = |cluster: &mut Cluster<'_>| {
@@ -245,6 +306,16 @@ impl Deployment<'_> {
         cluster.ask(1, &["status"], "2 more of the 5 nodes can fail")?;
         (1..=replicas).try_for_each(|host| cluster.stop(host))
     }
+}
+
+/// Defines a shell function that is named like a pod and runs `command`.
+fn shell_function(host: usize, command: &Command) -> String {
+    let variables = command
+        .get_envs()
+        .map(|(name, value)| format!("'{}={}' ", name.display(), value.unwrap_or_default().display()));
+    let words =
+        [command.get_program()].into_iter().chain(command.get_args()).map(|word| format!("'{}' ", word.display()));
+    format!("d-engine-{host}() {{ env -i {}\"$@\"; }}\n", variables.chain(words).collect::<String>())
 }
 
 /// What the manual puts in place of `--peers`.

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::cluster::Cluster;
 use super::network::{Network, address, hosts};
-use super::{PATIENCE, PLACE, output, passed, read, shell};
+use super::{PATIENCE, PLACE, eventually, output, passed, read, runbook, shell};
 
 /// The settings of a unit file; of those that are repeated, the last one.
 struct Unit(BTreeMap<String, String>);
@@ -49,8 +49,9 @@ fn configured(text: &str, host: usize) -> String {
         .replace("id = 1\n", &format!("id = {host}\n"))
         .replace("127.0.0.1:9081", &format!("{}:9081", address(host)));
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    if let Some(begin) = lines.iter().position(|line| line == "#[cluster.peers]") {
-        for line in lines.iter_mut().skip(begin).take_while(|line| !line.is_empty()) {
+    for section in ["#[cluster.peers]", "#[backup]"] {
+        let begin = lines.iter().position(|line| line == section).unwrap_or(lines.len());
+        for line in lines.iter_mut().skip(begin).take_while(|line| !line.is_empty() && !line.starts_with("# ")) {
             *line = line.trim_start_matches('#').replace("10.0.0.", "10.81.0.");
         }
     }
@@ -102,6 +103,10 @@ pub(super) fn check(package: &Path, network: &Network) -> Result<(), String> {
             UnixDatagram::bind(root.join("run/notify")).map_err(|error| format!("the notify socket: {error}"))?;
         manager.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
         shell(&format!("chmod 666 {}/run/notify", root.display()))?;
+        // A network file system.
+        let shared = format!("{PLACE}/shared");
+        shell(&format!("mkdir -p {shared} {0}/mnt/backup && mount --bind {shared} {0}/mnt/backup", root.display()))?;
+        inside(&root, "chown d-engine /mnt/backup")?;
         machines.push((root, manager));
     }
     let endpoints = hosts().map(|host| format!("{}:9081", address(host))).collect::<Vec<_>>().join(",");
@@ -117,8 +122,19 @@ pub(super) fn check(package: &Path, network: &Network) -> Result<(), String> {
         wait_until_ready(&machines[host - 1].1).map_err(|why| cluster.report(&why))?;
     }
     cluster.prove()?;
-    hosts().try_for_each(|host| cluster.stop(host))?;
     passed("three machines with the package make a cluster by the command of d-engine.service");
+    for (procedure, location) in [("Restore with systemd", "prod"), ("Recover with systemd", "prod-2")] {
+        let before = runbook::put(&cluster, "before")?;
+        // Only a backup that has caught up can be fetched up to the last write.
+        let status = cluster.ask(1, &["get", "before", "-o", "json"], "index")?;
+        let status: serde_json::Value = serde_json::from_str(&status).map_err(|error| format!("{status}: {error}"))?;
+        let fetch = format!("backup fetch file:///mnt/backup/{location} --index {} /tmp/{location}", status["index"]);
+        eventually(|| output(client(1).args(fetch.split(' ')))).map_err(|why| cluster.report(&why))?;
+        follow(procedure, &mut cluster, network, &machines).map_err(|why| cluster.report(&why))?;
+        runbook::check_rebuilt(&cluster, before)?;
+    }
+    hosts().try_for_each(|host| cluster.stop(host))?;
+    passed("they back up to a directory, and are restored and recovered as docs/disaster.md says");
 
     let root = &machines[0].0;
     let data = "test -n \"$(ls /var/lib/d-engine/data)\"";
@@ -128,6 +144,46 @@ pub(super) fn check(package: &Path, network: &Network) -> Result<(), String> {
         return Err(format!("purge does not say where data are left:\n{said}"));
     }
     passed("removing the package keeps configuration and data, purging it keeps the data");
+    Ok(())
+}
+
+/// Follows a procedure of the runbook. The first line of each block says where it runs.
+fn follow(
+    procedure: &str,
+    cluster: &mut Cluster<'_>,
+    network: &Network,
+    machines: &[(PathBuf, UnixDatagram)],
+) -> Result<(), String> {
+    for block in runbook::blocks(procedure)? {
+        let selected = match block[0].as_str() {
+            "# On every machine" => hosts(),
+            "# On one machine" | "# On machine 1" => 1..=1,
+            "# On the other machines" => 2..=3,
+            other => return Err(format!("{other:?} does not say where to run the commands")),
+        };
+        for host in selected {
+            let (root, manager) = &machines[host - 1];
+            for line in &block[1..] {
+                match line.as_str() {
+                    "systemctl stop d-engine" => cluster.stop(host)?,
+                    "systemctl start --no-block d-engine" => cluster.start(host)?,
+                    "systemctl start d-engine" => {
+                        // Discards the messages of earlier processes.
+                        manager.set_nonblocking(true).map_err(|error| error.to_string())?;
+                        while manager.recv(&mut [0; 4096]).is_ok() {}
+                        manager.set_nonblocking(false).map_err(|error| error.to_string())?;
+                        cluster.start(host)?;
+                        wait_until_ready(manager)?;
+                    }
+                    line => {
+                        // The shared directory saves copying the archive.
+                        let script = format!("cd /mnt/backup; ID={host}; {}", line.replace("10.0.0.", "10.81.0."));
+                        output(network.on(host).arg("chroot").arg(root).args(["sh", "-euc", &script]))?;
+                    }
+                }
+            }
+        }
+    }
     Ok(())
 }
 
@@ -159,5 +215,6 @@ mod tests {
         let table: toml::Table = text.parse().unwrap();
         assert_eq!(table["node"]["id"].as_integer(), Some(2));
         assert_eq!(table["cluster"]["peers"]["3"].as_str(), Some("10.81.0.3:9081"));
+        assert_eq!(table["backup"]["url"].as_str(), Some("file:///mnt/backup/prod"));
     }
 }
