@@ -34,7 +34,7 @@ const files = ["kv", "lease", "session", "watch", "error"].map((name) => `d_engi
 const definitions = loadSync([...files, "rpc_status.proto"], {
   // This file runs as build/client.js.
   includeDirs: ["../proto", ".."].map((path) => fileURLToPath(new URL(path, import.meta.url))),
-  // Revisions and ids are counters: they stay far below 2^53.
+  // Revisions and ids stay below 2^53, also after a restore.
   longs: Number,
   enums: String,
   defaults: true,
