@@ -13,6 +13,7 @@ use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member,
 use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
+use crate::apply::checks::DIVERGED;
 use crate::damage::{Damage, Marker, Stage, is_damage, unless_panic};
 use crate::lifecycle::names;
 use crate::rebuild::scratch::Scratch;
@@ -89,8 +90,7 @@ pub(super) fn check_not_diverged(dir: &Path) -> Result<(), RebuildError> {
     match Marker::read(dir).map_err(failed)? {
         // A later stage of the repair keeps only the reason.
         Some(Marker { stage, why, .. })
-            if stage == Stage::Found(Damage::Diverged)
-                || stage != Stage::Rejoining && why.contains("differs from the majority") =>
+            if stage == Stage::Found(Damage::Diverged) || stage != Stage::Rejoining && why.contains(DIVERGED) =>
         {
             Err(RebuildError::Diverged { dir: dir.display().to_string(), why })
         }
