@@ -198,7 +198,7 @@ impl Scrub {
     }
 
     fn has_stopped(&self) -> bool {
-        !self.node.events.takes_calls() || self.node.view.failure().is_some()
+        !self.node.events.takes_calls() || self.node.view.has_failed()
     }
 }
 

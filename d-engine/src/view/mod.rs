@@ -157,6 +157,11 @@ impl View {
         self.lock().failure.clone()
     }
 
+    /// Whether the node has failed for good. A node that waits to rejoin reports a [failure](Self::failure) too, but recovers.
+    pub(crate) fn has_failed(&self) -> bool {
+        *self.has_failed.borrow()
+    }
+
     /// Waits until the node has failed, and returns the cause.
     pub(crate) async fn failed(&self) -> String {
         // The channel cannot close, because `self` owns the sender.
