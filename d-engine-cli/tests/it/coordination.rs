@@ -17,7 +17,9 @@ fn lock(server: &Server, options: &[&str], command: &[&str]) -> Child {
     start(&mut d_engine(&[&["lock", "--endpoints", &server.address][..], options, command].concat()))
 }
 
-fn ended(child: Child) -> common::Ran {
+fn ended(mut child: Child) -> common::Ran {
+    drop(child.stdin.take());
+    eventually("the command ends", || child.try_wait().unwrap().is_some());
     child.wait_with_output().unwrap().into()
 }
 

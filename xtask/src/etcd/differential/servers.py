@@ -110,9 +110,9 @@ class Server:
         self.process.wait()
 
     def grpc(self, method: Method, body: bytes) -> Json:
-        metadata = [("token", self.token)] if self.token else []
+        metadata = (("token", self.token),) if self.token else ()
         try:
-            call = self.channel.unary_unary(method.grpc_path)
+            call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self.channel.unary_unary(method.grpc_path)
             return method.decode(call(body, timeout=HANG_GUARD_SECONDS, metadata=metadata))
         except grpc.RpcError as error:
             return {"code": error.code().value[0], "message": error.details()}
@@ -132,7 +132,8 @@ class Watch:
         self.responses: queue.Queue[Json] = queue.Queue()
         self.seen: list[Json] = []
         self.has_ended = False
-        self.call = server.channel.stream_stream(WATCH.grpc_path)(iter(self.requests.get, None))
+        watch: grpc.StreamStreamMultiCallable[bytes, bytes] = server.channel.stream_stream(WATCH.grpc_path)
+        self.call = watch(iter(self.requests.get, None))
         threading.Thread(target=self.receive, daemon=True).start()
         self.requests.put(WATCH.encode({"create_request": request}))
         self.note(self.responses.get(timeout=HANG_GUARD_SECONDS))
