@@ -158,6 +158,7 @@ async fn conduct_checks(node: Weak<NodeCore>) {
 
 /// Has the state that this node loaded from its disk compared with the other members'.
 async fn check_after_restart(node: Weak<NodeCore>) {
+    let started_ms = unix_time_ms();
     let (mut since, mut pause) = (Instant::now(), RESTART_DELAY);
     loop {
         while since.elapsed() < pause {
@@ -166,7 +167,8 @@ async fn check_after_restart(node: Weak<NodeCore>) {
         let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
         let upkeep = node.view.upkeep();
         let measured = upkeep.digest.map(|digest| digest.index);
-        let is_checked = upkeep.check.is_some_and(|check| Some(check.index) == measured);
+        // A node that rejoins also receives the checks from before its damage.
+        let is_checked = upkeep.check.is_some_and(|check| Some(check.index) == measured && check.at_ms >= started_ms);
         if is_checked || node.view.status().membership.members.len() == 1 {
             return;
         }
