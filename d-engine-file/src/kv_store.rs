@@ -201,12 +201,13 @@ impl KvStore for FileKvStore {
         let mut checkpoint = self.checkpoint();
         // Otherwise it has been replaced meanwhile.
         if checkpoint.holds == holds {
-            checkpoint.keep_copy(&*file);
             let (view, writes) = self.map.read(|map| (map.clone(), self.writes.load(Ordering::Relaxed)))?;
             if let Err(error) = checkpoint.write(view.slices(KeyRange::ALL).map(Ok)) {
                 return Err(Error::corrupt(format!("{}: {why}, and writing it again failed: {error}", path.display())));
             }
             checkpoint.holds = writes;
+            // The open file outlives its name. Copying it first could take the space that the new checkpoint needs.
+            checkpoint.keep_copy(&*file);
         }
         drop(checkpoint);
         scrubber.repaired(damage);

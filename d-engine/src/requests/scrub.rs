@@ -73,9 +73,10 @@ impl Scrub {
         let state = self.read(|scrub| machine.scrub(scrub))?.map(|error| (Damage::State, error));
 
         let (node, found) = (&self.node, hard_state.or(entries).or(state));
-        // A node without peers can rebuild only its state. With any other damage, it might not start again.
+        // A node without peers can rebuild only its state, and needs an intact snapshot for that. With any other damage, it might not start again.
         let has_peers = node.view.status().membership.members.len() > 1;
-        let stops = |damage: Damage| node.config.repair.automatic && (has_peers || damage == Damage::State);
+        let can_rebuild = snapshots.is_none();
+        let stops = |damage| node.config.repair.automatic && (has_peers || damage == Damage::State && can_rebuild);
         let remedy = |damage: Damage| match (stops(damage), has_peers) {
             (true, _) => "The node stops, and repairs itself when it starts again",
             (false, true) => {
