@@ -29,6 +29,10 @@ pub(crate) enum Benchmark {
     Scale(Options),
     /// The cost of a node rejoining, restarting or catching up, and of a leadership transfer
     Living(Options),
+    /// The time until an emptied replica votes again, and write throughput during a consistency check
+    Repair(Options),
+    /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
+    Backup(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
     /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
@@ -73,6 +77,8 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Conditions(options) => measure(&[Program::Cluster("conditions")], options),
         Benchmark::Scale(options) => measure(&[Program::Cluster("scale")], options),
         Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),
+        Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
+        Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
         Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
         Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
@@ -143,6 +149,10 @@ enum Program {
 impl Program {
     fn build(&self, target: &Path) -> Command {
         match self {
+            Self::Cluster("backup") => cargo(
+                target,
+                "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/backup",
+            ),
             // Some of its subcommands start the d-engine binary.
             Self::Cluster(_) => cargo(target, "build --release --locked -p cluster-bench -p d-engine-cli"),
             Self::Peers(_) => cargo(target, "build --release --locked --manifest-path=benches/peers/Cargo.toml"),

@@ -5,7 +5,6 @@ mod behind;
 mod logs;
 mod rejoin;
 mod restart;
-mod samples;
 mod transfer;
 
 use std::path::{Path, PathBuf};

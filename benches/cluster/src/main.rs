@@ -8,6 +8,7 @@
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
 mod app;
+mod backup;
 mod budget;
 mod conditions;
 mod etcd;
@@ -15,7 +16,9 @@ mod growth;
 mod large;
 mod living;
 mod processes;
+mod repair;
 mod report;
+mod samples;
 mod scale;
 mod writes;
 
@@ -55,6 +58,10 @@ enum Benchmark {
     Scale(scale::Scale),
     /// The cost of a node that rejoins, restarts or lags behind, and of a transfer of leadership
     Living(living::Living),
+    /// The time until an emptied replica votes again, and write throughput during a consistency check
+    Repair(repair::Repair),
+    /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
+    Backup(backup::Backup),
     /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
     Etcd(etcd::Etcd),
     /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
@@ -134,6 +141,8 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Conditions(comparison) => comparison.measure().await?,
         Benchmark::Scale(scale) => scale.measure().await?,
         Benchmark::Living(living) => living.measure().await?,
+        Benchmark::Repair(repair) => repair.measure().await?,
+        Benchmark::Backup(backup) => backup.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,

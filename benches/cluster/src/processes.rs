@@ -37,6 +37,8 @@ pub(crate) struct Processes {
     /// A client that knows all nodes.
     pub(crate) client: Client,
     program: PathBuf,
+    /// Environment variables of the nodes.
+    pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 impl Processes {
@@ -51,7 +53,7 @@ impl Processes {
     pub(crate) fn new(program: &Path, dir: &Path, count: usize) -> Result<Self> {
         let nodes = LocalCluster::new(dir, count)?;
         let client = client(nodes.addresses())?;
-        Ok(Self { nodes, client, program: program.into() })
+        Ok(Self { nodes, client, program: program.into(), environment: Vec::new() })
     }
 
     pub(crate) async fn start_all(&mut self, settings: &[&str]) -> Result<()> {
@@ -63,6 +65,7 @@ impl Processes {
     pub(crate) fn start_node(&mut self, id: u64, join: bool, settings: &[&str]) -> Result<()> {
         let mut command = self.nodes.serve(&self.program, id, join);
         command.args(["--log", "info", "--log-json"]).args(settings.iter().flat_map(|setting| ["--set", setting]));
+        command.envs(self.environment.clone());
         Ok(self.nodes.start(id, command)?)
     }
 

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use three_nodes::Result;
 
-use super::samples::{Sampler, Samples};
 use super::{Living, NO_SNAPSHOTS};
 use crate::processes::Processes;
 use crate::report::{Row, at_least, at_most, stated};
+use crate::samples::{Sampler, Samples};
 use crate::writes;
 
 const CALLERS: usize = 400;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use three_nodes::Result;
 
-use super::samples::Sampler;
 use super::{Living, logs};
 use crate::processes::Processes;
 use crate::report::{Row, at_least, at_most, mib};
+use crate::samples::Sampler;
 use crate::writes;
 
 /// Practically unlimited.

@@ -14,17 +14,17 @@ use crate::report::mib;
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Samples until it is stopped.
-pub(super) struct Sampler {
+pub(crate) struct Sampler {
     task: JoinHandle<()>,
     samples: watch::Receiver<Samples>,
 }
 
 /// The peak resident memory of each node, in bytes.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Samples(BTreeMap<u64, u64>);
+pub(crate) struct Samples(BTreeMap<u64, u64>);
 
 impl Sampler {
-    pub(super) fn start(cluster: &Processes) -> Self {
+    pub(crate) fn start(cluster: &Processes) -> Self {
         let (pids, (sender, samples)) = (cluster.nodes.pids(), watch::channel(Samples::default()));
         let task = tokio::spawn(async move {
             loop {
@@ -37,7 +37,7 @@ impl Sampler {
         Self { task, samples }
     }
 
-    pub(super) fn stop(self) -> Samples {
+    pub(crate) fn stop(self) -> Samples {
         self.task.abort();
         self.samples.borrow().clone()
     }
@@ -50,7 +50,7 @@ impl Samples {
     }
 
     /// Returns NaN if the node has no sample.
-    pub(super) fn peak_mib(&self, id: u64) -> f64 {
+    pub(crate) fn peak_mib(&self, id: u64) -> f64 {
         self.0.get(&id).map_or(f64::NAN, |bytes| mib(*bytes))
     }
 }
