@@ -227,7 +227,15 @@ fn raft_example(example: &str, profile: &[&str], arguments: &[String]) -> Result
 fn chaos(program: &str, arguments: &[String]) -> Result<(), Failed> {
     // `--examples` makes cargo enable the features of `unify-features`, and so reuse the build of `cargo test`.
     let packages = ["-p", "unify-features", "-p", "d-engine-cli", "-p", "d-engine-chaos"];
-    cargo(&[&["build", "--quiet", "--lib", "--bins", "--examples"], &packages[..]].concat())?;
+    let mut build = cargo_command();
+    build.args(["build", "--quiet", "--lib", "--bins", "--examples"]).args(packages).current_dir(root());
+    if arguments.iter().any(|argument| argument == "--backup") {
+        build.arg("--features=d-engine-cli/backup");
+    }
+    if arguments.iter().any(|argument| argument.split(['=', ',']).any(|word| word == "rocksdb")) {
+        build.arg("--features=d-engine-cli/rocksdb").envs(libclang::environment());
+    }
+    run("cargo build", build.stdin(Stdio::null()))?;
     let because = |error: std::io::Error| Failed::Because(format!("could not start {program}: {error}"));
     // Cargo puts both programs into this one's directory.
     let path = std::env::current_exe().map_err(because)?.with_file_name(program);

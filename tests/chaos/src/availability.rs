@@ -141,7 +141,7 @@ impl Availability {
 
     pub(crate) fn report(&self, report: &mut Report) {
         for (probe, time) in self.stopwatch.slowest.borrow().iter() {
-            report.counts.insert(probe.row(), u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            report.counts.insert(probe.row().to_owned(), u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         }
     }
 }

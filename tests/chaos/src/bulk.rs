@@ -113,12 +113,13 @@ impl Workload for Bulk {
         report.operations = counts.acknowledged.load(Relaxed) + unknown;
         (report.unknown, report.refused) = (unknown, counts.unavailable.load(Relaxed) + over_quota);
         report.keys = counts.keys.load(Relaxed);
-        report.counts.extend([
+        let totals = [
             ("writes refused for the quota", over_quota),
             ("writes resumed after a refusal", counts.resumed.load(Relaxed)),
             ("range deletes", counts.deletes.load(Relaxed)),
             ("most live data in MiB", (counts.keys_max.load(Relaxed) * VALUE_LEN as u64) >> 20),
-        ]);
+        ];
+        report.counts.extend(totals.map(|(what, total)| (what.to_owned(), total)));
         Ok(())
     }
 }

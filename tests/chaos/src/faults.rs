@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use d_engine_net::{Client, ClientError, Digest, NodeStatus, Operation};
+use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 
 use crate::availability::Availability;
@@ -16,6 +17,8 @@ use crate::schedule::{Fault, Kind, Target};
 /// machine may be busy.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node may take to hand over and to end.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a slow name lookup takes.
 const SLOW_LOOKUP: Duration = Duration::from_millis(1500);
 /// The minimum duration of a fault during which availability is checked: several election timeouts.
@@ -32,15 +35,21 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// Starts no node.
+    pub(crate) fn new(nodes: Nodes, network: Network) -> Result<Self, String> {
+        let client = nodes.caller().client_without_session(&nodes.addresses(), Duration::from_secs(5))?;
+        Ok(Self { nodes, network, client, availability: None })
+    }
+
     pub(crate) fn start_all(&mut self) -> Result<(), String> {
         self.nodes.ids().into_iter().try_for_each(|id| self.nodes.start(id, false, &self.network))
     }
 
-    fn kill_all(&mut self) -> Result<(), String> {
+    pub(crate) fn kill_all(&mut self) -> Result<(), String> {
         self.nodes.ids().into_iter().try_for_each(|id| self.nodes.processes.kill(id))
     }
 
-    async fn statuses(&self) -> Vec<(Id, Option<NodeStatus>)> {
+    pub(crate) async fn statuses(&self) -> Vec<(Id, Option<NodeStatus>)> {
         let mut statuses = Vec::new();
         for id in self.nodes.ids() {
             let asked = timeout(Duration::from_secs(1), self.client.status_of(self.nodes.address(id))).await;
@@ -115,10 +124,13 @@ impl Cluster {
             Kind::Narrow => self.narrow_links(node, lasts).await?,
             Kind::Empty => self.lose_volume(node, lasts).await?,
             Kind::Lag => self.lag(node).await?,
+            // The seed decides the duration, and so the damage too.
+            kind if kind.is_damage() => self.damage(kind, node, &mut Rng::with_seed(fault.lasts_ms)).await?,
             kind => self.overlap(kind, node, lasts).await?,
         };
         sleep(Duration::from_millis(fault.rest_ms)).await;
         self.nodes.check()?;
+        self.nodes.check_logs()?;
         Ok(ok)
     }
 

@@ -53,7 +53,7 @@ impl History {
         })
     }
 
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX - 1)
     }
 
@@ -89,8 +89,13 @@ struct Keys {
     unknown: u32,
 }
 
-/// Starts all clients; they run until [`History::stop`].
-pub(crate) fn start(history: &Arc<History>, addresses: &[String], caller: &Caller) -> Result<JoinSet<()>, String> {
+/// Starts all clients; they run until [`History::stop`], and wait for `pause` before each operation.
+pub(crate) fn start(
+    history: &Arc<History>,
+    addresses: &[String],
+    caller: &Caller,
+    pause: Duration,
+) -> Result<JoinSet<()>, String> {
     let mut tasks = JoinSet::new();
     for group in 0..GROUPS {
         let keys = Arc::new(Mutex::new(Keys { first: 0, operations: OPERATIONS_PER_KEY, unknown: 0 }));
@@ -106,7 +111,7 @@ pub(crate) fn start(history: &Arc<History>, addresses: &[String], caller: &Calle
                 number: group * CLIENTS + number,
                 known: [None; 2],
             };
-            tasks.spawn(worker.run());
+            tasks.spawn(worker.run(pause));
         }
     }
     Ok(tasks)
@@ -122,8 +127,11 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self) {
+    async fn run(mut self, pause: Duration) {
         while !self.history.stop.load(Ordering::Relaxed) {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
             let first = self.pair();
             let place = fastrand::usize(..2);
             let key = first + place as Key;

@@ -6,11 +6,15 @@
 //! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
 //! With `--memory-mib` the nodes have a memory limit, and the clients are those of the module `bulk`.
 //! With `--app` the nodes run a typed application, and the clients are those of the module `app`.
+//! With `--damage` and `--corruptions` the faults are those of the module `damage`; in all other runs, any alarm or repair is false.
+//! With `--backup` points of each round are restored by the module `backup`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
 mod app;
 mod availability;
+mod backup;
 mod bulk;
+mod damage;
 mod degraded;
 mod etcd;
 mod faults;
@@ -18,6 +22,7 @@ mod forbidden;
 mod load;
 mod native;
 mod network;
+mod node_logs;
 mod nodes;
 mod overlaps;
 mod report;
@@ -25,11 +30,13 @@ mod rotation;
 mod schedule;
 mod security;
 mod upgrade;
+mod upkeep;
 mod versions;
 mod watching;
 mod workload;
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -40,7 +47,9 @@ use tokio::time::sleep;
 
 use app::Application;
 use availability::{Availability, Probe};
+use backup::Backup;
 use bulk::Bulk;
+use damage::trials::Trials;
 use etcd::ApiServer;
 use faults::Cluster;
 use native::Native;
@@ -58,6 +67,8 @@ const RESIDENT_MIB_MAX: u64 = 1024;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a watch may lag behind.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(90);
+/// The seed gives each node one of these leader priorities.
+const PRIORITIES: [u8; 4] = [0, 50, 100, 200];
 
 #[derive(Parser)]
 #[command(about = "Runs processes of d-engine under random faults and checks every answer")]
@@ -92,9 +103,30 @@ struct Arguments {
     /// Runs a typed application, a bank with expiring holds, and upgrades it under load; takes at least two rounds
     #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "etcd", "degraded", "memory_mib", "program"])]
     app: bool,
-    /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed
-    #[arg(long, value_name = "NAME")]
-    engine: Option<String>,
+    /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed.
+    /// --corruptions accepts several, and uses them in turn
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    engine: Vec<String>,
+    /// Corrupts, alters and empties the directory of one node at a time, and kills it during its repair. First checks that
+    /// damage to a majority ends in a refusal, unless --only is given
+    #[arg(long, conflicts_with_all = ["upgrade_from", "etcd", "app", "degraded", "memory_mib", "sabotage", "keep_members"])]
+    damage: bool,
+    /// Corrupts a random file of one node in each of this many small clusters; all must end with equal replicas
+    #[arg(long, value_name = "COUNT", conflicts_with_all = [
+        "upgrade_from", "etcd", "app", "secure", "degraded", "memory_mib", "sabotage", "damage", "backup", "only", "faults",
+        "operations", "minutes", "nodes", "keep_members",
+    ])]
+    corruptions: Option<u64>,
+    /// How many of these clusters run at once
+    #[arg(long, value_name = "COUNT", default_value = "8", requires = "corruptions")]
+    parallel: NonZeroUsize,
+    /// Backs up into a directory, restores 20 random points of each round, and at last destroys all nodes and measures the
+    /// loss; the binary needs the feature `backup`
+    #[arg(long, conflicts_with_all = ["upgrade_from", "etcd", "app", "secure", "memory_mib", "sabotage"])]
+    backup: bool,
+    /// Makes each client wait this long between operations, which leaves CPU time for other work
+    #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with_all = ["etcd", "app", "memory_mib"])]
+    pause_ms: u64,
     /// Injects faults that leave a healthy majority, including slow disks, narrow links and empty nodes, and holds each one until
     /// requests, leases and watches have made progress
     #[arg(long, conflicts_with_all = ["upgrade_from", "etcd"])]
@@ -137,10 +169,16 @@ impl Arguments {
             (self.etcd, " --etcd"),
             (self.app, " --app"),
             (self.degraded, " --degraded"),
+            (self.damage, " --damage"),
+            (self.backup, " --backup"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         let memory = self.memory_mib.map(|mib| format!(" --memory-mib {mib}")).unwrap_or_default();
-        let engine = self.engine.as_ref().map(|name| format!(" --engine {name}")).unwrap_or_default();
+        let engine =
+            if self.engine.is_empty() { String::new() } else { format!(" --engine {}", self.engine.join(",")) };
+        if let Some(count) = self.corruptions {
+            return format!("cargo xtask chaos --seed {seed} --corruptions {count}{engine}");
+        }
         format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}{memory}{engine}", self.nodes)
     }
 
@@ -149,15 +187,20 @@ impl Arguments {
         match (self.degraded, self.memory_mib) {
             (true, _) => Some(&schedule::DEGRADED),
             (_, Some(_)) => Some(&schedule::MEMORY),
-            _ => None,
+            _ => self.damage.then_some(&schedule::DAMAGE),
         }
     }
 
-    /// Fails if `--only` names a fault that the rounds do not contain.
+    /// Fails if `--only` names a fault that the rounds do not contain, or if there are too many engines.
     fn check(&self) -> Result<(), String> {
+        if self.engine.len() > 1 && self.corruptions.is_none() {
+            return Err("only --corruptions accepts several engines".to_owned());
+        }
         let kinds = self.special_kinds().unwrap_or(&schedule::KINDS);
         match self.only.iter().find(|kind| !kinds.contains(kind)) {
-            Some(kind) => Err(format!("these flags do not inject {}; see --degraded and --memory-mib", kind.name())),
+            Some(kind) => {
+                Err(format!("these flags do not inject {}; see --degraded, --damage and --memory-mib", kind.name()))
+            }
             None => Ok(()),
         }
     }
@@ -222,8 +265,16 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         Some(program) => program.clone(),
         None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name),
     };
+    if let Some(count) = arguments.corruptions {
+        let trials = Trials { program: &program, engines: &arguments.engine, directory };
+        trials.run(count, arguments.parallel.get(), report).await;
+        return Ok(());
+    }
+    if arguments.damage && arguments.only.is_empty() {
+        damage::majority::check(&program, arguments.engine.first(), directory, report).await;
+    }
     let mut network = Network::new();
-    let mut nodes = Nodes::new(arguments.nodes, &program, directory, &mut network).await?;
+    let mut nodes = Nodes::new(arguments.nodes, &program, directory, Some(&mut network)).await?;
     if arguments.secure {
         nodes.certificates = Some(Certificates::make(&program, directory.join("tls"))?);
     }
@@ -237,12 +288,20 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // So must timers, events, sessions and the active version.
         nodes.need_snapshots();
     }
-    nodes.engine.clone_from(&arguments.engine);
+    nodes.engine = arguments.engine.first().cloned();
     nodes.memory_mib = arguments.memory_mib;
-    nodes.can_delay_fsyncs = arguments.degraded;
+    nodes.can_delay_fsyncs = arguments.degraded || arguments.damage;
+    if arguments.degraded {
+        // An empty node must stay empty until it is replaced.
+        nodes.upkeep.push("repair.automatic=false".to_owned());
+    }
+    // An upgrade makes certain nodes lead, which a node of priority 0 does not do for long enough.
+    let priorities = &PRIORITIES[usize::from(arguments.app || arguments.upgrade_from.is_some())..];
+    let mut rng = Rng::with_seed(report.seed);
+    nodes.priorities = nodes.ids().into_iter().map(|id| (id, priorities[rng.usize(..priorities.len())])).collect();
+    let backup = arguments.backup.then(|| Backup::new(&program, directory, report.seed, &mut nodes));
     let caller = nodes.caller();
-    let client = caller.client_without_session(&nodes.addresses(), Duration::from_secs(5))?;
-    let mut cluster = Cluster { nodes, network, client, availability: None };
+    let mut cluster = Cluster::new(nodes, network)?;
     let released = arguments.upgrade_from.as_deref();
     let upgrade =
         released.map(|released| Upgrade::new(released.into(), arguments.released_level, program.clone(), &mut cluster));
@@ -266,10 +325,14 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         let workload = Bulk::new(&cluster.nodes.addresses())?;
         return rounds(arguments, cluster, workload, upgrade, directory, report).await;
     }
-    let workload = match arguments.secure {
+    if let Some(backup) = &backup {
+        backup.until_uploaded(0).await?;
+    }
+    let mut workload = match arguments.secure {
         true => Native::with_access_control(&mut cluster, &caller).await?,
         false => Native::new(&cluster, caller)?,
     };
+    (workload.backup, workload.pause) = (backup, Duration::from_millis(arguments.pause_ms));
     if arguments.degraded {
         let limit = Duration::from_secs(arguments.progress_within);
         cluster.availability = Some(Availability::new(workload.caller.clone(), &cluster.nodes.addresses(), limit));
@@ -310,6 +373,14 @@ async fn rounds<W: Workload>(
         recover(&mut cluster, &mut workload, report).await?;
         workload.check(&cluster, directory, report).await?;
         cluster.compare_digests().await?;
+        // A released version reports no digest.
+        if report.violations.is_empty() && !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_released(id)) {
+            cluster.until_checked().await?;
+        }
+        cluster.nodes.check_logs()?;
+        for (what, complete) in [("checks with equal replicas", true), ("checks with a replica unchecked", false)] {
+            report.counts.insert(what.to_owned(), cluster.nodes.logs.passed(complete).len() as u64);
+        }
         report.rounds += 1;
         report.resident.push(std::mem::take(&mut cluster.nodes.resident_max));
         if arguments.memory_mib.is_none() && report.resident_mib_max() > RESIDENT_MIB_MAX {
@@ -317,7 +388,7 @@ async fn rounds<W: Workload>(
         }
         report.violations.extend(cluster.nodes.panics());
         if !report.violations.is_empty() {
-            break;
+            return Ok(());
         }
         eprintln!(
             "round {}: {} operations and {} faults so far, recovered after {} ms",
@@ -327,7 +398,9 @@ async fn rounds<W: Workload>(
             report.service_back_ms
         );
     }
-    Ok(())
+    cluster.until_preferred_leads(report).await?;
+    cluster.nodes.check_logs()?;
+    workload.finish(&mut cluster, report).await
 }
 
 /// Injects the faults of one round.
@@ -346,6 +419,7 @@ async fn round(cluster: &mut Cluster, rng: &mut Rng, arguments: &Arguments, repo
         }
         let done = cluster.inject(&fault).await.map_err(|why| format!("{fault}: {why}"))?;
         report.count_fault(fault.kind.name(), done);
+        cluster.nodes.counts.drain(..).for_each(|what| report.count(&what, 1));
         report.overlaps += u64::from(done && fault.kind.is_overlap());
         cluster.availability.iter().for_each(|availability| availability.report(report));
     }

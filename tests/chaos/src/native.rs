@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use d_engine_test_suite::history;
+use d_engine_test_suite::history::{self, Change, Operation};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::WATCH_TIMEOUT;
+use crate::backup::{self, Backup};
 use crate::faults::Cluster;
 use crate::forbidden::ForbiddenCalls;
 use crate::load::{self, History};
@@ -35,6 +36,9 @@ pub(crate) struct Native {
     _watchers: JoinSet<()>,
     forbidden: Option<ForbiddenCalls>,
     rotations: Option<Rotations>,
+    pub(crate) backup: Option<Backup>,
+    /// How long each client waits between two operations.
+    pub(crate) pause: Duration,
 }
 
 impl Native {
@@ -48,7 +52,18 @@ impl Native {
             watchers.spawn(watching::watch(client, Arc::clone(log)));
         }
         let (history, clients) = (History::new(), JoinSet::new());
-        Ok(Self { addresses, caller, history, clients, watches, _watchers: watchers, forbidden: None, rotations: None })
+        Ok(Self {
+            addresses,
+            caller,
+            history,
+            clients,
+            watches,
+            _watchers: watchers,
+            forbidden: None,
+            rotations: None,
+            backup: None,
+            pause: Duration::ZERO,
+        })
     }
 
     /// Turns access control on. Clients and watches are those of a user with rights on their prefix only.
@@ -62,7 +77,7 @@ impl Native {
 
 impl Workload for Native {
     fn start(&mut self) -> Result<(), String> {
-        self.clients = load::start(&self.history, &self.addresses, &self.caller)?;
+        self.clients = load::start(&self.history, &self.addresses, &self.caller, self.pause)?;
         self.rotations.iter_mut().for_each(Rotations::start);
         Ok(())
     }
@@ -94,13 +109,32 @@ impl Workload for Native {
         let read = load::read_all(&cluster.client, &self.history, self.history.keys()).await;
         read.map_err(|error| format!("the final reads: {error}"))?;
         let revision = cluster.client.get("settled").await.map_err(|error| error.to_string())?.revision;
-        let has_other_keys = self.rotations.is_some() || cluster.availability.is_some();
-        check(&self.history, &self.watches, has_other_keys, revision, directory, report).await;
-        Ok(())
+        let has_other_keys =
+            self.rotations.is_some() || cluster.availability.is_some() || cluster.nodes.logs.excused_through > 0;
+        let (operations, changes) =
+            check(&self.history, &self.watches, has_other_keys, revision, directory, report).await;
+        match &mut self.backup {
+            Some(backup) if report.violations.is_empty() => backup.check_round(&operations, &changes, report).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Destroys all nodes under load, if there is a backup.
+    async fn finish(&mut self, cluster: &mut Cluster, report: &mut Report) -> Result<(), String> {
+        let Some(backup) = self.backup.take() else { return Ok(()) };
+        self.start()?;
+        sleep(backup::INTERVAL.mul_f64(3.0 + fastrand::f64())).await;
+        let destroyed = self.history.now();
+        cluster.kill_all()?;
+        cluster.nodes.ids().into_iter().try_for_each(|id| cluster.nodes.processes.wipe(id))?;
+        self.stop().await?;
+        let (operations, violations) = self.history.take();
+        report.violations.extend(violations);
+        backup.check_loss(operations, destroyed, report).await
     }
 }
 
-/// Checks the answers and the watch events of this round, whose keys no other round uses.
+/// Checks the answers and the watch events of this round, whose keys no other round uses, and returns them.
 async fn check(
     history: &Arc<History>,
     watches: &[Arc<WatchLog>],
@@ -108,7 +142,7 @@ async fn check(
     revision: u64,
     directory: &Path,
     report: &mut Report,
-) {
+) -> (Vec<Operation>, Vec<Change>) {
     let (operations, mut violations) = history.take();
     let mut changes = BTreeSet::new();
     for log in watches {
@@ -126,12 +160,13 @@ async fn check(
         violations.extend(wrong);
         changes.extend(events);
     }
-    // The watches also deliver the leased keys and those of the probes, which are not part of the history.
+    // The watches also deliver leased and altered keys and those of the probes, which are not part of the history.
     changes.retain(|change| !has_other_keys || change.key != history::Key::MAX);
     report.compacted = watches.iter().map(|log| log.compacted.load(Ordering::Relaxed)).sum();
     report.unknown = history.unknown.load(Ordering::Relaxed);
     report.refused = history.refused.load(Ordering::Relaxed);
-    violations.extend(history::judge(&operations, &changes.into_iter().collect::<Vec<_>>(), SEARCH_STEPS_MAX));
+    let changes: Vec<Change> = changes.into_iter().collect();
+    violations.extend(history::judge(&operations, &changes, SEARCH_STEPS_MAX));
     report.operations += operations.len() as u64;
     report.keys += history::keys(&operations).len() as u64;
     if !violations.is_empty() {
@@ -139,4 +174,5 @@ async fn check(
         let _ = fs::write(directory.join("history.txt"), lines);
     }
     report.violations.extend(violations);
+    (operations, changes)
 }

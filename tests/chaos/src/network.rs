@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 /// A node's id; 0 is this process with its clients.
@@ -69,8 +69,12 @@ impl Network {
             let mut connections = JoinSet::new();
             while let Ok((stream, peer)) = listener.accept().await {
                 let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                let owner = socket_owner(peer, known.iter().map(|(_, pid)| *pid));
-                let from = known.iter().find(|(_, pid)| owner == Some(*pid)).map_or(0, |(node, _)| *node);
+                // On a busy machine this is slow, and must not hold up the open connections.
+                let from = spawn_blocking(move || {
+                    let owner = socket_owner(peer, known.iter().map(|(_, pid)| *pid));
+                    known.iter().find(|(_, pid)| owner == Some(*pid)).map_or(0, |(node, _)| *node)
+                });
+                let Ok(from) = from.await else { return };
                 connections.spawn(proxy(stream, from, to, address.clone(), links.subscribe()));
                 while connections.try_join_next().is_some() {}
             }

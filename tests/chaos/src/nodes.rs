@@ -11,6 +11,7 @@ use d_engine_harness::processes::{LocalCluster, free_ports};
 use tokio::task::AbortHandle;
 
 use crate::network::{Id, Network};
+use crate::node_logs::NodeLogs;
 use crate::security::{Caller, Certificates};
 
 /// Frequent snapshots and purges, so that replicas that were away need a snapshot.
@@ -21,6 +22,14 @@ const SETTINGS: &[&str] = &[
     "snapshot.compression=lz4",
     "storage.segment_bytes_max=1048576",
     "storage.tail_bytes=262144",
+];
+
+/// Settings that released versions lack. Repairs are on, so that a needless one is noticed.
+const UPKEEP: &[&str] = &[
+    "repair.check_interval_ms=1000",
+    "repair.scrub_interval_ms=2000",
+    "repair.automatic=true",
+    "repair.max_per_hour=0",
 ];
 
 /// In addition where the contents of snapshots are under test: an empty replica soon needs one.
@@ -37,6 +46,14 @@ pub(crate) struct Nodes {
     proxies: BTreeMap<Id, Proxies>,
     programs: BTreeMap<Id, PathBuf>,
     settings: Vec<&'static str>,
+    /// More settings, for the nodes that do not run the `released` program.
+    pub(crate) upkeep: Vec<String>,
+    pub(crate) released: Option<PathBuf>,
+    /// The leader priority of each node, unless it is the default.
+    pub(crate) priorities: BTreeMap<Id, u8>,
+    pub(crate) logs: NodeLogs,
+    /// One name for each occurrence of something that the report has yet to count.
+    pub(crate) counts: Vec<String>,
     /// `None`: the nodes speak without TLS.
     pub(crate) certificates: Option<Certificates>,
     /// Where each node serves the etcd API, if it does. No fault cuts clients off, so there is no proxy.
@@ -58,16 +75,17 @@ pub(crate) struct Nodes {
 struct Proxies {
     /// The address for clients.
     clients: String,
-    /// Ends the proxy at the advertised address.
-    advertised: AbortHandle,
+    /// Ends the proxy at the advertised address, if there is one.
+    advertised: Option<AbortHandle>,
 }
 
 impl Nodes {
+    /// Without a network the nodes have no proxies, whose lookups in /proc are too slow for many clusters at once.
     pub(crate) async fn new(
         count: u64,
         program: &Path,
         directory: &Path,
-        network: &mut Network,
+        mut network: Option<&mut Network>,
     ) -> Result<Self, String> {
         let preload = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(PRELOAD);
         if !preload.exists() {
@@ -76,10 +94,14 @@ impl Nodes {
         let mut processes = LocalCluster::new(directory, count as usize)?;
         let mut proxies = BTreeMap::new();
         for id in processes.ids() {
+            let Some(network) = network.as_deref_mut() else {
+                proxies.insert(id, Proxies { clients: processes.address(id).to_owned(), advertised: None });
+                continue;
+            };
             let (clients, _) = new_proxy(network, id, LOOPBACK_IP, processes.address(id)).await?;
             let (address, advertised) = new_proxy(network, id, LOOPBACK_IP, processes.address(id)).await?;
             processes.advertise(id, address);
-            proxies.insert(id, Proxies { clients, advertised });
+            proxies.insert(id, Proxies { clients, advertised: Some(advertised) });
         }
         let programs = processes.ids().into_iter().map(|id| (id, program.to_owned())).collect();
         let (settings, directory) = (SETTINGS.to_vec(), directory.to_owned());
@@ -88,6 +110,11 @@ impl Nodes {
             proxies,
             programs,
             settings,
+            upkeep: UPKEEP.iter().map(|setting| (*setting).to_owned()).collect(),
+            released: None,
+            priorities: BTreeMap::new(),
+            logs: NodeLogs::default(),
+            counts: Vec::new(),
             certificates: None,
             etcd: BTreeMap::new(),
             preload,
@@ -125,6 +152,10 @@ impl Nodes {
         &self.programs[&id]
     }
 
+    pub(crate) fn is_released(&self, id: Id) -> bool {
+        self.released.as_deref() == Some(self.program(id))
+    }
+
     /// Sets the program that a node runs from its next start on.
     pub(crate) fn set_program(&mut self, id: Id, program: &Path) {
         self.programs.insert(id, program.to_owned());
@@ -148,8 +179,8 @@ impl Nodes {
     pub(crate) async fn relocate(&mut self, id: Id, host: &str, network: &mut Network) -> Result<(), String> {
         let (address, advertised) = new_proxy(network, id, host, self.processes.address(id)).await?;
         self.processes.advertise(id, address);
-        if let Some(proxies) = self.proxies.get_mut(&id) {
-            std::mem::replace(&mut proxies.advertised, advertised).abort();
+        if let Some(old) = self.proxies.get_mut(&id).and_then(|proxies| proxies.advertised.replace(advertised)) {
+            old.abort();
         }
         Ok(())
     }
@@ -186,6 +217,10 @@ impl Nodes {
             command.env("CHAOS_SLOW_DISK", self.fsync_delay(id));
         }
         command.args(["--log", "info"]).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
+        if !self.is_released(id) {
+            let priority = self.priorities.get(&id).map(|priority| format!("raft.leader_priority={priority}"));
+            command.args(self.upkeep.iter().chain(&priority).flat_map(|setting| ["--set", setting]));
+        }
         if let Some(certificates) = &self.certificates {
             certificates.add_flags(&mut command);
         }
@@ -212,6 +247,17 @@ impl Nodes {
         let resident = self.processes.usage().into_values().map(|usage| usage.resident_bytes);
         self.resident_max = resident.fold(self.resident_max, u64::max);
         self.processes.check()
+    }
+
+    /// Reads what the nodes have logged, and returns the position after it.
+    pub(crate) fn read_logs(&mut self) -> usize {
+        self.logs.read(&self.processes)
+    }
+
+    /// The same, but fails at a false alarm.
+    pub(crate) fn check_logs(&mut self) -> Result<usize, String> {
+        let position = self.read_logs();
+        self.logs.false_alarms().into_iter().next().map_or(Ok(position), Err)
     }
 
     /// How many snapshots a node has installed, according to its log.

@@ -31,13 +31,15 @@ pub(crate) struct Report {
     /// Commands of one version that a node of another has carried out.
     pub(crate) commands: u64,
     /// Counts that only some workloads have, by their name in the table.
-    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) counts: BTreeMap<String, u64>,
+    /// How many corruptions had each outcome, by engine and kind of file.
+    pub(crate) outcomes: BTreeMap<String, Vec<(&'static str, u64)>>,
     pub(crate) violations: Vec<String>,
 }
 
 impl Report {
-    pub(crate) fn count(&mut self, what: &'static str, more: u64) {
-        *self.counts.entry(what).or_default() += more;
+    pub(crate) fn count(&mut self, what: &str, more: u64) {
+        *self.counts.entry(what.to_owned()).or_default() += more;
     }
 
     /// Counts a fault; not `done`: the cluster has refused it.
@@ -98,6 +100,9 @@ impl Report {
         for (what, count) in &self.counts {
             json[what.replace(' ', "_")] = json!(count);
         }
+        for (file, counts) in &self.outcomes {
+            json["outcomes"][file] = counts.iter().map(|(name, count)| (name.replace(' ', "_"), *count)).collect();
+        }
         json.to_string()
     }
 
@@ -117,7 +122,11 @@ impl Report {
         rows.extend(self.faults.iter().map(|(kind, (done, refused))| {
             (format!("  {kind}"), if *refused > 0 { format!("{done}, {refused} refused") } else { done.to_string() })
         }));
-        rows.extend(self.counts.iter().map(|(what, count)| ((*what).to_owned(), count.to_string())));
+        rows.extend(self.counts.iter().map(|(what, count)| (what.clone(), count.to_string())));
+        rows.extend(self.outcomes.iter().map(|(file, counts)| {
+            let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{count} {name}"));
+            (format!("  {file}"), counts.collect::<Vec<_>>().join(", "))
+        }));
         if self.commands > 0 {
             rows.push(("commands across versions".to_owned(), self.commands.to_string()));
         }

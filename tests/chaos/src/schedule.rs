@@ -76,6 +76,24 @@ pub(crate) enum Kind {
     Empty,
     /// It is paused until the leader has purged the entries that it lacks, and then installs a snapshot (with --memory-mib).
     Lag,
+    /// It is killed, and bytes of its log change (with --damage).
+    FlipLog,
+    /// The same for its hard state (with --damage).
+    FlipHardState,
+    /// The same for its key-value data (with --damage).
+    FlipState,
+    /// The same for a snapshot (with --damage).
+    FlipSnapshot,
+    /// The same for a small file at the top of its directory (with --damage).
+    FlipLabel,
+    /// It restarts with an empty directory and unchanged flags (with --damage).
+    Erase,
+    /// A value in its files changes, and the checksums stay valid (with --damage).
+    Alter,
+    /// A value is altered, and it is killed at each step of the repair (with --damage).
+    KillInRepair,
+    /// Its log and hard state are overwritten, and it is killed at each step of the rejoin (with --damage).
+    KillInRejoin,
 }
 
 impl Kind {
@@ -89,9 +107,14 @@ impl Kind {
         OVERLAPS.contains(&self)
     }
 
+    /// Whether it damages a directory, which the cluster must repair.
+    pub(crate) fn is_damage(self) -> bool {
+        DAMAGE.contains(&self) && !KINDS.contains(&self)
+    }
+
     /// Whether it wipes a directory or changes the membership.
     pub(crate) fn changes_members(self) -> bool {
-        matches!(self, Self::Replace | Self::Readd | Self::KillInReplace | Self::Empty)
+        matches!(self, Self::Replace | Self::Readd | Self::KillInReplace | Self::Empty) || self.is_damage()
     }
 }
 
@@ -170,6 +193,21 @@ pub(crate) const DEGRADED: [Kind; 11] = [
 /// The faults of a round with `--memory-mib`. Each makes a node write, load or install its whole state.
 pub(crate) const MEMORY: [Kind; 4] = [Kind::Lag, Kind::Kill, Kind::Snapshot, Kind::Replace];
 
+/// The faults of a round with `--damage`. A restart of all nodes makes them read what the repairs have written.
+pub(crate) const DAMAGE: [Kind; 11] = [
+    Kind::FlipLog,
+    Kind::FlipHardState,
+    Kind::FlipState,
+    Kind::FlipSnapshot,
+    Kind::FlipLabel,
+    Kind::Erase,
+    Kind::Alter,
+    Kind::KillInRepair,
+    Kind::KillInRejoin,
+    Kind::KillAll,
+    Kind::Isolate,
+];
+
 /// The faults of a round in which each kind hits the leader once and a follower once.
 pub(crate) fn round_of(kinds: &[Kind], rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
@@ -217,7 +255,7 @@ mod tests {
     #[test]
     fn every_kind_belongs_to_a_round() {
         let mut rng = Rng::with_seed(7);
-        let faults = [round(&mut rng, 3), round_of(&DEGRADED, &mut rng), round_of(&MEMORY, &mut rng)].concat();
+        let faults = [round(&mut rng, 3), round_of(&[&DEGRADED[..], &MEMORY, &DAMAGE].concat(), &mut rng)].concat();
         for kind in Kind::value_variants() {
             assert!(faults.iter().any(|fault| fault.kind == *kind), "{kind:?}");
         }

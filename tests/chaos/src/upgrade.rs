@@ -10,13 +10,11 @@ use std::time::{Duration, Instant};
 use d_engine_net::{AccessToken, ClientError, Operation};
 use tokio::time::sleep;
 
-use crate::faults::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
+use crate::faults::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::network::Id;
 use crate::report::Report;
 use crate::schedule::{Fault, Kind, Target};
 
-/// How long a node may take to hand over and to end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE_MS: u64 = 400;
 /// How long revisions are kept, if both versions support history.
 const HISTORY: Duration = Duration::from_secs(10);
@@ -35,6 +33,7 @@ impl Upgrade {
     pub(crate) fn new(released: PathBuf, level: u32, todays: PathBuf, cluster: &mut Cluster) -> Self {
         let ids = cluster.nodes.ids();
         ids.iter().for_each(|id| cluster.nodes.set_program(*id, &released));
+        cluster.nodes.released = Some(released.clone());
         cluster.nodes.need_snapshots();
         Self { released, level, todays, rounds: rounds(&ids) }
     }

@@ -101,7 +101,8 @@ async fn start(program: &Path, directory: &Path) -> Result<LocalCluster, String>
     Ok(cluster)
 }
 
-async fn serve(program: &Path, cluster: &mut LocalCluster) -> Result<(), String> {
+/// Starts the only node of a cluster, and waits until it serves.
+pub(crate) async fn serve(program: &Path, cluster: &mut LocalCluster) -> Result<Client, String> {
     let command = cluster.serve(program, 1, false);
     cluster.start(1, command)?;
     let client = Client::new([cluster.address(1)]).map_err(|error| error.to_string())?;
@@ -113,7 +114,7 @@ async fn serve(program: &Path, cluster: &mut LocalCluster) -> Result<(), String>
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+    Ok(client)
 }
 
 /// What a command prints for scripts, without the last newline.

@@ -26,4 +26,9 @@ pub(crate) trait Workload {
 
     /// Reads all keys once more and checks the round. With violations it writes what the clients saw into `directory`.
     async fn check(&mut self, cluster: &Cluster, directory: &Path, report: &mut Report) -> Result<(), String>;
+
+    /// The last check of a run, which may destroy the cluster.
+    async fn finish(&mut self, _cluster: &mut Cluster, _report: &mut Report) -> Result<(), String> {
+        Ok(())
+    }
 }

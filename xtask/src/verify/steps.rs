@@ -144,6 +144,12 @@ pub(super) const STEPS: &[Step] = &[
         "three processes under 10 random faults",
         Programs(&["chaos --json --seed 3 --faults 10"]),
     ),
+    built(
+        Everyday,
+        "corruptions",
+        "a cluster repairs 8 random corruptions of one node without an operator",
+        Programs(&["chaos --json --seed=1 --corruptions=8 --parallel=4 --engine=file,redb"]),
+    ),
     built(Manual, "pages", "commands print what the manual shows", Xtask("book")),
     step(Manual, "book", "mdBook builds the manual", Xtask("book --html")).with(MDBOOK),
     built(
@@ -222,6 +228,15 @@ pub(super) const STEPS: &[Step] = &[
             "chaos --json --seed 1 --sabotage",
             "chaos --json --app --seed=1 --sabotage",
             "chaos --json --degraded --seed=1 --sabotage --progress-within=3",
+        ]),
+    ),
+    built(
+        Soak,
+        "chaos-damage",
+        "damage under load, kills during repairs, damage to a majority, and 60 random corruptions",
+        Programs(&[
+            "chaos --json --damage --seed=1 --faults=1",
+            "chaos --json --seed=100 --corruptions=60 --engine=file,redb",
         ]),
     ),
     built(
@@ -319,6 +334,12 @@ pub(super) const STEPS: &[Step] = &[
     .with(SEAWEEDFS),
     step(
         Backup,
+        "backup-chaos",
+        "20 points of a backup under faults equal the history; the loss after all nodes are destroyed",
+        Xtask("chaos --json --backup --seed=1 --faults=1"),
+    ),
+    step(
+        Backup,
         "backup-lints",
         "clippy finds nothing in continuous backup",
         Cargo(concat!("clippy", backup!(), "--all-targets -- -D warnings")),
@@ -364,6 +385,13 @@ pub(super) const STEPS: &[Step] = &[
         "the examples run on RocksDB",
         Programs(&["rocksdb-cluster", "mixed-cluster", "three-nodes-standalone --check --engine rocksdb"]),
     ),
+    step(
+        Rocksdb,
+        "rocksdb-corruptions",
+        "a cluster on RocksDB repairs 16 random corruptions of one node",
+        Xtask("chaos --json --seed=1 --corruptions=16 --engine=rocksdb"),
+    )
+    .with(LIBCLANG),
     on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),
     on_rocksdb(
         Timed,

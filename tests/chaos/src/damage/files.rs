@@ -1,0 +1,175 @@
+//! Damages the files of a data directory.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use fastrand::Rng;
+
+/// XORing these bytes into a message, at any offset, preserves its CRC-32: they are the generator polynomial.
+const CRC_POLYNOMIAL: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
+const SECTOR_LEN: usize = 512;
+/// The byte with which [`ruin`] fills files.
+const RUINED: u8 = 0xa5;
+
+/// The purpose of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Log entries; on redb also the hard state.
+    Log,
+    /// The term, the vote and the bounds of the log.
+    HardState,
+    /// The key-value data.
+    State,
+    Snapshot,
+    /// The names of the engine and the state machine, and the record of repairs.
+    Label,
+}
+
+impl Role {
+    /// `None` for the damaged files that a node has set aside.
+    fn of(file: &Path) -> Option<Self> {
+        let parts: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
+        match parts[..] {
+            [_] => Some(Self::Label),
+            ["log", "hard_state" | "log_state"] => Some(Self::HardState),
+            ["log", ..] => Some(Self::Log),
+            ["kv", ..] => Some(Self::State),
+            ["snapshots", ..] => Some(Self::Snapshot),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Log => "log",
+            Self::HardState => "hard state",
+            Self::State => "state",
+            Self::Snapshot => "snapshot",
+            Self::Label => "label",
+        })
+    }
+}
+
+/// Bytes that [`corrupt`] has changed.
+pub(crate) struct Corruption {
+    pub(crate) role: Role,
+    /// What was done, to which file, and where.
+    pub(crate) text: String,
+}
+
+/// Flips a bit, or overwrites a sector with zeros or noise, in a random file of this role or of any. `None` if there is no such file.
+///
+/// Preallocated files consist mostly of zeros, so three of four offsets are chosen among the other bytes.
+pub(crate) fn corrupt(data: &Path, role: Option<Role>, rng: &mut Rng) -> io::Result<Option<Corruption>> {
+    let mut candidates = files_in_use(data)?;
+    candidates.retain(|(found, _)| role.is_none_or(|role| role == *found));
+    let Some((role, file)) = rng.choice(candidates) else { return Ok(None) };
+    let mut bytes = fs::read(data.join(&file))?;
+    let used = bytes.iter().enumerate().filter(|(_, byte)| **byte != 0).map(|(offset, _)| offset);
+    let among_used = rng.choice(used.collect::<Vec<_>>()).filter(|_| rng.u8(..4) > 0);
+    let offset = among_used.unwrap_or_else(|| rng.usize(..bytes.len()));
+    let start = offset / SECTOR_LEN * SECTOR_LEN;
+    let sector = start..bytes.len().min(start + SECTOR_LEN);
+    let how = match rng.u8(..6) {
+        0 if bytes[offset] != 0 => {
+            bytes[sector.clone()].fill(0);
+            "a zeroed sector"
+        }
+        1 => {
+            rng.fill(&mut bytes[sector.clone()]);
+            "a sector of noise"
+        }
+        _ => {
+            bytes[offset] ^= 1 << rng.u8(..8);
+            "a flipped bit"
+        }
+    };
+    overwrite(&data.join(&file), start, &bytes[sector])?;
+    Ok(Some(Corruption { role, text: format!("{how} at byte {offset} of {}", file.display()) }))
+}
+
+/// Changes every stored copy of `value` so that its CRC-32 stays valid, as after a memory error. False if no file holds it.
+pub(crate) fn alter(data: &Path, value: &[u8]) -> io::Result<bool> {
+    let altered: Vec<u8> = value.iter().zip(CRC_POLYNOMIAL).map(|(byte, mask)| byte ^ mask).collect();
+    let mut is_found = false;
+    for (_, file) in files_in_use(data)? {
+        let bytes = fs::read(data.join(&file))?;
+        for (offset, _) in bytes.windows(value.len()).enumerate().filter(|(_, found)| *found == value) {
+            overwrite(&data.join(&file), offset, &altered)?;
+            is_found = true;
+        }
+    }
+    Ok(is_found)
+}
+
+/// Overwrites the whole log and hard state.
+pub(crate) fn ruin(data: &Path) -> io::Result<()> {
+    for (role, file) in files_in_use(data)? {
+        if matches!(role, Role::Log | Role::HardState) {
+            let file = data.join(file);
+            overwrite(&file, 0, &vec![RUINED; fs::read(&file)?.len()])?;
+        }
+    }
+    Ok(())
+}
+
+/// The number of files that [`ruin`] has overwritten, including those that were set aside since.
+pub(crate) fn ruined(data: &Path) -> io::Result<usize> {
+    let is_ruined =
+        |file: &PathBuf| fs::read(data.join(file)).is_ok_and(|bytes| bytes.ends_with(&[RUINED; SECTOR_LEN]));
+    Ok(files(data, Path::new(""))?.into_iter().filter(is_ruined).count())
+}
+
+fn overwrite(file: &Path, offset: usize, bytes: &[u8]) -> io::Result<()> {
+    File::options().write(true).open(file)?.write_all_at(bytes, offset as u64)
+}
+
+fn files_in_use(data: &Path) -> io::Result<Vec<(Role, PathBuf)>> {
+    Ok(files(data, Path::new(""))?.into_iter().filter_map(|file| Some((Role::of(&file)?, file))).collect())
+}
+
+/// The files below `data/folder` that are not empty, relative to `data` and sorted.
+fn files(data: &Path, folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(data.join(folder))? {
+        let entry = entry?;
+        let (path, metadata) = (folder.join(entry.file_name()), entry.metadata()?);
+        if metadata.is_dir() {
+            found.extend(files(data, &path)?);
+        } else if metadata.len() > 0 {
+            found.push(path);
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_corruption_changes_one_file_that_is_in_use() {
+        let data = tempfile::tempdir().unwrap();
+        let names = ["ENGINE", "log/hard_state", "log/wal/1.wal", "kv/store", "snapshots/1/a", "damaged/1/log/store"];
+        let original = [vec![7; 100], vec![0; 2000]].concat();
+        let mut hit = std::collections::BTreeSet::new();
+        for seed in 0..100 {
+            for path in names.map(|name| data.path().join(name)) {
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, &original).unwrap();
+            }
+            let corruption = corrupt(data.path(), None, &mut Rng::with_seed(seed)).unwrap().unwrap();
+            let is_changed = |name: &&&str| fs::read(data.path().join(name)).unwrap() != original;
+            let changed: Vec<_> = names.iter().filter(is_changed).collect();
+            assert!(matches!(changed[..], [name] if corruption.text.ends_with(name)), "seed {seed}: {changed:?}");
+            hit.insert(corruption.role.to_string());
+        }
+        assert_eq!(hit.len(), 5, "{hit:?}");
+    }
+}
