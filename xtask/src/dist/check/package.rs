@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{Receiver, channel};
 
 use super::cluster::Cluster;
 use super::network::{Network, address, hosts};
@@ -99,9 +100,7 @@ pub(super) fn check(package: &Path, network: &Network) -> Result<(), String> {
         let root = mount(&format!("machine-{host}"), &format!("{PLACE}/installed/upper:"))?;
         unit.prepare(&root)?;
         crate::package::write(&root.join("etc/d-engine/d-engine.toml"), &configured(&configuration, host))?;
-        let manager =
-            UnixDatagram::bind(root.join("run/notify")).map_err(|error| format!("the notify socket: {error}"))?;
-        manager.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
+        let manager = listen(&root.join("run/notify"))?;
         shell(&format!("chmod 666 {}/run/notify", root.display()))?;
         // A network file system.
         let shared = format!("{PLACE}/shared");
@@ -152,7 +151,7 @@ fn follow(
     procedure: &str,
     cluster: &mut Cluster<'_>,
     network: &Network,
-    machines: &[(PathBuf, UnixDatagram)],
+    machines: &[(PathBuf, Receiver<()>)],
 ) -> Result<(), String> {
     for block in runbook::blocks(procedure)? {
         let selected = match block[0].as_str() {
@@ -169,9 +168,7 @@ fn follow(
                     "systemctl start --no-block d-engine" => cluster.start(host)?,
                     "systemctl start d-engine" => {
                         // Discards the messages of earlier processes.
-                        manager.set_nonblocking(true).map_err(|error| error.to_string())?;
-                        while manager.recv(&mut [0; 4096]).is_ok() {}
-                        manager.set_nonblocking(false).map_err(|error| error.to_string())?;
+                        while manager.try_recv().is_ok() {}
                         cluster.start(host)?;
                         wait_until_ready(manager)?;
                     }
@@ -187,14 +184,24 @@ fn follow(
     Ok(())
 }
 
-fn wait_until_ready(manager: &UnixDatagram) -> Result<(), String> {
-    let mut message = [0; 4096];
-    loop {
-        let len = manager.recv(&mut message).map_err(|error| format!("it does not say that it is ready: {error}"))?;
-        if String::from_utf8_lossy(&message[..len]).lines().any(|line| line == "READY=1") {
-            return Ok(());
+/// Reports each `READY=1`. Like systemd, it keeps reading, because a node blocks on a full socket.
+fn listen(path: &Path) -> Result<Receiver<()>, String> {
+    let socket = UnixDatagram::bind(path).map_err(|error| format!("the notify socket: {error}"))?;
+    let (ready, receiver) = channel();
+    std::thread::spawn(move || {
+        let mut message = [0; 4096];
+        while let Ok(len) = socket.recv(&mut message) {
+            if String::from_utf8_lossy(&message[..len]).lines().any(|line| line == "READY=1") && ready.send(()).is_err()
+            {
+                return;
+            }
         }
-    }
+    });
+    Ok(receiver)
+}
+
+fn wait_until_ready(manager: &Receiver<()>) -> Result<(), String> {
+    manager.recv_timeout(PATIENCE).map_err(|error| format!("it does not say that it is ready: {error}"))
 }
 
 #[cfg(test)]
