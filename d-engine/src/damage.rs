@@ -16,6 +16,9 @@ pub(crate) use journal::{Journal, Method, Repair};
 /// The name of the [`Marker`]'s file.
 pub(crate) const REPAIR: &str = "REPAIR";
 
+/// The subdirectory that has a folder of damaged files for each repair, named after [`Marker::at_s`].
+pub(crate) const DAMAGED: &str = "damaged";
+
 /// What is wrong with a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Damage {
@@ -69,6 +72,19 @@ const STAGES: [(&str, Stage); 7] = [
 impl Marker {
     pub(crate) fn new(stage: Stage, why: &str) -> Self {
         Self { stage, at_s: unix_time_ms() / 1000, peers: Vec::new(), why: why.replace(char::is_control, " ") }
+    }
+
+    /// The marker of new damage in `dir`. It gets a folder of its own even if another repair began in the same second.
+    pub(crate) fn found(dir: &Path, damage: Damage, why: &str) -> Self {
+        // The advice that follows is for a manual repair.
+        let cause = ["; no files were changed", ". Nothing was changed", ". Start the node with"]
+            .iter()
+            .fold(why, |why, advice| why.split_once(advice).map_or(why, |(cause, _)| cause));
+        let mut marker = Self::new(Stage::Found(damage), cause);
+        while dir.join(DAMAGED).join(marker.at_s.to_string()).exists() {
+            marker.at_s += 1;
+        }
+        marker
     }
 
     /// The marker of an empty directory whose cluster has members at `peers`.

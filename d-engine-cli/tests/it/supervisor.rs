@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::os::unix::net::UnixDatagram;
 use std::time::Instant;
 
-use crate::common::{Cluster, PATIENCE, Server, d_engine, free_address, members, run};
+use crate::common::{Cluster, PATIENCE, Server, d_engine, eventually, free_address, members, run};
 
 /// The socket of a service manager.
 struct Manager {
@@ -110,6 +110,42 @@ fn a_member_is_ready_once_it_has_caught_up() {
     let _node = manager.start(&["--id", "4", "--join", &cluster.addresses[0]]);
     let start = manager.wait_for("READY=1");
     assert!(!start.iter().any(|line| line.contains("no leader")), "{start:?}");
+}
+
+#[test]
+fn a_diverged_node_repairs_itself_without_leaving_its_process() {
+    let (cluster, mut manager, address, etcd) = (Cluster::start(), Manager::new(), free_address(), free_address());
+    let (data, socket) = (manager.directory.path().join("n4"), manager.directory.path().join("notify"));
+    let mut flags = vec!["--id", "4", "--join", &cluster.addresses[0], "--set", "repair.automatic=true"];
+    flags.extend(["--etcd-listen", &etcd].iter().filter(|_| cfg!(feature = "etcd")));
+    let node = Server::start_as(d_engine(&[]), &data, &address, &flags);
+    let value = "v".repeat(100);
+    let has_value = |node: &Server| node.run(&["get", "k", "--local"]).out.trim() == value;
+    cluster.run(&["put", "k", &value]).ok();
+    eventually("the node has the value", || has_value(&node));
+    node.kill();
+
+    // These bits are a multiple of the CRC's polynomial, so the log stays valid.
+    for file in std::fs::read_dir(data.join("log/wal")).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = std::fs::read(&file).unwrap();
+        let Some(at) = bytes.windows(value.len()).position(|found| found == value.as_bytes()) else { continue };
+        bytes[at..].iter_mut().zip(b"\x41\x06\x71\xdb\x01").for_each(|(byte, bits)| *byte ^= bits);
+        std::fs::write(file, bytes).unwrap();
+    }
+    let mut command = d_engine(&[]);
+    command.env("NOTIFY_SOCKET", socket);
+    let node = Server::start_as(command, &data, &address, &flags);
+    manager.wait_for("READY=1");
+    eventually("a check leads to a repair", || {
+        cluster.run(&["verify"]);
+        data.join("REPAIRS").exists()
+    });
+    let mut told = manager.wait_for("STATUS=loading data");
+    told.extend(manager.wait_for("READY=1"));
+    assert!(!told.contains(&"STOPPING=1".to_owned()), "{told:?}");
+    eventually("the node has the right value", || has_value(&node));
+    eventually("the etcd port is open", || cfg!(not(feature = "etcd")) || std::net::TcpStream::connect(&etcd).is_ok());
+    assert_eq!(node.terminate(), 0);
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl Journal {
     pub(crate) fn mark(&self, damage: Damage, why: &str) {
         let _marking = lock(&self.marking);
         let Some(dir) = self.dir.as_deref().filter(|_| !self.is_marked()) else { return };
-        let mut marker = Marker::new(Stage::Found(damage), why);
+        let mut marker = Marker::found(dir, damage, why);
         // A node that does not vote yet must go on asking, which only a rejoin does.
         if let Ok(Some(Marker { stage: Stage::Rejoining, peers, .. })) = Marker::read(dir) {
             (marker.stage, marker.peers) = (Stage::Found(Damage::Lost), peers);

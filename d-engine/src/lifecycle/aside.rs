@@ -1,7 +1,7 @@
 //! Moves damaged files to `damaged/SECONDS` within the data directory, which may be a mount point.
 //!
 //! Each repair has its own folder, named after the time at which the damage was found. It is laid out like a data directory, so
-//! `d-engine log` and `d-engine recover` can read it. Nothing in it is ever replaced or deleted.
+//! `d-engine log` and `d-engine recover` can read it. Nothing in it is ever deleted.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -9,18 +9,19 @@ use std::path::{Path, PathBuf};
 use d_engine_core::{Error, Result};
 
 use super::names::MACHINE;
-use crate::damage::{Marker, REPAIR, reached};
+use crate::damage::{DAMAGED, Marker, REPAIR, reached};
 use crate::util::fs::{io_error, make_dir_all, sync_dir};
 
-pub(crate) const DAMAGED: &str = "damaged";
+/// The files that describe the stores.
+const LABELS: [&str; 2] = ["ENGINE", MACHINE];
 const HOUR_S: u64 = 3600;
 
-/// Creates the folder for the repair of `marker`, with copies of the marker and of the files that describe the stores.
+/// Creates the folder for the repair of `marker`, with copies of the marker and of the labels.
 pub(crate) fn prepare(dir: &Path, marker: &Marker) -> Result<PathBuf> {
     let folder = dir.join(DAMAGED).join(marker.at_s.to_string());
     make_dir_all(&folder)?;
     if !folder.join(REPAIR).exists() {
-        for name in ["ENGINE", MACHINE].into_iter().filter(|name| dir.join(name).exists()) {
+        for name in LABELS.into_iter().filter(|name| dir.join(name).exists()) {
             fs::copy(dir.join(name), folder.join(name)).map_err(io_error("copying", &dir.join(name)))?;
         }
         marker.write(&folder)?;
@@ -37,7 +38,7 @@ pub(crate) fn set_aside(dir: &Path, marker: &Marker, names: &[impl AsRef<str>]) 
         let (from, mut to) = (dir.join(name), folder.join(name));
         // A repair that is repeated after a crash must not replace what its first attempt has moved.
         let mut copy = 0;
-        while exists(&to) {
+        while exists(&to) && !LABELS.contains(&name) {
             copy += 1;
             to = folder.join(format!("{name}.{copy}"));
         }

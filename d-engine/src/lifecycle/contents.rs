@@ -11,7 +11,7 @@ use crate::StartupError;
 use crate::util::text::is_utf16;
 
 /// Subdirectories that a node rebuilds from its log or has set aside, and one that the file system owns.
-const SKIPPED: &[&str] = &[super::aside::DAMAGED, "kv", "kv.damaged", "snapshots", "lost+found"];
+const SKIPPED: &[&str] = &[crate::damage::DAMAGED, "kv", "kv.damaged", "snapshots", "lost+found"];
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
     "archive", "bz2", "cer", "crl", "crt", "deb", "der", "gpg", "gz", "jks", "key", "keystore", "log", "p12", "pdf",

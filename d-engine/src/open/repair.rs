@@ -7,7 +7,7 @@
 //! | Other entries, a snapshot, or a diverged state | Install a peer's snapshot; later entries and the incarnation stay | One peer |
 //! | Anything else | Set the stores aside and rejoin as a new incarnation | A leader |
 //!
-//! A repair that uncovers more damage continues with a later row. Nothing is moved before its replacement is known to exist, and
+//! A repair that uncovers more damage continues with a later row. The log is moved only once a leader has responded, and
 //! the [`Marker`] lets the next start resume after a crash. The last steps are in `lifecycle/recovery.rs` and `requests/rejoin.rs`.
 
 mod diagnosis;
@@ -108,7 +108,7 @@ pub(crate) async fn after(
     };
     // The next start would find this damage again, so no marker is written before a repair is possible.
     let peers = earlier.map(|marker| marker.peers).unwrap_or_default();
-    let marker = Marker { peers, ..Marker::new(Stage::Found(damage), &diagnosis::cause(&error)) };
+    let marker = Marker { peers, ..Marker::found(&config.node.data_dir, damage, &error.to_string()) };
     match Repair::new(config, router, marker)?.run(closed).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
@@ -155,7 +155,10 @@ pub async fn open_repaired<S: Send + 'static>(
         earlier => match attempt().await {
             Err(error) if is_automatic && diagnosis::of(&error).is_some() => {
                 let peers = earlier.map(|marker| marker.peers).unwrap_or_default();
-                (Marker { peers, ..Marker::new(Stage::Found(Damage::Lost), &error.to_string()) }, Some(error))
+                (
+                    Marker { peers, ..Marker::found(&config.node.data_dir, Damage::Lost, &error.to_string()) },
+                    Some(error),
+                )
             }
             opened => return opened,
         },
@@ -287,7 +290,6 @@ impl<'a> Repair<'a> {
             }
         }
         self.check_limit()?;
-        tracing::warn!(why = self.marker.why, "this replica is damaged; repairing it");
         match intact {
             Some(_held) if damage == Damage::State && !parts.is_machine_given() => {
                 let names = parts.machine_files();
@@ -347,6 +349,9 @@ impl<'a> Repair<'a> {
 
     /// Advances the marker. The folder for the damaged files keeps the original one, which says what was found.
     async fn enter(&mut self, stage: Stage) -> Result<(), StartupError> {
+        if let Stage::Found(_) = self.marker.stage {
+            tracing::warn!(why = self.marker.why, "this replica is damaged; repairing it");
+        }
         let next = Marker { stage, peers: self.others.addresses(), ..self.marker.clone() };
         let written = next.clone();
         self.on_disk(move |dir, marker| aside::prepare(dir, marker).and_then(|_| written.write(dir))).await?;

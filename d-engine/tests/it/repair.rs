@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine::file::FileStorageEngine;
+use d_engine::file::{FileStorageEngine, Files};
+use d_engine::mem::MemKvStore;
 use d_engine::recovery::open_repaired;
-use d_engine::{LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::storage::BackendOptions;
+use d_engine::{Backend, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{OverTcp, WITHIN, builder, digests_are_equal, eventually, in_process, shut_down, until};
@@ -196,6 +198,69 @@ async fn a_wrong_configuration_sets_nothing_aside() {
     fs::write(dir.join("MACHINE_NAME"), "bank\n").unwrap();
     assert!(matches!(start(three.config(3)).await, Err(StartupError::OtherMachine { .. })));
     assert!(!dir.join("damaged").exists());
+    shut_down(nodes).await;
+}
+
+/// A program's own backend, whose database panics on a file that it does not expect.
+struct Fragile;
+
+impl Backend for Fragile {
+    const NAME: &'static str = "fragile";
+    type Log = <Files as Backend>::Log;
+    type Data = <Files as Backend>::Data;
+
+    fn open_log(dir: &Path, options: &BackendOptions) -> d_engine::Result<Self::Log> {
+        assert!(!dir.join("garbage").exists(), "an impossible page number");
+        Files::open_log(dir, options)
+    }
+
+    fn open_data(dir: &Path, options: &BackendOptions) -> d_engine::Result<Self::Data> {
+        assert!(!dir.join("garbage").exists(), "an impossible page number");
+        Files::open_data(dir, options)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_of_the_backend_is_damage_and_repairs_are_limited() {
+    let three = Three::new();
+    let (dir, mut config) = (three.dir(3), three.config(3));
+    config.repair.max_per_hour = 2;
+    let fragile = || builder(config.clone()).backend::<Fragile>().in_process(&three.router).start();
+    let mut nodes = vec![three.start(1).await, three.start(2).await, start(fragile).await];
+    eventually(|| nodes[2].put("acknowledged", "yes")).await;
+    for (store, expected) in [("kv", &["rebuild"][..]), ("log", &["rebuild", "rejoin"])] {
+        stop_last(&mut nodes).await;
+        fs::write(dir.join(store).join("garbage"), "").unwrap();
+        nodes.push(start(fragile).await);
+        repaired(&nodes[2], expected).await;
+        assert!(is_set_aside(&dir, &format!("{store}/garbage")));
+    }
+    stop_last(&mut nodes).await;
+    fs::write(dir.join("log/garbage"), "").unwrap();
+    assert!(fragile().await.unwrap_err().to_string().contains("repair.max_per_hour"));
+    assert!(dir.join("log/garbage").exists());
+    shut_down(nodes).await;
+}
+
+/// A state machine that the program has created cannot be reopened, so the program's loop supplies a new one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_the_programs_own_state_machine_is_repaired() {
+    let three = Three::new();
+    let own = || three.builder(3).state_machine(Arc::new(KvStateMachine::new(MemKvStore::new()).unwrap())).start();
+    let mut nodes = vec![three.start(1).await, three.start(2).await, start(own).await];
+    eventually(|| nodes[2].put("acknowledged", "yes")).await;
+    let dir = three.dir(3);
+    let steps: [(&dyn Fn(), &[&str]); 3] = [
+        (&|| mark(&dir, "diverged"), &["snapshot"]),
+        (&|| damage(&dir.join("snapshots")), &["snapshot"; 2]),
+        (&|| damage(&dir.join("log")), &["snapshot", "snapshot", "rejoin"]),
+    ];
+    for (damage, expected) in steps {
+        stop_last(&mut nodes).await;
+        damage();
+        nodes.push(start(own).await);
+        repaired(&nodes[2], expected).await;
+    }
     shut_down(nodes).await;
 }
 

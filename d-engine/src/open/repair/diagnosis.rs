@@ -6,7 +6,6 @@ use d_engine_raft::StartError;
 
 use crate::StartupError;
 use crate::damage::{Damage, is_damage};
-use crate::error::STORAGE_REMEDY;
 
 /// Returns the damage that `error` proves.
 pub(super) fn of(error: &StartupError) -> Option<Damage> {
@@ -33,13 +32,6 @@ pub(super) fn of(error: &StartupError) -> Option<Damage> {
         ) => Some(SNAPSHOT),
         _ => None,
     }
-}
-
-/// Returns the message of `error` without the advice for a manual repair.
-pub(super) fn cause(error: &StartupError) -> String {
-    let text = error.to_string();
-    let advice = [". Nothing was changed", "; no files were changed", STORAGE_REMEDY].map(|advice| text.find(advice));
-    text[..advice.into_iter().flatten().min().unwrap_or(text.len())].to_owned()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use d_engine_core::Error;
 use super::Repair;
 use super::from_peer::Intact;
 use crate::config::Engine;
-use crate::damage::{Damage, Journal, Marker, Method, Stage};
+use crate::damage::{Damage, Journal, Marker, Method};
 use crate::lifecycle::{aside, names};
 use crate::open::Parts;
 use crate::open::directory::{ENGINE, replace_label};
@@ -30,7 +30,7 @@ pub(super) async fn repair(
     let dir = &config.node.data_dir;
     let repair_of = |name: &str| {
         let why = format!("damaged data: {} does not hold the expected name", dir.join(name).display());
-        Repair::new(config, router, Marker::new(Stage::Found(Damage::State), &why))
+        Repair::new(config, router, Marker::found(dir, Damage::State, &why))
     };
     if let Some(engine) = intended_engine(dir, parts) {
         return rewrite(&repair_of(ENGINE)?, move |dir| replace_label(dir, engine)).await;
