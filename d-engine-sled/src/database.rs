@@ -290,12 +290,14 @@ fn is_used(dir: &Path, content: Content) -> Result<bool> {
         found => found.map_err(|error| Error::io(format!("reading {}", path.display()), error))?,
     };
     if found != content.format() {
+        // The file has no checksum, so only one that no version could have written counts as damaged.
+        let is_well_formed = matches!(
+            found.strip_suffix('\n').unwrap_or_default().split(' ').collect::<Vec<_>>()[..],
+            ["d-engine-rocksdb" | "d-engine-sled", "log" | "data", version] if version.parse().is_ok_and(|it: u32| it > 0)
+        );
         let (found, expected) = (found.trim(), content.format());
-        return Err(Error::unsupported(format!(
-            "{} contains \"{found}\", but this build expects \"{}\"",
-            path.display(),
-            expected.trim()
-        )));
+        let what = format!("{} contains \"{found}\", but this build expects \"{}\"", path.display(), expected.trim());
+        return Err(if is_well_formed { Error::unsupported(what) } else { Error::corrupt(what) });
     }
     match ["db", "conf"].into_iter().find(|name| !dir.join(SLED).join(name).exists()) {
         Some(missing) => Err(Error::corrupt(format!("{}: {SLED}/{missing} is missing", dir.display()))),
