@@ -55,10 +55,13 @@ pub(crate) struct Marker {
     pub(crate) at_s: u64,
     /// Addresses of other members, which the stores may no longer be able to supply.
     pub(crate) peers: Vec<String>,
+    /// The member was a voter before it began to rejoin, although the cluster may list it as a learner by now.
+    pub(crate) was_voter: bool,
     pub(crate) why: String,
 }
 
 const VERSION: &str = "d-engine repair 1";
+const VOTER: &str = " voter";
 const STAGES: [(&str, Stage); 7] = [
     ("state", Stage::Found(Damage::State)),
     ("diverged", Stage::Found(Damage::Diverged)),
@@ -71,7 +74,13 @@ const STAGES: [(&str, Stage); 7] = [
 
 impl Marker {
     pub(crate) fn new(stage: Stage, why: &str) -> Self {
-        Self { stage, at_s: unix_time_ms() / 1000, peers: Vec::new(), why: why.replace(char::is_control, " ") }
+        Self {
+            stage,
+            at_s: unix_time_ms() / 1000,
+            peers: Vec::new(),
+            was_voter: false,
+            why: why.replace(char::is_control, " "),
+        }
     }
 
     /// The marker of new damage in `dir`. It gets a folder of its own even if another repair began in the same second.
@@ -85,6 +94,14 @@ impl Marker {
             marker.at_s += 1;
         }
         marker
+    }
+
+    /// Keeps what an unfinished repair has learned about the cluster.
+    pub(crate) fn following(self, earlier: Option<Self>) -> Self {
+        match earlier {
+            Some(Self { peers, was_voter, .. }) => Self { peers, was_voter, ..self },
+            None => self,
+        }
     }
 
     /// The marker of an empty directory whose cluster has members at `peers`.
@@ -123,17 +140,19 @@ impl Marker {
             Stage::Found(Damage::Log { through }) => format!("log {through}"),
             stage => STAGES.iter().filter(|(_, named)| *named == stage).map(|(name, _)| *name).collect(),
         };
-        format!("{VERSION}\n{stage}\n{}\n{}\n{}\n", self.at_s, self.peers.join(" "), self.why)
+        let kind = if self.was_voter { VOTER } else { "" };
+        format!("{VERSION}\n{stage}{kind}\n{}\n{}\n{}\n", self.at_s, self.peers.join(" "), self.why)
     }
 
     fn decode(text: &str) -> Option<Self> {
         let [VERSION, stage, at_s, peers, why] = text.lines().collect::<Vec<_>>()[..] else { return None };
+        let (stage, was_voter) = stage.strip_suffix(VOTER).map_or((stage, false), |stage| (stage, true));
         let stage = match stage.strip_prefix("log ") {
             Some(through) => Stage::Found(Damage::Log { through: through.parse().ok()? }),
             None => STAGES.iter().find(|(name, _)| *name == stage)?.1,
         };
         let peers = peers.split_whitespace().map(str::to_owned).collect();
-        Some(Self { stage, at_s: at_s.parse().ok()?, peers, why: why.to_owned() })
+        Some(Self { stage, at_s: at_s.parse().ok()?, peers, was_voter, why: why.to_owned() })
     }
 }
 
@@ -176,7 +195,8 @@ mod tests {
         let dir = dir.path();
         assert_eq!(Marker::read(dir).unwrap(), None);
         for stage in STAGES.map(|(_, stage)| stage).into_iter().chain([Stage::Found(Damage::Log { through: 9 })]) {
-            let marker = Marker { peers: vec!["a:1".into(), "b:2".into()], ..Marker::new(stage, "two\nlines") };
+            let marker =
+                Marker { peers: vec!["a:1".into(), "b:2".into()], was_voter: true, ..Marker::new(stage, "two\nlines") };
             marker.write(dir).unwrap();
             assert_eq!(Marker::read(dir).unwrap(), Some(marker));
         }

@@ -369,7 +369,9 @@ impl Applier {
                     Error::Corrupt { indexes: Some(indexes), .. } => {
                         events.report_damage(Damage::Log { through: *indexes.end() }, why.clone());
                     }
-                    Error::Corrupt { .. } => events.report_damage(Damage::State, why.clone()),
+                    Error::Corrupt { .. } if !recurs(events, first, last, &error) => {
+                        events.report_damage(Damage::State, why.clone());
+                    }
                     _ => events.report(Input::StorageFailed { why: why.clone() }),
                 }
                 self.fail(why);
@@ -670,3 +672,15 @@ fn refuse(decided: Vec<Decided>, why: &str) {
 #[cfg(test)]
 #[cfg(feature = "mem")]
 mod tests;
+
+/// Whether the latest repair was for the same `error` in one of the entries `first..=last`. The cause is then the command or the
+/// program, and another repair would not help.
+fn recurs(events: &EventLoop, first: u64, last: u64, error: &Error) -> bool {
+    let is_same = |reason: &str| {
+        let (range, cause) = reason.strip_prefix("cannot apply entries ")?.split_once(": ")?;
+        let (from, to) = range.split_once(" to ")?;
+        let overlaps = from.parse::<u64>().ok()? <= last && first <= to.parse::<u64>().ok()?;
+        Some(overlaps && error.to_string().replace(char::is_control, " ").starts_with(cause))
+    };
+    events.journal().repairs().last().and_then(|repair| is_same(&repair.reason)) == Some(true)
+}

@@ -111,8 +111,8 @@ impl Journal {
         let Some(dir) = self.dir.as_deref().filter(|_| !self.is_marked()) else { return };
         let mut marker = Marker::found(dir, damage, why);
         // A node that does not vote yet must go on asking, which only a rejoin does.
-        if let Ok(Some(Marker { stage: Stage::Rejoining, peers, .. })) = Marker::read(dir) {
-            (marker.stage, marker.peers) = (Stage::Found(Damage::Lost), peers);
+        if let Ok(earlier @ Some(Marker { stage: Stage::Rejoining, .. })) = Marker::read(dir) {
+            marker = Marker { stage: Stage::Found(Damage::Lost), ..marker }.following(earlier);
         }
         match marker.write(dir) {
             Ok(()) => {

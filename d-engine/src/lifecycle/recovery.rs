@@ -117,7 +117,7 @@ fn restore(
         let is_installed = match step {
             // The state may be wrong, so it is replaced however far it has advanced.
             _ if is_repair => {
-                runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path))?;
+                install(machine, &record, &path, runtime)?;
                 reached("installed");
                 true
             }
@@ -172,22 +172,32 @@ fn reinstall(
             index = record.at().index,
             "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
         );
-        let installed = runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path.clone()));
-        // A state machine may take a damaged file for an invalid or a newer one.
-        if let Err(error) = &installed
-            && !matches!(error, Error::Corrupt { .. })
-            && !is_forbidden(error)
-            && !snapshots.check_newest()?
-        {
-            return Err(Error::corrupt(format!("{}: {error}", path.display())));
-        }
-        installed?;
+        install(machine, &record, &path, runtime)?;
     }
     Ok(())
 }
 
-fn is_forbidden(error: &Error) -> bool {
-    matches!(error, Error::Io { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied)
+/// Installs a snapshot. If that fails, the file's checksum decides whether it is damaged, because a state machine cannot tell a
+/// damaged file from one in another format.
+fn install(machine: &dyn StateMachine, record: &Record, path: &Path, runtime: &Handle) -> Result<(), Error> {
+    let Err(error) = runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf())) else {
+        return Ok(());
+    };
+    let mut sum = d_engine_core::snapshot::ChecksumWriter::new(std::io::sink());
+    let is_intact = match std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut sum)) {
+        Ok(_) => sum.finish().1 == record.digest,
+        Err(missing) if missing.kind() == std::io::ErrorKind::NotFound => false,
+        Err(_) => return Err(error),
+    };
+    let path = path.display();
+    Err(match () {
+        () if !is_intact => Error::corrupt(format!("{path}: {error}")),
+        // The built-in state machine reads its own format, so there the damage is in its store.
+        () if crate::damage::is_damage(&error) && !machine.is_key_value() => Error::unsupported(format!(
+            "the state machine rejects the intact snapshot {path} ({error}); run a version that can read its format"
+        )),
+        () => error,
+    })
 }
 
 /// The last applied entry with the configuration as of it.

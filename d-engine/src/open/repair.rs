@@ -107,8 +107,7 @@ pub(crate) async fn after(
         _ => damage,
     };
     // The next start would find this damage again, so no marker is written before a repair is possible.
-    let peers = earlier.map(|marker| marker.peers).unwrap_or_default();
-    let marker = Marker { peers, ..Marker::found(&config.node.data_dir, damage, &error.to_string()) };
+    let marker = Marker::found(&config.node.data_dir, damage, &error.to_string()).following(earlier);
     match Repair::new(config, router, marker)?.run(closed).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
@@ -154,11 +153,7 @@ pub async fn open_repaired<S: Send + 'static>(
         Some(marker) if marker.stage == Stage::SettingAside => (marker, None),
         earlier => match attempt().await {
             Err(error) if is_automatic && diagnosis::of(&error).is_some() => {
-                let peers = earlier.map(|marker| marker.peers).unwrap_or_default();
-                (
-                    Marker { peers, ..Marker::found(&config.node.data_dir, Damage::Lost, &error.to_string()) },
-                    Some(error),
-                )
+                (Marker::found(&config.node.data_dir, Damage::Lost, &error.to_string()).following(earlier), Some(error))
             }
             opened => return opened,
         },

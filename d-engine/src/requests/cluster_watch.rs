@@ -24,6 +24,8 @@ pub(super) struct ClusterState {
     not_added: Option<String>,
     /// Why this node has not replaced its former incarnation yet.
     pub(super) not_rejoined: Option<String>,
+    /// This node replaces its former incarnation, whose kind it keeps.
+    pub(super) is_replacing: bool,
     pub(super) addresses: Addresses,
     pub(super) priorities: super::priority::Priorities,
     /// What peers understand, with their data directories ([`FEATURE_LEVEL`](super::FEATURE_LEVEL)).
@@ -145,8 +147,9 @@ async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
         if node.view.status().identity.cluster != 0 {
             return node.in_cluster(|cluster| cluster.not_added = None);
         }
+        let promote = !node.in_cluster(|cluster| cluster.is_replacing);
         let operation =
-            d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote: true };
+            d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote };
         let deadline = tokio::time::Instant::now() + node.config.request_timeout();
         // Asked for again until the leader's welcome has arrived.
         let added = node.transport.operate_at(&address, operation.clone(), deadline).await;

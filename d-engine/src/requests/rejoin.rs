@@ -1,4 +1,4 @@
-//! Replaces this node's former incarnation with its new, empty data directory, and asks until the node votes.
+//! Replaces this node's former incarnation with its new, empty data directory, and asks until a former voter votes again.
 //!
 //! These are ordinary membership changes, so a leader of any version performs them. They are safe because the remaining voters must
 //! commit them. The leader takes the new incarnation from the node that it finds at the member's address.
@@ -74,11 +74,11 @@ impl Rejoin {
         let (id, status) = (node.id(), node.view.status());
         let incarnation = status.identity.incarnation;
         let is_named = status.membership.member(id).is_some_and(|own| own.incarnation == incarnation);
-        let votes = is_named && status.membership.is_voter(id) && status.commit >= status.membership_index;
+        let is_committed = is_named && status.commit >= status.membership_index;
         match self.marker.clone() {
             _ if status.role == d_engine_raft::Role::Failed => return Ok(true),
             None if status.identity.cluster != 0 => return Ok(true),
-            Some(marker) if votes => {
+            Some(marker) if is_committed && (status.membership.is_voter(id) || !marker.was_voter) => {
                 return node.with_journal(move |journal| journal.finish(&marker, Method::Rejoin)).await.map(|()| true);
             }
             _ => {}
@@ -97,7 +97,7 @@ impl Rejoin {
         };
         if member.incarnation == incarnation {
             // A new leader does not know that the learner is meant to vote.
-            if self.marker.is_some()
+            if self.marker.as_ref().is_some_and(|marker| marker.was_voter)
                 && node.has_state()
                 && let Err(error) = leader.operate(Operation::Promote { node: id }).await
             {
@@ -105,18 +105,21 @@ impl Rejoin {
             }
             return Ok(false);
         }
+        node.in_cluster(|cluster| cluster.is_replacing = true);
         let silent_for = member.silent_for_ms.map_or_else(|| self.since.elapsed(), Duration::from_millis);
         let needed = Duration::from_millis(node.config.raft.election_timeout_min_ms).saturating_mul(SILENT_TIMEOUTS);
         if silent_for < needed {
             return Err(format!("its former incarnation must first be silent for {} ms", needed.as_millis()));
         }
-        if self.marker.is_none() {
-            let marker = Marker::emptied(self.others.addresses());
+        let mut marker = self.marker.clone().unwrap_or_else(|| Marker::emptied(self.others.addresses()));
+        marker.was_voter |= member.kind != "learner";
+        let promote = marker.was_voter;
+        if self.marker.as_ref() != Some(&marker) {
             let written = marker.clone();
             node.with_journal(move |journal| journal.begin(&written)).await?;
             self.marker = Some(marker);
         }
-        let replace = Operation::Replace { old: id, node: id, address: member.address.clone(), promote: true };
+        let replace = Operation::Replace { old: id, node: id, address: member.address.clone(), promote };
         leader.operate(replace).await.map_err(|error| format!("the leader has refused so far: {error}"))?;
         reached("admitted");
         Ok(false)
