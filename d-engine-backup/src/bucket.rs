@@ -17,7 +17,7 @@ use crate::chain::Chain;
 use crate::encryption::{Cipher, HEADER_LEN};
 use crate::location::Location;
 use crate::log_object::LogObject;
-use crate::name::{Kind, Object, parse_cluster};
+use crate::name::{Kind, Object, claims_directory, parse_cluster};
 use crate::{BackupError, Keys, blocking};
 
 /// The size of one request for a base. S3 requires at least 5 MiB for each part of an upload.
@@ -74,6 +74,19 @@ impl Bucket {
             objects.extend(Object::parse(&found.location, found.size));
         }
         Ok(objects)
+    }
+
+    /// Lists the names of the members' [claims](crate::claim).
+    pub(crate) async fn claims(&self, cluster: u128) -> Result<Vec<String>, BackupError> {
+        let listing = self.location.store.list(Some(&claims_directory(cluster)));
+        let names = listing.map_ok(|found| found.location.filename().unwrap_or_default().to_owned());
+        names.try_collect().await.map_err(|error| self.unlisted(&error))
+    }
+
+    pub(crate) async fn put_claim(&self, cluster: u128, name: &str) -> Result<(), BackupError> {
+        let path = Path::from(format!("{}/{name}", claims_directory(cluster)));
+        let put = self.location.store.put(&path, Bytes::new().into()).await;
+        put.map(drop).map_err(|error| self.failed("upload", format!("{}/{path}", self.url()), &error))
     }
 
     pub(crate) async fn delete(&self, objects: &[Object]) -> Result<(), BackupError> {

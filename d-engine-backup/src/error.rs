@@ -64,6 +64,26 @@ pub enum BackupError {
         /// An entry that differs.
         index: u64,
     },
+    /// The location was written from another data directory with the same cluster id and incarnation as the node's.
+    #[error(
+        "{url} holds the backup of another cluster with the same id (its node {node} has another data directory), so nothing \
+         is uploaded or deleted there; set backup.url to a new location. This happens if an archive is restored twice"
+    )]
+    OtherRestore {
+        /// The location.
+        url: String,
+        /// The id of the node.
+        node: u64,
+    },
+    /// Keys were given, but an object is not encrypted.
+    #[error(
+        "{object} is not encrypted, so the key cannot authenticate it. If it was uploaded before backup.key_file was set, \
+         pass --allow-unencrypted (BackupOptions::allow_unencrypted); otherwise, it may be forged"
+    )]
+    Unencrypted {
+        /// The object.
+        object: String,
+    },
     /// An object is encrypted with a key that was not given.
     #[error("{object} is encrypted with the key {needed:016x}, but {}", given_keys(.given))]
     WrongKey {

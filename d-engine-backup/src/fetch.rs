@@ -26,7 +26,7 @@ pub enum Point {
     /// The state after the entry with this index.
     Index(u64),
     /// The last entry that is known to have been applied by this time, on the clock of the member that uploaded it. The state includes no
-    /// later write, but can lack those of the last 100 ms before this time.
+    /// later write, but can lack those of the last 100 ms before this time, or more after a long outage of the store.
     Time(SystemTime),
 }
 
@@ -57,7 +57,8 @@ impl Backup {
     ///
     /// # Errors
     /// Fails if `out` exists, if the point is not in the backup, or if an object that it needs is missing, damaged or encrypted with
-    /// another key. It never returns an earlier state instead.
+    /// another key. With keys, it also fails at an unencrypted object, unless that is [allowed](Self::allow_unencrypted). It
+    /// never returns an earlier state instead.
     ///
     /// # Cancel safety
     /// Dropping the future never leaves a partial archive at `out`.
@@ -75,7 +76,7 @@ impl Backup {
         let chain = self.chain_of(cluster).await?;
         let stretch = self.stretch_with(&chain, to)?;
         let Mark { index, time_ms } = self.resolve(&chain, &stretch, to).await?;
-        let reading = Reading::new(self.bucket.clone(), progress);
+        let reading = Reading::new(self, progress);
         let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut bases = chain.bases_in(&stretch);
         bases.retain(|base| base.last <= index);
@@ -132,7 +133,7 @@ impl Backup {
 
     /// Finds the entry at a point in `stretch`. This downloads at most the log objects around that entry.
     async fn resolve(&self, chain: &Chain, stretch: &Stretch, point: Point) -> Result<Mark, BackupError> {
-        let (bases, reading) = (chain.bases_in(stretch), Reading::new(self.bucket.clone(), |_, _| {}));
+        let (bases, reading) = (chain.bases_in(stretch), Reading::new(self, |_, _| {}));
         let Point::Time(time) = point else {
             let index = if let Point::Index(index) = point { index } else { stretch.last_index };
             let later = chain.logs.iter().chain(&bases).filter(|object| object.last >= index);

@@ -17,6 +17,7 @@
 
 mod bucket;
 mod chain;
+mod claim;
 mod encryption;
 mod error;
 mod fetch;
@@ -66,6 +67,9 @@ pub struct BackupOptions {
     pub backlog_bytes: u64,
     /// The encryption keys. With `None`, objects are not encrypted.
     pub keys: Option<Keys>,
+    /// Whether [`Backup::fetch`] and [`Backup::verify`] accept unencrypted objects although there are keys. Anyone who can write to the
+    /// store can forge such objects, so set this only for a backup that was started without a key.
+    pub allow_unencrypted: bool,
 }
 
 impl BackupOptions {
@@ -76,6 +80,7 @@ impl BackupOptions {
             keep: (section.keep_days > 0).then(|| Duration::from_secs(u64::from(section.keep_days) * 86_400)),
             backlog_bytes: section.backlog_bytes,
             keys: None,
+            allow_unencrypted: false,
         }
     }
 }
@@ -107,6 +112,13 @@ impl Backup {
         let keys = section.key_file.as_deref().map(Keys::read).transpose()?;
         let options = BackupOptions { keys: keys.clone(), ..BackupOptions::without_keys(section) };
         Ok(Self { bucket: Bucket::new(location, keys), options })
+    }
+
+    /// Sets [`BackupOptions::allow_unencrypted`], which has no configuration key.
+    #[must_use]
+    pub fn allow_unencrypted(mut self, allow: bool) -> Self {
+        self.options.allow_unencrypted = allow;
+        self
     }
 
     /// Returns the location of the backup, as messages show it. It contains no credentials.

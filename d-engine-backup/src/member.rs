@@ -20,7 +20,7 @@ use crate::{Backup, BackupError, BackupOptions};
 
 /// The time between two marks, which is the precision of a restore to a point in time.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// During a long outage, every second mark is dropped when there are this many.
+/// During a long outage, the marks are thinned when there are this many.
 const MARKS_MAX: usize = 100_000;
 /// Followers check the store, and failed bases are retried, after this many upload intervals.
 pub(crate) const SLOW: u32 = 12;
@@ -73,9 +73,45 @@ pub(crate) struct State {
     pub(crate) next_snapshot: Option<Instant>,
     uploaded_at_ms: Option<u64>,
     /// For the entries after `stored`.
-    marks: VecDeque<Mark>,
+    marks: Marks,
     /// By [`Job`]: the last error, and when one was last logged.
     errors: [Option<(String, Instant)>; 3],
+}
+
+/// A bounded list of marks, oldest first, whose precision is the same for old and new ones.
+#[derive(Default)]
+struct Marks {
+    list: VecDeque<Mark>,
+    /// Unless this is 0, time is divided into periods of this length, and only the last mark of each is kept. The oldest mark also
+    /// stays, because it gives the lag.
+    spacing_ms: u64,
+}
+
+impl Marks {
+    fn push(&mut self, mark: Mark) {
+        self.append(mark);
+        while self.list.len() >= MARKS_MAX {
+            self.spacing_ms = self.spacing_ms.max(TICK.as_millis() as u64).saturating_mul(2);
+            std::mem::take(&mut self.list).into_iter().for_each(|mark| self.append(mark));
+        }
+    }
+
+    fn append(&mut self, mark: Mark) {
+        let spacing = self.spacing_ms;
+        let is_replaced = |last: &Mark| spacing > 0 && last.time_ms / spacing == mark.time_ms / spacing;
+        if self.list.len() > 1 && self.list.back().is_some_and(is_replaced) {
+            self.list.pop_back();
+        }
+        self.list.push_back(mark);
+    }
+
+    /// Drops the marks up to `index`, and returns to full precision once there is room.
+    fn release(&mut self, index: u64) {
+        self.list.retain(|mark| mark.index > index);
+        if self.list.len() < MARKS_MAX / 4 {
+            self.spacing_ms = 0;
+        }
+    }
 }
 
 /// Work that can fail independently, in order of importance.
@@ -102,11 +138,8 @@ impl Member<'_> {
     fn mark(&self) {
         let index = self.node.status().applied;
         let mut state = self.state();
-        if index > state.marks.back().map(|mark| mark.index).or(state.stored).unwrap_or(0) {
-            if state.marks.len() >= MARKS_MAX {
-                state.marks = state.marks.iter().copied().step_by(2).collect();
-            }
-            state.marks.push_back(Mark { time_ms: now_ms(), index });
+        if index > state.marks.list.back().map(|mark| mark.index).or(state.stored).unwrap_or(0) {
+            state.marks.push(Mark { time_ms: now_ms(), index });
         }
     }
 
@@ -114,8 +147,8 @@ impl Member<'_> {
     pub(crate) fn marks(&self, first: u64, last: u64) -> Vec<Mark> {
         let state = self.state();
         let mut marks: Vec<Mark> =
-            state.marks.iter().filter(|mark| (first..last).contains(&mark.index)).copied().collect();
-        let time_ms = state.marks.iter().find(|mark| mark.index >= last).map_or_else(now_ms, |mark| mark.time_ms);
+            state.marks.list.iter().filter(|mark| (first..last).contains(&mark.index)).copied().collect();
+        let time_ms = state.marks.list.iter().find(|mark| mark.index >= last).map_or_else(now_ms, |mark| mark.time_ms);
         marks.push(Mark { time_ms, index: last });
         marks
     }
@@ -126,7 +159,7 @@ impl Member<'_> {
         report.url = self.bucket.url().to_owned();
         report.index = state.stored.unwrap_or(0);
         report.uploaded_at_ms = state.uploaded_at_ms;
-        report.pending_since_ms = state.marks.front().map(|mark| mark.time_ms);
+        report.pending_since_ms = state.marks.list.front().map(|mark| mark.time_ms);
         report.error = state.errors.iter().flatten().next().map(|(error, _)| error.clone());
         drop(state);
         self.node.report_backup(report);
@@ -139,7 +172,7 @@ impl Member<'_> {
         let mut state = self.state();
         state.stored = Some(index);
         state.uploaded_at_ms = state.uploaded_at_ms.max(time_ms);
-        state.marks.retain(|mark| mark.index > index);
+        state.marks.release(index);
     }
 
     /// Notes and logs the outcome of an attempt.
@@ -167,7 +200,10 @@ impl Member<'_> {
                 sleep(self.options.interval).await;
                 continue;
             }
-            let found = self.survey(cluster).await;
+            let mut found = self.survey(cluster).await;
+            if matches!(found, Ok((_, Some(_)))) {
+                found = self.claim(cluster).await.and(found);
+            }
             let has_base = !matches!(found, Ok((_, None)));
             if !self.node.is_leader() {
                 if let Ok((chain, Some(index))) = &found {
@@ -200,5 +236,26 @@ impl Member<'_> {
         let chain = Chain::new([bases, self.bucket.list(Kind::Log, cluster, from).await?].concat());
         let end = chain.reach(from);
         Ok((chain, Some(end)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_long_outage_old_and_new_marks_are_equally_precise() {
+        const DAY: u64 = 864_000;
+        let mark = |index| Mark { time_ms: 1_798_103_640_007 + index * 100, index };
+        let mut marks = Marks::default();
+        (1..=DAY).for_each(|index| marks.push(mark(index)));
+        let list = marks.list.make_contiguous();
+        assert!(list.len() < MARKS_MAX && list.iter().all(|kept| *kept == mark(kept.index)));
+        assert_eq!((list[0], list[list.len() - 1]), (mark(1), mark(DAY)));
+        assert_eq!(list.windows(2).map(|pair| pair[1].time_ms - pair[0].time_ms).max(), Some(1600));
+
+        marks.release(DAY);
+        (DAY + 1..=DAY + 10).for_each(|index| marks.push(mark(index)));
+        assert_eq!(marks.list.len(), 10, "the outage is over");
     }
 }

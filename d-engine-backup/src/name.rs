@@ -3,6 +3,7 @@
 //! ```text
 //! CLUSTER/base/INDEX-TIME.archive
 //! CLUSTER/log/LAST-FIRST-TIME.log
+//! CLUSTER/member/INCARNATION-RANDOM
 //! ```
 //!
 //! A name says all that is needed to plan a restore, so there is no manifest to keep consistent. The last index comes first, so that a
@@ -65,6 +66,11 @@ impl Object {
             object.first <= object.last && object.last < u64::MAX && (kind == Kind::Base || object.first > 0);
         (is_valid && object.path() == *path).then_some(object)
     }
+}
+
+/// The directory of the members' [claims](crate::claim).
+pub(crate) fn claims_directory(cluster: u128) -> Path {
+    Path::from(format!("{cluster:032x}/member"))
 }
 
 pub(crate) fn parse_cluster(text: &str) -> Option<u128> {

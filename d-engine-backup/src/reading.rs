@@ -13,7 +13,7 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use crate::bucket::Bucket;
 use crate::log_object::LogObject;
 use crate::name::Object;
-use crate::{BackupError, joined};
+use crate::{Backup, BackupError, joined};
 
 /// Log objects are small and many, so up to this number are downloaded at once, as long as they fit into `AHEAD_BYTES`.
 const AHEAD: u64 = 32;
@@ -23,6 +23,7 @@ const AHEAD_BYTES: u64 = 64 << 20;
 #[derive(Clone)]
 pub(crate) struct Reading {
     pub(crate) bucket: Bucket,
+    requires_encryption: bool,
     progress: Arc<dyn Fn(u64, u64) + Send + Sync>,
     notes: Arc<Mutex<Notes>>,
 }
@@ -41,8 +42,9 @@ pub(crate) struct Notes {
 }
 
 impl Reading {
-    pub(crate) fn new(bucket: Bucket, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
-        Self { bucket, progress: Arc::new(progress), notes: Arc::default() }
+    pub(crate) fn new(backup: &Backup, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
+        let requires_encryption = backup.options.keys.is_some() && !backup.options.allow_unencrypted;
+        Self { bucket: backup.bucket.clone(), requires_encryption, progress: Arc::new(progress), notes: Arc::default() }
     }
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
@@ -67,6 +69,9 @@ impl Reading {
     fn noted<T>(&self, object: &Object, read: Result<(T, bool), BackupError>) -> Result<T, BackupError> {
         let (contents, is_encrypted) = read.inspect_err(|error| self.note_damage(error))?;
         if !is_encrypted {
+            if self.requires_encryption {
+                return Err(BackupError::Unencrypted { object: self.bucket.name(object) });
+            }
             self.notes().unencrypted.insert(object.path());
         }
         Ok(contents)

@@ -29,7 +29,10 @@ pub fn format_time(time: SystemTime) -> String {
 /// Returns [`BackupError::Config`] if the text is not a time or is ambiguous, for example because it has no zone.
 pub fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, BackupError> {
     let lower = text.trim().to_lowercase().replace(", ", " ").replace(',', ".").replace('\u{2212}', "-");
-    let time = if let Some(duration) = lower.strip_suffix("ago") {
+    let time = if (lower.ends_with("ago") || lower.starts_with('@')) && has_thousands_comma(text) {
+        Err("is ambiguous, because a comma can separate thousands or decimals; leave it out, or use a decimal point"
+            .to_owned())
+    } else if let Some(duration) = lower.strip_suffix("ago") {
         ago(duration, now)
     } else if let Some(seconds) = lower.strip_prefix('@') {
         unix(seconds)
@@ -39,6 +42,10 @@ pub fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, BackupError
         calendar(&lower, now.into())
     };
     time.map_err(|why| BackupError::Config { why: format!("the time \"{}\" {why}", text.trim()) })
+}
+
+fn has_thousands_comma(text: &str) -> bool {
+    text.split(',').skip(1).any(|after| after.bytes().take_while(u8::is_ascii_digit).count() == 3)
 }
 
 fn ago(duration: &str, now: SystemTime) -> Result<SystemTime, String> {
@@ -58,26 +65,37 @@ fn not_understood() -> String {
 
 fn calendar(text: &str, now: DateTime<Utc>) -> Result<SystemTime, String> {
     let (mut rest, mut offsets, mut is_local, mut has_named_zone) = (Vec::new(), Vec::new(), false, false);
-    for word in text.split_whitespace().flat_map(split_zone).filter(|word| !["", "at"].contains(word)) {
-        let is_abbreviation = word.len() <= 5 && word.ends_with('t') && !["sat", "oct"].contains(&word);
+    let mut previous = "";
+    for word in text.split_whitespace().flat_map(split_zone).filter(|word| !word.is_empty()) {
+        let follows_number = previous.contains(['+', '-']) && offset(previous).is_some();
+        previous = word;
+        let word = if word == "sept" { "sep" } else { word };
+        let is_abbreviation = word.len() <= 5 && word.ends_with('t') && !["sat", "oct", "night"].contains(&word);
         if let Some(offset) = offset(word) {
             offsets.push(offset);
+        } else if word == "at" {
+            continue;
         } else if word == "local" {
             is_local = true;
         } else if word.starts_with(char::is_alphabetic) && (is_abbreviation || word.contains('/')) {
-            has_named_zone = true;
+            // In "+0100 CET", the name only repeats the offset.
+            has_named_zone |= !follows_number;
         } else {
             rest.push(word);
         }
     }
     offsets.dedup();
     match (&offsets[..], is_local) {
-        ([offset], false) => in_zone(&rest, offset, now),
+        ([offset], false) if !has_named_zone => in_zone(&rest, offset, now),
         ([], true) if !has_named_zone => in_zone(&rest, &Local, now),
         ([], false) => in_zone(&rest, &Utc, now).and(Err(match has_named_zone {
             true => "names a time zone, which can be ambiguous; use UTC, an offset such as +01:00, or local".to_owned(),
             false => "is ambiguous without a time zone; add UTC, an offset such as +01:00, or local".to_owned(),
         })),
+        _ if has_named_zone => Err(
+            "has two time zones, or a word that is not understood; use only UTC, an offset such as +01:00, or local"
+                .to_owned(),
+        ),
         _ => Err("is ambiguous, because it has two time zones".to_owned()),
     }
 }
@@ -185,6 +203,7 @@ mod tests {
             "yesterday 23:14 -10:00",
             "90 minutes ago",
             "1h30m ago",
+            "1,5 hours ago",
             "an hour and 30 min ago",
             "@1798103640",
             "1798103640",
@@ -194,6 +213,9 @@ mod tests {
         }
         for text in ["2026-12-24T09:14:00.250999Z", "2026-12-24 09:14:00,25 UTC", "@1798103640.25"] {
             assert_eq!(parse(text).as_deref(), Ok("2026-12-24T09:14:00.250Z"), "{text}");
+        }
+        for text in ["24 Sept 2026 09:14 UTC", "Sept 24, 2026 11:14+02:00 CEST", "2026-09-24 09:14:00,000 UTC"] {
+            assert_eq!(parse(text).as_deref(), Ok("2026-09-24T09:14:00.000Z"), "{text}");
         }
     }
 
@@ -205,6 +227,15 @@ mod tests {
             ("2026-12-24 09:14 IST", "names a time zone"),
             ("2026-12-24 09:14 Europe/Berlin", "names a time zone"),
             ("2026-12-24T09:14Z +01:00", "two time zones"),
+            ("2026-12-24 09:14 EST UTC", "two time zones"),
+            ("2026-12-24 09:14 UTC EST", "two time zones"),
+            ("2026-12-24 09:14 EST +01:00", "two time zones"),
+            ("last today 09:14 UTC", "not understood"),
+            ("today 9:14 at night UTC", "not a valid time"),
+            ("today 9:14 +01:00 at night", "not a valid time"),
+            ("3,600 seconds ago", "thousands or decimals"),
+            ("1h 1,800s ago", "thousands or decimals"),
+            ("@1,798", "thousands or decimals"),
             ("2026-12-24", "without a time of day"),
             ("yesterday", "without a time of day"),
             ("09:14 UTC", "without a date"),

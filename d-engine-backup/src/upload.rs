@@ -96,6 +96,7 @@ impl Member<'_> {
         if let (chain, Some(end)) = self.survey(cluster).await? {
             let time_ms = chain.bases.iter().chain(&chain.logs).map(|object| object.time_ms).max();
             let end = self.check_end(chain, end).await?;
+            self.claim(cluster).await?;
             self.note_stored(end, time_ms);
             let stream = self.stream(end + 1)?;
             if self.node.status().purged <= end {
@@ -106,6 +107,8 @@ impl Member<'_> {
                 node,
                 "the log after entry {end} was purged before its upload; the backup resumes with a base"
             );
+        } else {
+            self.claim(cluster).await?;
         }
         // Opened before the snapshot, so that the entries after the snapshot cannot be purged.
         let stream = self.stream(0)?;
@@ -120,12 +123,15 @@ impl Member<'_> {
             self.put_log(cluster, builder).await?;
         }
         self.note_stored(object.last, Some(now_ms()));
+        // If the log outgrows the backlog during every base, `maintain` never gets its turn.
+        let retention = async { self.delete_expired(&self.bucket.chain(cluster, 0).await?).await };
+        self.note(Job::Retention, retention.await);
         Ok((stream, object.last))
     }
 
     /// Checks that the end of the backup is this cluster's history, and returns the last intact entry.
     ///
-    /// The cluster id does not settle this, because restoring an archive twice gives the same id.
+    /// The cluster id does not settle this, because data directories can be rolled back, and an archive can be restored twice.
     async fn check_end(&self, mut chain: Chain, mut end: u64) -> Result<u64, BackupError> {
         let other = |index| BackupError::OtherHistory { url: self.bucket.url().to_owned(), index };
         // After this, the node has applied all that any leader could have uploaded before the listing.

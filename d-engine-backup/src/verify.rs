@@ -37,8 +37,9 @@ impl Backup {
     /// copies of the state. The other arguments are those of [`fetch`](Self::fetch).
     ///
     /// # Errors
-    /// Fails if the check cannot be completed, for example because the store is unreachable or the key is wrong. Damage is not an error;
-    /// see [`Verified::problems`].
+    /// Fails if the check cannot be completed, for example because the store is unreachable or the key is wrong. With keys, it also
+    /// fails at an unencrypted object, unless that is [allowed](Self::allow_unencrypted). Damage is not an error; see
+    /// [`Verified::problems`].
     pub async fn verify(
         &self,
         cluster: Option<u128>,
@@ -50,7 +51,7 @@ impl Backup {
         let stretches = chain.stretches();
         let dir = tempfile::Builder::new().prefix("d-engine-verify-").tempdir_in(work_dir);
         let dir = dir.map_err(|error| Error::io(format!("creating a directory in {}", work_dir.display()), error))?;
-        let reading = Reading::new(self.bucket.clone(), progress);
+        let reading = Reading::new(self, progress);
         let mut check = Check { reading, open, dir: dir.path(), verified: Verified::default() };
         check.verified.objects = stretches.iter().map(|stretch| stretch.objects).sum();
         check.verified.bytes = stretches.iter().map(|stretch| stretch.bytes).sum();

@@ -107,6 +107,16 @@ pub(crate) async fn stored(backup: &Backup, index: u64) {
     eventually("the entry is stored", has).await;
 }
 
+/// Writes until the node has purged the entry.
+pub(crate) async fn purge(node: &Node, index: u64) {
+    let is_purged = async || {
+        node.propose("").await.unwrap();
+        node.snapshot().await.unwrap();
+        node.status().purged > index
+    };
+    eventually("the entry is purged", is_purged).await;
+}
+
 /// Fetches a point, and returns the state in the resulting archive.
 pub(crate) async fn fetch(backup: &Backup, point: Point) -> Result<(String, Fetched), BackupError> {
     let dir = tempfile::tempdir().unwrap();

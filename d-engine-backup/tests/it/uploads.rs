@@ -102,12 +102,7 @@ async fn a_hanging_store_stops_no_write_and_beyond_the_backlog_leaves_a_gap() {
 
     let large = "x".repeat(2 << 20);
     setup.propose(&large).await;
-    let purge = async || {
-        setup.propose("").await;
-        setup.node.snapshot().await.unwrap();
-        setup.node.status().purged > held
-    };
-    eventually("the hold is dropped", purge).await;
+    purge(&setup.node, held).await;
     setup.store.set(Fault::None);
     setup.upload("d").await;
     let stretches = setup.backup.list().await.unwrap();
@@ -145,7 +140,7 @@ async fn a_new_leader_continues_without_a_gap_and_the_backup_ends_with_its_node(
     let builder = Cluster::builder(3).stores(|builder, _| Ok(with_journal(builder)));
     let cluster = builder.configure(|mut config| {
         config.snapshot.max_entries_behind = 0;
-        config.engine(Engine::Mem)
+        config.engine(Engine::File)
     });
     let cluster = cluster.start().await.unwrap();
     let store = Arc::new(Faulty::default());
@@ -159,6 +154,7 @@ async fn a_new_leader_continues_without_a_gap_and_the_backup_ends_with_its_node(
     let first = propose("a").await;
     let mut tasks: Vec<_> = cluster.nodes().iter().map(|node| (node.id(), spawn(&backup, node))).collect();
     eventually("all members know", async || cluster.nodes().iter().all(|node| report(node).index >= first)).await;
+    assert_eq!(store.names("/member/").await.len(), 3);
 
     store.set(Fault::Down);
     propose("b").await;
@@ -212,9 +208,22 @@ async fn another_cluster_uploads_nothing_even_if_it_has_the_same_id() {
     for command in ["x", "y"] {
         twin.propose(command).await.unwrap();
     }
-    spawn(&backup, &twin);
+    let task = spawn(&backup, &twin);
     wait_for_error(&twin, &format!("entry {index} is not this cluster's")).await;
+    task.abort();
+    task.await.unwrap_err();
+    // Finally, it has no entry left to compare.
+    purge(&twin, index).await;
+    spawn(&backup, &twin);
+    wait_for_error(&twin, "its node 1 has another data directory").await;
     assert_eq!(store.names("/").await, names);
+
+    // The cluster that made the backup continues it after a restart.
+    let first = start(&path("1"), Engine::File).await;
+    purge(&first, index).await;
+    spawn(&backup, &first);
+    stored(&backup, first.propose("c").await.unwrap().at.index).await;
+    assert_eq!(state(&backup, Point::Latest).await, "abc");
 
     for name in names {
         setup.store.write(&name, store.read(&name).await).await;
@@ -261,4 +270,60 @@ async fn encryption_hides_the_data_and_a_wrong_key_reads_and_writes_nothing() {
     assert!(state(&backup, Point::Latest).await == format!("aconfidential{}z", large.repeat(5)));
     let verified = verify(&backup).await;
     assert_eq!((verified.compared, verified.unencrypted_objects, verified.problems.len()), (1, 0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_key_unencrypted_objects_are_read_only_if_that_is_allowed() {
+    let mut keyed = options();
+    keyed.keys = Some(Keys::new([1; 32], []));
+    let mut setup = Setup::start(options()).await;
+    let backup = Backup::new(setup.store.clone(), keyed.clone());
+    let is_refused = |why: String, kind: &str| why.contains("--allow-unencrypted") && why.contains(kind);
+    assert!(is_refused(refusal(&backup, Point::Latest).await, "/base/"));
+
+    let encrypted = setup.upload("b").await;
+    setup.add_base(keyed).await;
+    setup.stop().await;
+    assert_eq!(state(&backup, Point::Index(encrypted)).await, "ab");
+    let verified = backup.verify(None, open, setup.dir.path(), |_, _| {}).await;
+    assert!(is_refused(verified.unwrap_err().to_string(), "/base/"));
+
+    // An unencrypted log object after an encrypted base, from a backup of the same cluster elsewhere.
+    let elsewhere = Arc::new(Faulty::default());
+    let plain = Backup::new(elsewhere.clone(), options());
+    spawn(&plain, &setup.node);
+    stored(&plain, encrypted).await;
+    stored(&plain, setup.propose("c").await).await;
+    let name = elsewhere.names("/log/").await.pop().unwrap();
+    setup.store.write(&name, elsewhere.read(&name).await).await;
+    assert!(is_refused(refusal(&backup, Point::Latest).await, name.as_ref()));
+
+    let backup = backup.allow_unencrypted(true);
+    let (state, fetched) = fetch(&backup, Point::Latest).await.unwrap();
+    assert_eq!((&*state, fetched.unencrypted_objects), ("abc", 1));
+    assert_eq!(verify(&backup).await.problems, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_runs_although_the_log_outgrows_the_backlog_during_every_base() {
+    let mut options = options();
+    (options.backlog_bytes, options.keep) = (1 << 20, Some(Duration::ZERO));
+    let mut setup = Setup::start(options.clone()).await;
+    setup.stop().await;
+    purge(&setup.node, setup.propose("b").await).await;
+    setup.store.set(Fault::HangBases);
+    setup.propose("c").await;
+    setup.restart(options).await;
+    let hangs = async |count| eventually("an upload hangs", async || setup.store.struck.load(SeqCst) >= count).await;
+    hangs(1).await;
+    for round in 1..=2 {
+        purge(&setup.node, setup.propose(&"x".repeat(2 << 20)).await).await;
+        setup.propose("d").await;
+        // Each change of the fault lets one upload pass: the base, and then its last entry.
+        setup.store.set(Fault::Hang);
+        hangs(2 * round).await;
+        setup.store.set(Fault::HangBases);
+        hangs(2 * round + 1).await;
+    }
+    assert_eq!(setup.store.names("/base/").await.len(), 2, "the first of three has expired");
 }

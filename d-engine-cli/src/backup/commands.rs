@@ -79,7 +79,8 @@ async fn list(location: &Location) -> Result<(), Failure> {
 }
 
 async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) -> Result<(), Failure> {
-    let (backup, Replay { cluster, engine }) = (location.open()?, replay);
+    let Replay { cluster, engine, allow_unencrypted } = replay;
+    let backup = location.open()?.allow_unencrypted(allow_unencrypted);
     available(engine)?;
     let work_dir = work_dir.unwrap_or_else(std::env::temp_dir);
     let verified = backup.verify(cluster, move |dir| program::stores(dir, engine), &work_dir, progress()).await;
@@ -112,7 +113,8 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
 }
 
 async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -> Result<(), Failure> {
-    let (backup, Replay { cluster, engine }) = (location.open()?, replay);
+    let Replay { cluster, engine, allow_unencrypted } = replay;
+    let backup = location.open()?.allow_unencrypted(allow_unencrypted);
     available(engine)?;
     let (name, another) = (file.display().to_string(), "d-engine backup fetch URL NEW_FILE");
     if name == "-" {
@@ -182,6 +184,7 @@ impl Location {
             BackupError::Missing { .. } | BackupError::OutOfRange { .. } => format!("d-engine backup list {url}"),
             BackupError::WhichCluster { .. } => "d-engine backup … --cluster ID".to_owned(),
             BackupError::WrongKey { .. } => "d-engine backup … --key-file FILE".to_owned(),
+            BackupError::Unencrypted { .. } => "d-engine backup … --allow-unencrypted".to_owned(),
             BackupError::Replay(RebuildError::OtherMachine { .. }) => "YOUR_PROGRAM backup …".to_owned(),
             _ => "d-engine backup … again after you have fixed the error above".to_owned(),
         })

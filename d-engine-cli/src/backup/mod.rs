@@ -78,6 +78,9 @@ pub(crate) struct Replay {
     /// Storage engine on which the log is replayed; it does not affect the result
     #[arg(long, value_parser = engine(), default_value = program::default_engine().name())]
     engine: Engine,
+    /// Accepts unencrypted objects although a key is given, for a backup that was started without a key
+    #[arg(long)]
+    allow_unencrypted: bool,
 }
 
 /// Also accepts the separators with which numbers are printed.

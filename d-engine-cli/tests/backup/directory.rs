@@ -39,6 +39,24 @@ fn a_destroyed_node_is_restored_to_a_point_in_time() {
 }
 
 #[test]
+fn with_a_key_an_unencrypted_backup_requires_a_flag() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::write(path("key"), "5a".repeat(32)).unwrap();
+    let mut store = Store { url: format!("file://{}", path("backup")), variables: Vec::new() };
+    store.put(&store.serve(&dir.path().join("data"), &free_address()), "colour", "blue");
+    store.variables.push(("D_ENGINE__BACKUP__KEY_FILE", path("key")));
+    store.backup("verify", &[]).failed(1, "--allow-unencrypted");
+    store.backup("fetch", &[&path("out")]).failed(1, "--allow-unencrypted");
+    for ran in [
+        store.backup("verify", &["--allow-unencrypted"]),
+        store.backup("fetch", &[&path("out"), "--allow-unencrypted"]),
+    ] {
+        assert!(ran.code == 0 && ran.err.contains("without encryption"), "{ran:?}");
+    }
+}
+
+#[test]
 fn a_wrong_url_or_missing_credentials_stop_serve_at_once_and_show_no_secret() {
     let dir = tempfile::tempdir().unwrap();
     // If the check for credentials were broken, these requests would stay on loopback.
