@@ -28,6 +28,8 @@ pub(crate) enum Damage {
     State,
     /// The state differs from the majority's, so the node's own snapshots may be wrong too.
     Diverged,
+    /// A write has failed on damaged data. Nothing is known to be lost, but only a rejoin replaces the log and the hard state.
+    Unwritable,
     /// A vote or an acknowledged entry may be lost, so this incarnation must never vote again.
     Lost,
 }
@@ -62,9 +64,10 @@ pub(crate) struct Marker {
 
 const VERSION: &str = "d-engine repair 1";
 const VOTER: &str = " voter";
-const STAGES: [(&str, Stage); 7] = [
+const STAGES: [(&str, Stage); 8] = [
     ("state", Stage::Found(Damage::State)),
     ("diverged", Stage::Found(Damage::Diverged)),
+    ("unwritable", Stage::Found(Damage::Unwritable)),
     ("lost", Stage::Found(Damage::Lost)),
     ("rebuilding", Stage::Rebuilding),
     ("installing", Stage::Installing),

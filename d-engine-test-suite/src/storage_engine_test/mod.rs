@@ -57,7 +57,6 @@ macro_rules! __storage_engine_laws {
                 a_new_store_is_empty
                 persist_is_contiguous
                 entries_come_back_as_they_were
-                a_no_op_keeps_its_data
                 entry_answers_for_every_index
                 get_entries_is_a_slice
                 read_limited_ends_at_the_byte_limit
@@ -76,6 +75,7 @@ macro_rules! __storage_engine_laws {
                 hard_state_is_durable_on_return
                 handles_outlive_the_engine
                 entries_of_every_kind_survive_a_reopen
+                a_no_op_keeps_its_data
                 flushed_entries_survive_a_reopen
                 a_closed_store_reopens_with_everything
                 purge_is_durable_on_return

@@ -90,8 +90,7 @@ impl Disk {
                 Err(error) => {
                     tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
                     match error {
-                        // The log or the hard state is damaged in a place that a purge cannot remove.
-                        Error::Corrupt { .. } => events.report_damage(Damage::Lost, error.to_string()),
+                        Error::Corrupt { .. } => events.report_damage(Damage::Unwritable, error.to_string()),
                         _ => events.report(Input::StorageFailed { why: error.to_string() }),
                     }
                     return drain(queue);

@@ -291,7 +291,12 @@ impl<'a> Repair<'a> {
                 self.on_disk(move |dir, marker| aside::set_aside(dir, marker, &names)).await?;
                 return self.enter(Stage::Rebuilding).await;
             }
-            Some(intact) if damage != Damage::Lost && self.fetch_snapshot(&intact, damage).await? => return Ok(()),
+            Some(intact)
+                if !matches!(damage, Damage::Lost | Damage::Unwritable)
+                    && self.fetch_snapshot(&intact, damage).await? =>
+            {
+                return Ok(());
+            }
             _ => {}
         }
         self.obtain_consent(identity).await
