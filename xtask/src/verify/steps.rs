@@ -385,13 +385,15 @@ pub(super) const STEPS: &[Step] = &[
         "the examples run on RocksDB",
         Programs(&["rocksdb-cluster", "mixed-cluster", "three-nodes-standalone --check --engine rocksdb"]),
     ),
-    step(
-        Rocksdb,
-        "rocksdb-corruptions",
-        "a cluster on RocksDB repairs 16 random corruptions of one node",
-        Xtask("chaos --json --seed=1 --corruptions=16 --engine=rocksdb"),
-    )
-    .with(LIBCLANG),
+    Step {
+        needs: &["build", "rocksdb-build"],
+        ..step(
+            Rocksdb,
+            "rocksdb-corruptions",
+            "a cluster on RocksDB repairs 16 random corruptions of one node",
+            Programs(&["chaos --json --seed=1 --corruptions=16 --engine=rocksdb"]),
+        )
+    },
     on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),
     on_rocksdb(
         Timed,
