@@ -220,6 +220,7 @@ impl NodeBuilder {
     }
 
     /// Opens the stores that the builder was not given.
+    #[cfg(feature = "embedded")]
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
         self.parts = repair::open(self.parts, &self.config, self.router.as_ref()).await?;
         Ok(self)

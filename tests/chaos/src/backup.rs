@@ -69,7 +69,7 @@ impl Backup {
         }
         let mut extended = operations.to_vec();
         let keys = history::keys(operations);
-        for (index, revision) in self.rng.choose_multiple(points.into_iter(), POINTS) {
+        for (index, revision) in self.rng.choose_multiple(points, POINTS) {
             let (restored, state) = self.restore(Some(index)).await?;
             if restored != (index, revision) {
                 return Err(format!("entry {index} has revision {revision}, but the backup yields {restored:?}"));
