@@ -17,6 +17,9 @@ use crate::reading::Reading;
 use crate::time::{from_ms, to_ms};
 use crate::{Backup, BackupError, format_time};
 
+/// Returns the first and last index, or time, of a stretch.
+type RangeOf = fn(&Stretch) -> (u64, u64);
+
 /// A point in the history of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -98,7 +101,7 @@ impl Backup {
     /// Finds the stretch that holds a point, or says which points are nearest.
     fn stretch_with(&self, chain: &Chain, point: Point) -> Result<Stretch, BackupError> {
         let (stretches, url) = (chain.stretches(), self.url().to_owned());
-        let (wanted, range): (u64, fn(&Stretch) -> (u64, u64)) = match point {
+        let (wanted, range): (u64, RangeOf) = match point {
             Point::Time(time) => (to_ms(time), |stretch| (to_ms(stretch.first_time), to_ms(stretch.last_time))),
             Point::Index(index) => (index, |stretch| (stretch.first_index, stretch.last_index)),
             Point::Latest => (u64::MAX, |stretch| (stretch.first_index, stretch.last_index)),
