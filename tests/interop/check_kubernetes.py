@@ -265,11 +265,14 @@ def check_restore() -> None:
         say(f"after restore {turn}, lists, caches and watches show the {len(expected)} config maps of the archive, and a new one")
 
 
+def sorted_list(port: int, query: str) -> list[Record]:
+    return sorted(map(record_of, call(port, "GET", CONFIG_MAPS + query)[1].get("items", [])))
+
+
 def until_all_show(expected: list[Record]) -> None:
     for port, server in SERVERS.items():
         for query in ("", "?resourceVersion=0"):
-            listed = lambda: sorted(map(record_of, call(port, "GET", CONFIG_MAPS + query)[1].get("items", [])))
-            until(f"the list{query} {server} is right", lambda: listed() == sorted(expected))
+            until(f"the list{query} {server} is right", lambda: sorted_list(port, query) == sorted(expected))
         until(f"the watch {server} is right", lambda: state_of(watches[port][-1]) == sorted(expected))
 
 
