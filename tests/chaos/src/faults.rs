@@ -335,7 +335,10 @@ impl Cluster {
             }
             self.nodes.check()?;
             if started.elapsed() > RECOVERY_TIMEOUT {
-                let statuses = self.statuses().await;
+                let mut statuses = Vec::new();
+                for id in self.nodes.ids() {
+                    statuses.push((id, self.client.status_of(self.nodes.address(id)).await));
+                }
                 return Err(format!("not every node caught up within {} s: {statuses:?}", RECOVERY_TIMEOUT.as_secs()));
             }
             sleep(POLL_INTERVAL).await;
