@@ -62,28 +62,54 @@ impl Network {
     }
 
     /// Forwards connections to `port` to node `to`, which listens on `address`, until the handle is aborted.
-    pub(crate) async fn forward(&mut self, port: u16, to: Id, address: String) -> io::Result<AbortHandle> {
+    pub(crate) async fn forward(
+        &mut self,
+        port: u16,
+        callers: Callers,
+        to: Id,
+        address: String,
+    ) -> io::Result<AbortHandle> {
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         let (links, pids) = (Arc::clone(&self.links), Arc::clone(&self.pids));
         Ok(self.proxies.spawn(async move {
             let mut connections = JoinSet::new();
-            while let Ok((stream, peer)) = listener.accept().await {
-                let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                // On a busy machine this is slow, and must not hold up the open connections.
-                let from = spawn_blocking(move || {
-                    let owner = socket_owner(peer, known.iter().map(|(_, pid)| *pid));
-                    known.iter().find(|(_, pid)| owner == Some(*pid)).map_or(0, |(node, _)| *node)
-                });
-                let Ok(from) = from.await else { return };
-                connections.spawn(proxy(stream, from, to, address.clone(), links.subscribe()));
+            // This loop waits for nothing else. With a backlog, callers would time out and reconnect faster than it is cleared.
+            while let Ok((stream, _)) = listener.accept().await {
+                let candidates = match callers {
+                    Callers::Clients => Vec::new(),
+                    Callers::Any => pids.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+                };
+                connections.spawn(proxy(stream, candidates, to, address.clone(), links.subscribe()));
                 while connections.try_join_next().is_some() {}
             }
         }))
     }
 }
 
-async fn proxy(client: TcpStream, from: Id, to: Id, address: String, links: watch::Receiver<Links>) {
+/// Who connects to a proxy.
+#[derive(Clone, Copy)]
+pub(crate) enum Callers {
+    Clients,
+    Any,
+}
+
+/// Returns the node among `candidates` that opened `client`, or 0. On a busy machine, the lookup is slow.
+async fn caller(client: &TcpStream, candidates: Vec<(Id, u32)>) -> Option<Id> {
+    if candidates.is_empty() {
+        return Some(0);
+    }
+    let peer = client.peer_addr().ok()?;
+    let lookup = spawn_blocking(move || {
+        let owner = socket_owner(peer, candidates.iter().map(|(_, pid)| *pid));
+        candidates.iter().find(|(_, pid)| owner == Some(*pid)).map_or(0, |(node, _)| *node)
+    });
+    lookup.await.ok()
+}
+
+async fn proxy(client: TcpStream, candidates: Vec<(Id, u32)>, to: Id, address: String, links: watch::Receiver<Links>) {
+    // Connecting first saves the lookup for the many attempts to reach a node that is down.
     let Ok(server) = TcpStream::connect(address).await else { return };
+    let Some(from) = caller(&client, candidates).await else { return };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (client_read, client_write) = client.into_split();
     let (server_read, server_write) = server.into_split();
@@ -121,7 +147,7 @@ mod tests {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
         let mut network = Network::new();
-        network.forward(free, 1, node.local_addr().unwrap().to_string()).await.unwrap();
+        network.forward(free, Callers::Any, 1, node.local_addr().unwrap().to_string()).await.unwrap();
         let client = TcpStream::connect(("127.0.0.1", free)).await.unwrap();
         (network, client, node.accept().await.unwrap().0)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use d_engine_harness::processes::{LocalCluster, free_ports};
 use tokio::task::AbortHandle;
 
-use crate::network::{Id, Network};
+use crate::network::{Callers, Id, Network};
 use crate::node_logs::NodeLogs;
 use crate::security::{Caller, Certificates};
 
@@ -98,8 +98,9 @@ impl Nodes {
                 proxies.insert(id, Proxies { clients: processes.address(id).to_owned(), advertised: None });
                 continue;
             };
-            let (clients, _) = new_proxy(network, id, LOOPBACK_IP, processes.address(id)).await?;
-            let (address, advertised) = new_proxy(network, id, LOOPBACK_IP, processes.address(id)).await?;
+            let (clients, _) = new_proxy(network, Callers::Clients, id, LOOPBACK_IP, processes.address(id)).await?;
+            let (address, advertised) =
+                new_proxy(network, Callers::Any, id, LOOPBACK_IP, processes.address(id)).await?;
             processes.advertise(id, address);
             proxies.insert(id, Proxies { clients, advertised: Some(advertised) });
         }
@@ -177,7 +178,7 @@ impl Nodes {
 
     /// Gives a node that is down another address for its peers, at `host`. Nothing listens at the old one any more.
     pub(crate) async fn relocate(&mut self, id: Id, host: &str, network: &mut Network) -> Result<(), String> {
-        let (address, advertised) = new_proxy(network, id, host, self.processes.address(id)).await?;
+        let (address, advertised) = new_proxy(network, Callers::Any, id, host, self.processes.address(id)).await?;
         self.processes.advertise(id, address);
         if let Some(old) = self.proxies.get_mut(&id).and_then(|proxies| proxies.advertised.replace(advertised)) {
             old.abort();
@@ -291,11 +292,12 @@ fn with_memory_limit(command: &Command, mib: u64) -> Command {
 /// A new address at `host` that leads to `node`, which listens on `address`, until the handle is aborted.
 async fn new_proxy(
     network: &mut Network,
+    callers: Callers,
     node: Id,
     host: &str,
     address: &str,
 ) -> Result<(String, AbortHandle), String> {
     let port = free_ports(1)?[0];
-    let proxy = network.forward(port, node, address.to_owned()).await;
+    let proxy = network.forward(port, callers, node, address.to_owned()).await;
     Ok((format!("{host}:{port}"), proxy.map_err(|error| format!("port {port} cannot be listened on: {error}"))?))
 }
