@@ -147,8 +147,9 @@ struct Arguments {
     /// succeeds only if the checks notice
     #[arg(long)]
     sabotage: bool,
-    /// The binary of a released version: begins with it, and upgrades node by node instead of injecting random faults
-    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["sabotage", "only", "faults", "operations", "minutes"])]
+    /// The binary of a released version: begins with it, and upgrades node by node. With --minutes, random faults are injected for that
+    /// long before the last node is upgraded
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["sabotage", "only", "faults", "operations"])]
     upgrade_from: Option<PathBuf>,
     /// The feature level of that released version
     #[arg(long, value_name = "LEVEL", default_value_t = 1, requires = "upgrade_from")]
@@ -361,11 +362,13 @@ async fn rounds<W: Workload>(
     {
         workload.start()?;
         workload.warm_up(&mut cluster).await?;
+        let released = cluster.nodes.ids().into_iter().filter(|id| cluster.nodes.is_released(*id)).count();
+        let stays_mixed = released == 1 && Instant::now() < until;
         if arguments.sabotage && arguments.degraded {
             return cluster.sabotage_availability().await;
         } else if arguments.sabotage {
             sabotage(&mut cluster, &workload, directory).await?;
-        } else if let Some(upgrade) = &mut upgrade {
+        } else if let Some(upgrade) = upgrade.as_mut().filter(|_| !stays_mixed) {
             upgrade.round(&mut cluster, report).await?;
         } else {
             round(&mut cluster, &mut rng, arguments, report).await?;
