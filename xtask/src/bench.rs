@@ -23,7 +23,7 @@ pub(crate) enum Benchmark {
     App(Options),
     /// The latency of one request to three nodes, stage by stage
     Budget(Options),
-    /// Latency on slow networks and disks, compared with etcd and with the physical limit; requires strace
+    /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(Options),
     /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
     Scale(Options),

@@ -18,7 +18,7 @@ use crate::etcd::calls;
 use crate::processes::Binary;
 
 const KEYS: u32 = 1000;
-/// strace cannot add a shorter delay than this, in milliseconds.
+/// Waking the threads that delay an fsync takes about this many milliseconds.
 const MIN_FSYNC_DELAY_MS: f64 = 0.2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]

@@ -3,6 +3,8 @@
 #![allow(clippy::missing_errors_doc, reason = "every error ends the benchmark")]
 
 mod conditions;
+#[cfg(target_os = "linux")]
+mod slow_fsyncs;
 
 pub use conditions::Conditions;
 
@@ -105,7 +107,9 @@ impl Servers {
         }
         for (id, port) in (1..).zip(free_ports(NODES)?) {
             let address = format!("127.0.0.1:{port}");
-            nodes.start(id, conditions.slow_disk(command(&nodes, id, &address)))?;
+            let command = command(&nodes, id, &address);
+            let started = conditions.with_slow_disk(|| nodes.start(id, command));
+            started.map_err(|error| format!("cannot delay fsyncs: {error}"))??;
             endpoints.push(Endpoint::from_shared(format!("http://{address}"))?);
         }
         let started = Instant::now();

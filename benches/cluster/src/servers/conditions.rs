@@ -2,7 +2,6 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -22,23 +21,15 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Runs `server` under strace, which delays its fsyncs. A preloaded library would miss those of a Go program.
-    pub(super) fn slow_disk(&self, server: Command) -> Command {
+    /// Runs `start`, and delays the fsyncs of the server that it starts.
+    pub(super) fn with_slow_disk<T: Send>(&self, start: impl FnOnce() -> T + Send) -> io::Result<T> {
         if self.fsync.is_zero() {
-            return server;
+            return Ok(start());
         }
-        let mut strace = Command::new("strace");
-        // With `-D`, the server keeps the process id. With the filter, only fsyncs stop it.
-        strace.args(["-D", "-f", "-qq", "--seccomp-bpf", "-o/dev/null", "-esignal=none", "-etrace=fsync,fdatasync"]);
-        strace.arg(format!("-einject=fsync,fdatasync:delay_exit={}", self.fsync.as_micros()));
-        strace.arg(server.get_program()).args(server.get_args());
-        for (name, value) in server.get_envs() {
-            match value {
-                Some(value) => strace.env(name, value),
-                None => strace.env_remove(name),
-            };
-        }
-        strace
+        #[cfg(target_os = "linux")]
+        return super::slow_fsyncs::delayed(self.fsync, start);
+        #[cfg(not(target_os = "linux"))]
+        Err(io::Error::other("this requires Linux"))
     }
 }
 
