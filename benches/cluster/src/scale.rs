@@ -41,6 +41,9 @@ pub(crate) struct Scale {
     /// Keys of the smaller store; the larger has ten times as many
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
+    /// Measures only the idle connections
+    #[arg(long)]
+    only_idle: bool,
 }
 
 impl Scale {
@@ -55,10 +58,13 @@ impl Scale {
     pub(crate) async fn measure(&self) -> Result<()> {
         let dir = tempfile::tempdir_in(&self.dir)?;
         let (dir, program) = (dir.path(), self.binary.path()?);
-        eprintln!("3, 5 and 7 nodes");
-        report::print("processor time of the leader", nodes::measure(self, &program, &dir.join("nodes")).await);
         eprintln!("idle connections");
         report::print("idle connections", idle::measure(self, &program, &dir.join("idle")).await);
+        if self.only_idle {
+            return Ok(());
+        }
+        eprintln!("3, 5 and 7 nodes");
+        report::print("CPU time of the leader", nodes::measure(self, &program, &dir.join("nodes")).await);
         eprintln!("an open loop below the peak, and values of 1 MiB");
         report::print("open loop and large values", self.open_loop_and_large_values(dir).await);
         eprintln!("keys");
