@@ -62,15 +62,19 @@ pub trait VfsFile: Debug + Send + Sync {
 /// Bytes of zeros that are written and synced in one step.
 pub(crate) const ZEROS_STEP: u64 = 1 << 20;
 
+/// Bytes of zeros in one write. Linux sizes a page cache folio by the write that creates it, and each later append and fsync then
+/// visits every block of its folio.
+const ZEROS_PER_WRITE: u64 = 64 << 10;
+
 /// Writes zeros from `from` to `to` and syncs every mebibyte: a sync of another file may have to wait for all dirty pages.
 pub(crate) fn fill_with_zeros(file: &(impl VfsFile + ?Sized), from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; to.saturating_sub(from).min(ZEROS_STEP) as usize];
-    let mut at = from;
-    while at < to {
-        let step = &zeros[..(to - at).min(ZEROS_STEP) as usize];
-        file.write_all_at(step, at)?;
-        file.sync_data()?;
-        at += step.len() as u64;
+    let zeros = vec![0; to.saturating_sub(from).min(ZEROS_PER_WRITE) as usize];
+    for at in (from..to).step_by(ZEROS_PER_WRITE as usize) {
+        let end = to.min(at + ZEROS_PER_WRITE);
+        file.write_all_at(&zeros[..(end - at) as usize], at)?;
+        if end == to || (end - from).is_multiple_of(ZEROS_STEP) {
+            file.sync_data()?;
+        }
     }
     Ok(())
 }
