@@ -4,7 +4,7 @@
 //! entries and stored state alone.
 
 use bytes::Bytes;
-use d_engine_core::command::{EncodedPut, SessionHeader, check_key};
+use d_engine_core::command::{EncodedPut, KvOp, SessionHeader, check_key};
 use d_engine_core::{
     Entry, EntryKind, Error, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, LogId, Result, WriteBatch,
 };
@@ -156,6 +156,12 @@ fn reserve(command: &KvCommand, overlay: &mut Overlay<'_>) -> usize {
         KvCommand::Txn(txn) => {
             for compare in txn.compares.iter().filter(|compare| compare.range.is_none()) {
                 overlay.reserve(&compare.key);
+            }
+            // Most transactions succeed.
+            for operation in &txn.then {
+                if let KvOp::Put(put) = operation {
+                    overlay.reserve_put(&put.key, put.value.as_deref().unwrap_or_default());
+                }
             }
             0
         }
