@@ -115,8 +115,12 @@ impl Batches {
 const GROUPS_MAX: usize = 2;
 /// With this many proposals under way no other group leaves: they share the cost among enough.
 const GROUP_LEN: usize = 32;
-/// But none waits longer than this, so that a distant majority does not set the pace.
+/// But no proposal waits longer than this, so that a distant quorum does not set the pace.
 const GROUP_INTERVAL: Duration = Duration::from_millis(2);
+/// If a commit takes this long, the network or the disk is the bottleneck rather than the CPU, so waiting for a larger group gains
+/// little. Groups then leave at a fraction of the commit time, which keeps them below a follower's limit of messages in flight.
+const SLOW_COMMIT: Duration = Duration::from_millis(16);
+const GROUPS_PER_SLOW_COMMIT: u32 = 32;
 
 /// The groups of proposals that no majority has yet.
 pub(crate) struct Groups {
@@ -124,19 +128,22 @@ pub(crate) struct Groups {
     under_way: VecDeque<(u64, Instant)>,
     /// When the last one left.
     latest: Instant,
+    /// How long the last committed group took.
+    commit_time: Duration,
     work: Arc<Work>,
 }
 
 impl Groups {
     pub(crate) fn new(work: Arc<Work>) -> Self {
-        Self { under_way: VecDeque::new(), latest: Instant::now(), work }
+        Self { under_way: VecDeque::new(), latest: Instant::now(), commit_time: Duration::ZERO, work }
     }
 
     /// `tail`: last index and commit index, while this node leads.
     pub(crate) fn note(&mut self, tail: Option<(u64, u64)>) {
         let Some((last, commit)) = tail else { return self.under_way.clear() };
         while let Some((_, since)) = self.under_way.pop_front_if(|(end, _)| *end <= commit) {
-            self.work.commits.record(since.elapsed());
+            self.commit_time = since.elapsed();
+            self.work.commits.record(self.commit_time);
         }
         if last > commit && self.under_way.back().is_none_or(|(end, _)| *end < last) {
             self.latest = Instant::now();
@@ -148,12 +155,19 @@ impl Groups {
     pub(crate) fn next(&self, tail: Option<(u64, u64)>) -> (usize, Option<Instant>) {
         let in_flight =
             tail.map_or(0, |(last, commit)| usize::try_from(last.saturating_sub(commit)).unwrap_or(usize::MAX));
-        let at = self.latest + GROUP_INTERVAL;
+        let at = self.latest + self.interval();
         if in_flight == 0 || Instant::now() >= at {
             return (0, None);
         }
         let is_open = self.under_way.len() < GROUPS_MAX && in_flight < GROUP_LEN;
         (if is_open { in_flight } else { usize::MAX }, Some(at))
+    }
+
+    fn interval(&self) -> Duration {
+        if self.commit_time < SLOW_COMMIT {
+            return GROUP_INTERVAL;
+        }
+        GROUP_INTERVAL.min(self.commit_time / GROUPS_PER_SLOW_COMMIT)
     }
 }
 
@@ -190,5 +204,18 @@ mod tests {
         assert_eq!((min, at), (usize::MAX, Some(groups.latest + GROUP_INTERVAL)));
         groups.latest = Instant::now().checked_sub(GROUP_INTERVAL).unwrap();
         assert_eq!(groups.next(tail), (0, None));
+    }
+
+    #[test]
+    fn after_a_slow_commit_proposals_wait_for_a_small_part_of_its_time() {
+        let mut groups = Groups::new(Arc::default());
+        groups.note(Some((1, 0)));
+        groups.under_way[0].1 -= SLOW_COMMIT;
+        groups.note(Some((1, 1)));
+        assert!(groups.commit_time >= SLOW_COMMIT);
+        for (commit_ms, interval_us) in [(1, 2000), (15, 2000), (20, 625), (80, 2000)] {
+            groups.commit_time = Duration::from_millis(commit_ms);
+            assert_eq!(groups.interval(), Duration::from_micros(interval_us));
+        }
     }
 }
