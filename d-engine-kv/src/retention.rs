@@ -18,6 +18,9 @@ use crate::tables::Kept;
 const REMOVED_PER_STEP: usize = 4_096;
 /// With a tick every 100 ms, an idle replica removes about 250,000 changes per second.
 const STEPS_PER_TICK: usize = 6;
+/// Changes that a tick removes if a chunk has removed some since the last tick. Writes wait for a tick, and all of its steps would
+/// take tens of milliseconds.
+const REMOVED_PER_BUSY_TICK: usize = 1_024;
 /// Changes that a chunk removes at most.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
 /// Holds may always keep this many bytes of compacted history, however low the limit on history is.
@@ -30,6 +33,8 @@ pub(crate) struct Retention {
     revision: u64,
     removal: Removal,
     size: HistorySize,
+    /// Whether a chunk has removed history since the last tick.
+    is_busy: bool,
 }
 
 /// How far the removal has come.
@@ -50,7 +55,7 @@ impl Retention {
             holds.resume(kept.compacted);
         }
         let size = HistorySize::new(kept.map_or(revision, |kept| kept.compacted), revision);
-        Self { kept, revision, removal: Removal::default(), size }
+        Self { kept, revision, removal: Removal::default(), size, is_busy: false }
     }
 
     pub(crate) fn kept(&self) -> Option<Kept> {
@@ -85,6 +90,7 @@ impl Retention {
         (self.kept, self.revision) = (kept, revision);
         if let Some(removal) = removal {
             self.removed(removal);
+            self.is_busy = true;
         }
         let Some(kept) = kept else { return };
         holds.resume(kept.compacted);
@@ -110,9 +116,13 @@ impl Retention {
 
     /// Does the background work of one tick.
     pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds) -> Result<()> {
-        for _ in 0..STEPS_PER_TICK {
+        let (steps, removed_per_step) = match std::mem::take(&mut self.is_busy) {
+            true => (1, REMOVED_PER_BUSY_TICK),
+            false => (STEPS_PER_TICK, REMOVED_PER_STEP),
+        };
+        for _ in 0..steps {
             let mut batch = WriteBatch::new();
-            match self.plan(store, holds, REMOVED_PER_STEP, &mut batch)? {
+            match self.plan(store, holds, removed_per_step, &mut batch)? {
                 Some(removal) => {
                     if !batch.ops.is_empty() {
                         store.write(batch)?;

@@ -113,6 +113,8 @@ fn a_large_revision_is_removed_in_steps_without_writes_and_after_a_restart() {
     run(&machine, &[ON, KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, false))]);
     run(&machine, &[KvCommand::Compact { revision: 30_001 }]);
     machine.leadership(false, Duration::ZERO);
+    assert!((28_000..29_000).contains(&len()), "a tick among writes must be short: {}", len());
+    machine.leadership(false, Duration::ZERO);
     assert!((1..10_000).contains(&len()), "{}", len());
     drop(machine);
     let machine = KvStateMachine::new(store.clone()).unwrap();
