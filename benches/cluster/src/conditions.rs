@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use cluster_bench::name;
 use cluster_bench::servers::{Conditions, Servers};
-use d_engine_harness::load::{Figures, Load, Round, Spread};
+use d_engine_harness::load::{Figures, Load, Spread};
 use d_engine_harness::plot::{Line, lines};
 use serde::Serialize;
 use three_nodes::Result;
 
+use crate::alternate::alternate;
 use crate::etcd::calls;
 use crate::processes::Binary;
 
@@ -180,26 +181,18 @@ impl Comparison {
         let round = Duration::from_secs_f64(self.seconds);
         let load = Load { clients, rate: None, round, rounds: self.rounds as usize };
         let call = if work.writes() { cluster_bench::Work::Put } else { cluster_bench::Work::Get };
-        let (mut rounds, mut server_cpu) = ([Vec::new(), Vec::new()], [Duration::ZERO; 2]);
-        for number in 0..=load.rounds {
-            for side in [number % 2, 1 - number % 2] {
-                let servers = &systems[side];
-                let node =
-                    if work.is_at_follower() { servers.follower().await? } else { servers.leader().await?.endpoint };
-                let (round, cost) = calls::round(servers, &node, call, KEYS, &load).await?;
-                if let Some(error) = round.first_error() {
-                    return Err(format!("{} requests failed; the first: {error}", round.errors()).into());
-                }
-                if number > 0 {
-                    rounds[side].push(round);
-                    server_cpu[side] += cost.processor;
-                }
-            }
-        }
-        let [ours, other] = rounds;
-        let ratios = ours.iter().zip(&other).map(|(ours, other)| ours.per_second() / other.per_second());
-        let ratio = Spread::of(ratios).unwrap_or_default().median;
-        Ok(([System::of(&load, ours, server_cpu[0])?, System::of(&load, other, server_cpu[1])?], ratio))
+        let mut server_cpu_us = [Vec::new(), Vec::new()];
+        let ([ours, other], ratio) = alternate(&load, async |side, counts| {
+            let servers = &systems[side];
+            let node = if work.is_at_follower() { servers.follower().await? } else { servers.leader().await?.endpoint };
+            let (round, cost) = calls::round(servers, &node, call, KEYS, &load).await?;
+            let per_request_us = cost.processor.as_secs_f64() * 1e6 / round.answered().max(1) as f64;
+            server_cpu_us[side].extend(counts.then_some(per_request_us));
+            Ok(round)
+        })
+        .await?;
+        let [our_cpu_us, other_cpu_us] = server_cpu_us.map(|rounds| Spread::of(rounds).unwrap_or_default().median);
+        Ok(([System::of(&ours, our_cpu_us), System::of(&other, other_cpu_us)], ratio))
     }
 
     fn plotted(&self, rows: &[Row]) -> String {
@@ -226,17 +219,15 @@ impl Comparison {
 }
 
 impl System {
-    fn of(load: &Load, rounds: Vec<Round>, server_cpu: Duration) -> Result<Self> {
-        let requests = rounds.iter().map(Round::answered).sum::<u64>().max(1);
-        let figures = Figures::new(load, rounds)?;
+    fn of(figures: &Figures, server_cpu_us: f64) -> Self {
         let (p50, p99) = figures.latencies_ns();
-        Ok(Self {
+        Self {
             per_second: figures.median(),
             p50_ms: p50 as f64 / 1e6,
             p99_ms: p99 as f64 / 1e6,
-            server_cpu_us: server_cpu.as_secs_f64() * 1e6 / requests as f64,
+            server_cpu_us,
             generator_cpu_us: figures.cpu_us_per_call(),
-        })
+        }
     }
 
     fn cells(&self) -> String {

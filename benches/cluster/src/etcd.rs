@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use cluster_bench::name;
-use d_engine_harness::load::{Figures, Load, Round, Spread};
+use d_engine_harness::load::{Figures, Load, Round};
 use three_nodes::Result;
 
+use crate::alternate::alternate;
 use crate::processes::Binary;
 use crate::report;
 
@@ -82,8 +83,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Alternates rounds between two sides, so that a disturbance of the machine hits both. Returns their figures, and the median of
-    /// the first one's rate ÷ the second one's in neighbouring rounds.
+    /// Returns the figures of two sides, and the ratio of their throughput.
     async fn compare<S>(
         &self,
         sides: [S; 2],
@@ -95,19 +95,6 @@ impl Etcd {
             round: Duration::from_secs_f64(self.seconds),
             rounds: self.rounds as usize,
         };
-        let mut rounds = [Vec::new(), Vec::new()];
-        for number in 0..=load.rounds {
-            for side in [number % 2, 1 - number % 2] {
-                let measured = round(&sides[side], &load).await?;
-                if let Some(error) = measured.first_error() {
-                    return Err(format!("{} calls failed, the first: {error}", measured.errors()).into());
-                }
-                rounds[side].extend((number > 0).then_some(measured));
-            }
-        }
-        let [first, second] = rounds;
-        let ratios = first.iter().zip(&second).map(|(first, second)| first.per_second() / second.per_second());
-        let ratio = Spread::of(ratios).unwrap_or_default().median;
-        Ok(([Figures::new(&load, first)?, Figures::new(&load, second)?], ratio))
+        alternate(&load, async |side, _| round(&sides[side], &load).await).await
     }
 }

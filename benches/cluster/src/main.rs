@@ -7,6 +7,7 @@
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
+mod alternate;
 mod app;
 mod backup;
 mod budget;
