@@ -20,6 +20,7 @@ const LOOK_LATER: Duration = Duration::from_secs(2);
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How much longer than its deadline a call may take while the event loop lives.
 const LATE_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reports until the node has ended. No call of the node takes longer than `request_timeout`.
 pub(super) async fn report(node: &Node, request_timeout: Duration) {
@@ -135,10 +136,16 @@ fn tell(news: &[NotifyState<'_>]) {
         return;
     };
     let message: String = news.iter().map(|state| state.to_string() + "\n").collect();
-    let sent = address(&socket).and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
-    if let Err(error) = sent {
+    if let Err(error) = send(&message, &socket) {
         warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
     }
+}
+
+/// Gives up if the socket's queue stays full, because a service manager that has stopped reading must not block the node.
+fn send(message: &str, socket: &OsStr) -> io::Result<()> {
+    let sender = UnixDatagram::unbound()?;
+    sender.set_write_timeout(Some(SEND_TIMEOUT))?;
+    sender.send_to_addr(message.as_bytes(), &address(socket)?).map(drop)
 }
 
 /// A leading `@` denotes Linux's abstract namespace, which `sd_notify::notify` does not support.
@@ -167,6 +174,15 @@ mod tests {
         assert!(!is_over(NodeStatus::default(), false, Duration::ZERO), "an election");
         assert!(is_over(NodeStatus::default(), false, LEADER_WAIT_MAX), "the others are down");
         assert!(is_over(NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() }, false, Duration::ZERO));
+    }
+
+    #[test]
+    fn a_socket_that_nobody_reads_does_not_block_the_sender() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let _unread = UnixDatagram::bind(&path).unwrap();
+        let sent = (0..100_000).take_while(|_| send("WATCHDOG=1\n", path.as_os_str()).is_ok()).count();
+        assert!((1..100_000).contains(&sent), "{sent}");
     }
 
     #[test]
