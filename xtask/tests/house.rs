@@ -36,12 +36,11 @@ const NORMAL: &[(&str, &[&str])] = &[
     ("d-engine-etcd", &["d-engine", "d-engine-core", "d-engine-api", "d-engine-net"]),
     ("d-engine-backup", &["d-engine"]),
     ("d-engine-harness", &[]),
-    ("d-engine-cli", &["d-engine", "d-engine-net", "d-engine-raft", "d-engine-test-suite", "d-engine-harness"]),
+    ("d-engine-cli", &["d-engine", "d-engine-net", "d-engine-test-suite", "d-engine-harness"]),
 ];
 
 /// Who may depend on whom behind a feature.
 const OPTIONAL: &[(&str, &[&str])] = &[
-    ("d-engine-raft", &["d-engine-test-suite"]),
     ("d-engine-cli", &["d-engine-backup", "d-engine-etcd", "d-engine-redb"]),
     (
         "d-engine",
@@ -56,7 +55,6 @@ const DEV: &[(&str, &[&str])] = &[
     ("d-engine-redb", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-rocksdb", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-sled", &["d-engine-test-suite", "d-engine-kv"]),
-    ("d-engine-raft", &["d-engine-mem"]),
     ("d-engine-kv", &["d-engine-mem", "d-engine-file"]),
     ("d-engine-net", &["d-engine-harness"]),
     ("d-engine", &["d-engine-harness"]),
