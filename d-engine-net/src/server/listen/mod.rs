@@ -6,8 +6,10 @@
 //! | File | Job |
 //! |---|---|
 //! | `accept` | The accept loop and the connection limits |
+//! | `descriptors` | Reserves file descriptors for storage and peers |
 //! | `caller` | Socket options, the TLS handshake and protocol detection |
 //! | `connection` | Passes the connection to the peer transport, the gRPC services, the HTTP endpoints or a [`Protocol`] |
+//! | `stream` | The client's socket, whose bytes `authority` and `cancellations` inspect |
 //! | `http1`, `http2` | HTTP settings: keep-alive, half-close, stream and header limits |
 //! | `refusal` | Tells an HTTP/2 client why its connection is rejected |
 //! | `status` | Describes the port for the status, the metrics and `doctor` |
