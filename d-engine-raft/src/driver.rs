@@ -202,6 +202,13 @@ impl Driver {
         matches!(self.raft.role, RoleState::Leader(_)).then(|| (self.raft.log.last().index, self.raft.commit))
     }
 
+    /// Whether this node is the leader, and every follower has less than half of the allowed messages and bytes in flight.
+    pub fn has_spare_window(&self) -> bool {
+        let RoleState::Leader(leader) = &self.raft.role else { return false };
+        let (messages, bytes) = (self.raft.config.max_inflight_messages / 2, self.raft.config.max_inflight_bytes / 2);
+        leader.peers.values().all(|progress| !progress.window_is_full(messages, bytes))
+    }
+
     /// Whether a confirmation round or a read index request is in flight. A read that arrives now needs the next one.
     pub fn is_asking(&self) -> bool {
         self.raft.is_asking()

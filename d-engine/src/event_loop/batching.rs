@@ -118,7 +118,7 @@ const GROUP_LEN: usize = 32;
 /// But no proposal waits longer than this, so that a distant quorum does not set the pace.
 const GROUP_INTERVAL: Duration = Duration::from_millis(2);
 /// If a commit takes this long, the network or the disk is the bottleneck rather than the CPU, so waiting for a larger group gains
-/// little. Groups then leave at a fraction of the commit time, which keeps them below a follower's limit of messages in flight.
+/// little. Groups then leave at a fraction of the commit time, unless more messages could fill a follower's window.
 const SLOW_COMMIT: Duration = Duration::from_millis(16);
 const GROUPS_PER_SLOW_COMMIT: u32 = 32;
 
@@ -152,10 +152,10 @@ impl Groups {
     }
 
     /// How many proposals make the next group, and from when on fewer do; `tail` as in [`note`](Groups::note).
-    pub(crate) fn next(&self, tail: Option<(u64, u64)>) -> (usize, Option<Instant>) {
+    pub(crate) fn next(&self, tail: Option<(u64, u64)>, has_spare_window: bool) -> (usize, Option<Instant>) {
         let in_flight =
             tail.map_or(0, |(last, commit)| usize::try_from(last.saturating_sub(commit)).unwrap_or(usize::MAX));
-        let at = self.latest + self.interval();
+        let at = self.latest + self.interval(has_spare_window);
         if in_flight == 0 || Instant::now() >= at {
             return (0, None);
         }
@@ -163,8 +163,8 @@ impl Groups {
         (if is_open { in_flight } else { usize::MAX }, Some(at))
     }
 
-    fn interval(&self) -> Duration {
-        if self.commit_time < SLOW_COMMIT {
+    fn interval(&self, has_spare_window: bool) -> Duration {
+        if self.commit_time < SLOW_COMMIT || !has_spare_window {
             return GROUP_INTERVAL;
         }
         GROUP_INTERVAL.min(self.commit_time / GROUPS_PER_SLOW_COMMIT)
@@ -182,7 +182,7 @@ mod tests {
             groups.note(tail);
             // Keeps the interval from expiring during the test.
             groups.latest = Instant::now() + Duration::from_secs(60);
-            groups.next(tail).0
+            groups.next(tail, true).0
         };
         assert_eq!(next(None), 0, "a node that does not lead refuses at once");
         assert_eq!(next(Some((7, 7))), 0, "nothing is under way");
@@ -200,10 +200,10 @@ mod tests {
         let tail = Some((1000, 1));
         groups.note(tail);
         groups.latest += Duration::from_secs(60);
-        let (min, at) = groups.next(tail);
+        let (min, at) = groups.next(tail, true);
         assert_eq!((min, at), (usize::MAX, Some(groups.latest + GROUP_INTERVAL)));
         groups.latest = Instant::now().checked_sub(GROUP_INTERVAL).unwrap();
-        assert_eq!(groups.next(tail), (0, None));
+        assert_eq!(groups.next(tail, true), (0, None));
     }
 
     #[test]
@@ -215,7 +215,8 @@ mod tests {
         assert!(groups.commit_time >= SLOW_COMMIT);
         for (commit_ms, interval_us) in [(1, 2000), (15, 2000), (20, 625), (80, 2000)] {
             groups.commit_time = Duration::from_millis(commit_ms);
-            assert_eq!(groups.interval(), Duration::from_micros(interval_us));
+            assert_eq!(groups.interval(true), Duration::from_micros(interval_us));
+            assert_eq!(groups.interval(false), GROUP_INTERVAL);
         }
     }
 }
