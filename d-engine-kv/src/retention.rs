@@ -2,6 +2,8 @@
 //!
 //! Compacted history is not part of the replicated state, so each replica removes it at its own pace, oldest revision first.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use d_engine_core::{Direction, KvStore, Result, WriteBatch};
 
@@ -18,11 +20,12 @@ use crate::tables::Kept;
 const REMOVED_PER_STEP: usize = 4_096;
 /// With a tick every 100 ms, an idle replica removes about 250,000 changes per second.
 const STEPS_PER_TICK: usize = 6;
-/// Changes that a tick removes if a chunk has removed some since the last tick. Writes wait for a tick, and all of its steps would
-/// take tens of milliseconds.
-const REMOVED_PER_BUSY_TICK: usize = 1_024;
 /// Changes that a chunk removes at most.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
+/// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one short step: all of its steps
+/// would stall the writes for tens of milliseconds. Other changes do not count, so a node that is over its quota frees memory quickly.
+const BUSY_PUTS: Range<usize> = 100..REMOVED_PER_CHUNK_MAX / 2;
+const REMOVED_PER_BUSY_TICK: usize = 1_024;
 /// Holds may always keep this many bytes of compacted history, however low the limit on history is.
 const HELD_BYTES_MIN: u64 = 32 << 20;
 
@@ -33,8 +36,8 @@ pub(crate) struct Retention {
     revision: u64,
     removal: Removal,
     size: HistorySize,
-    /// Whether a chunk has removed history since the last tick.
-    is_busy: bool,
+    /// The puts in the chunks that have removed history since the last tick.
+    puts: usize,
 }
 
 /// How far the removal has come.
@@ -55,7 +58,7 @@ impl Retention {
             holds.resume(kept.compacted);
         }
         let size = HistorySize::new(kept.map_or(revision, |kept| kept.compacted), revision);
-        Self { kept, revision, removal: Removal::default(), size, is_busy: false }
+        Self { kept, revision, removal: Removal::default(), size, puts: 0 }
     }
 
     pub(crate) fn kept(&self) -> Option<Kept> {
@@ -90,7 +93,7 @@ impl Retention {
         (self.kept, self.revision) = (kept, revision);
         if let Some(removal) = removal {
             self.removed(removal);
-            self.is_busy = true;
+            self.puts += changes.iter().filter(|change| change.record.is_some()).count();
         }
         let Some(kept) = kept else { return };
         holds.resume(kept.compacted);
@@ -116,7 +119,7 @@ impl Retention {
 
     /// Does the background work of one tick.
     pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds) -> Result<()> {
-        let (steps, removed_per_step) = match std::mem::take(&mut self.is_busy) {
+        let (steps, removed_per_step) = match BUSY_PUTS.contains(&std::mem::take(&mut self.puts)) {
             true => (1, REMOVED_PER_BUSY_TICK),
             false => (STEPS_PER_TICK, REMOVED_PER_STEP),
         };

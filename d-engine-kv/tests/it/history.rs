@@ -113,13 +113,30 @@ fn a_large_revision_is_removed_in_steps_without_writes_and_after_a_restart() {
     run(&machine, &[ON, KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, false))]);
     run(&machine, &[KvCommand::Compact { revision: 30_001 }]);
     machine.leadership(false, Duration::ZERO);
-    assert!((28_000..29_000).contains(&len()), "a tick among writes must be short: {}", len());
-    machine.leadership(false, Duration::ZERO);
     assert!((1..10_000).contains(&len()), "{}", len());
     drop(machine);
     let machine = KvStateMachine::new(store.clone()).unwrap();
     tick(&machine, false, 0);
     assert_eq!((len(), history_bytes(&machine)), (0, 0));
+}
+
+#[test]
+fn a_tick_removes_little_while_many_puts_arrive_but_not_while_only_deletes_do() {
+    let store = MemKvStore::new();
+    let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
+    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let puts = |count: u32| (0..count).map(|n| put(&n.to_string(), "x")).collect::<Vec<_>>();
+    let changes_removed_by_tick_after = |commands: &[KvCommand]| {
+        run(&machine, commands);
+        let before = len();
+        machine.leadership(false, Duration::ZERO);
+        (before - len()) / 2
+    };
+    run(&machine, &[ON]);
+    run(&machine, &puts(10_000));
+    run(&machine, &[KvCommand::Compact { revision: 10_000 }]);
+    assert_eq!(changes_removed_by_tick_after(&puts(200)), 1_024);
+    assert!(changes_removed_by_tick_after(&(0..200).map(|n| delete(&n.to_string())).collect::<Vec<_>>()) > 8_000);
 }
 
 #[test]
