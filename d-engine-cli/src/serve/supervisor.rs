@@ -62,16 +62,19 @@ async fn report_state(node: &Node) {
     loop {
         let status = node.status();
         let mut news = Vec::new();
-        if start.as_mut().is_some_and(|start| start.is_over(&status, node.readiness().is_ok())) {
-            start = None;
+        let has_started = start.as_mut().is_some_and(|start| start.is_over(&status, node.readiness().is_ok()));
+        if has_started {
             news.push(NotifyState::Ready);
         }
         let now = in_words(&status);
         if now != state {
-            state = now;
-            news.push(NotifyState::Status(&state));
+            news.push(NotifyState::Status(&now));
         }
-        tell(&news);
+        // The service manager would wait forever for a start whose message was lost.
+        if tell(&news) {
+            start.take_if(|_| has_started);
+            state = now;
+        }
         tokio::time::sleep(if start.is_some() { LOOK } else { LOOK_LATER }).await;
     }
 }
@@ -107,7 +110,7 @@ async fn report_life(node: &Node, request_timeout: Duration) {
         while !is_answered {
             tokio::select! {
                 _ = &mut call => is_answered = true,
-                _ = sign.tick() => if asked.elapsed() < request_timeout + LATE_MAX { tell(&[NotifyState::Watchdog]) },
+                _ = sign.tick() => if asked.elapsed() < request_timeout + LATE_MAX { tell(&[NotifyState::Watchdog]); },
             }
         }
         sign.tick().await;
@@ -131,14 +134,15 @@ fn in_words(status: &NodeStatus) -> String {
     }
 }
 
-fn tell(news: &[NotifyState<'_>]) {
+/// Returns false if the message timed out, and may be sent again.
+fn tell(news: &[NotifyState<'_>]) -> bool {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty() && !news.is_empty()) else {
-        return;
+        return true;
     };
     let message: String = news.iter().map(|state| state.to_string() + "\n").collect();
-    if let Err(error) = send(&message, &socket) {
-        warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
-    }
+    let Err(error) = send(&message, &socket) else { return true };
+    warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
+    error.kind() != io::ErrorKind::WouldBlock
 }
 
 /// Gives up if the socket's queue stays full, because a service manager that has stopped reading must not block the node.
@@ -181,8 +185,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let _unread = UnixDatagram::bind(&path).unwrap();
-        let sent = (0..100_000).take_while(|_| send("WATCHDOG=1\n", path.as_os_str()).is_ok()).count();
-        assert!((1..100_000).contains(&sent), "{sent}");
+        let error = (0..100_000).find_map(|_| send("WATCHDOG=1\n", path.as_os_str()).err()).unwrap();
+        // macOS fails at once, with another error.
+        assert!(error.kind() == io::ErrorKind::WouldBlock || !cfg!(target_os = "linux"), "{error}");
     }
 
     #[test]
