@@ -353,7 +353,9 @@ async fn rounds<W: Workload>(
     let mut rng = Rng::with_seed(report.seed);
     let has_number = arguments.operations > 0 || arguments.faults > 0 || arguments.sabotage;
     let minutes = arguments.minutes.unwrap_or(if has_number || upgrade.is_some() { 0 } else { 2 });
-    let until = Instant::now() + Duration::from_secs(60 * minutes);
+    // An upgrade spends that time with one released node.
+    let (duration, mut mixed_since) = (Duration::from_secs(60 * minutes), None);
+    let until = Instant::now() + if upgrade.is_some() { Duration::ZERO } else { duration };
     let least = |report: &Report| report.operations >= arguments.operations && report.fault_count() >= arguments.faults;
     while report.rounds < W::ROUNDS_MIN
         || upgrade.as_ref().is_some_and(|upgrade| !upgrade.is_done())
@@ -363,7 +365,7 @@ async fn rounds<W: Workload>(
         workload.start()?;
         workload.warm_up(&mut cluster).await?;
         let released = cluster.nodes.ids().into_iter().filter(|id| cluster.nodes.is_released(*id)).count();
-        let stays_mixed = released == 1 && Instant::now() < until;
+        let stays_mixed = released == 1 && mixed_since.get_or_insert_with(Instant::now).elapsed() < duration;
         if arguments.sabotage && arguments.degraded {
             return cluster.sabotage_availability().await;
         } else if arguments.sabotage {
