@@ -32,7 +32,7 @@ pub(crate) struct Scale {
     dir: PathBuf,
     #[command(flatten)]
     binary: Binary,
-    /// Seconds of each round
+    /// Seconds of each round, except with idle connections
     #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
     seconds: f64,
     /// Idle connections
