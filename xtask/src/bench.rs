@@ -132,7 +132,8 @@ fn measure_in(scratch: &Path, target: &Path, programs: &[Program], options: &Opt
         eprintln!("warning: {why}");
     }
     for program in programs {
-        run("the benchmark", program.run(target, scratch).args(&options.arguments).stdin(Stdio::null()))?;
+        let mut command = program.run(target, scratch);
+        machine::watch_steal(|| run("the benchmark", command.args(&options.arguments).stdin(Stdio::null())))?;
     }
     Ok(())
 }

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 const SPACE_BYTES: u64 = 16 << 30;
 /// Share of the CPUs that other processes may use.
 const BUSY_MAX: f64 = 0.1;
+/// Share of the CPUs that the hypervisor may give to other virtual machines.
+const STOLEN_MAX: f64 = 0.1;
 /// On an idle disk, the 90th percentile of the fsync latency is below this limit and close to the median.
 const SYNC_MAX: Duration = Duration::from_millis(3);
 const SYNC_SPREAD_MAX: u32 = 4;
@@ -37,10 +39,9 @@ pub(super) fn check_directory(dir: &Path) -> Result<(), String> {
 /// Prints the CPU load and the fsync latency, and fails if either shows that the machine is busy.
 pub(super) fn check_idle(dir: &Path) -> Result<(), String> {
     // The load average would still include the build.
-    let times = || cpu_times(&fs::read_to_string("/proc/stat").unwrap_or_default());
-    let before = times();
+    let before = Ticks::now();
     thread::sleep(Duration::from_secs(2));
-    let busy = before.zip(times()).map_or(0.0, |(before, after)| busy_share(before, after));
+    let busy = before.zip(Ticks::now()).map_or(0.0, |(before, after)| after.share(before, |ticks| ticks.busy));
     let (median, p90) = sync_latency(dir).map_err(|error| format!("could not write to {}: {error}", dir.display()))?;
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     eprintln!("{cpus} CPUs, {:.0}% in use; fsync of one page: median {median:.0?}, p90 {p90:.0?}", busy * 100.0);
@@ -53,6 +54,19 @@ pub(super) fn check_idle(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Runs a benchmark, and warns if other virtual machines took CPU time from it. An idle machine does not show that beforehand.
+pub(super) fn watch_steal<T>(benchmark: impl FnOnce() -> T) -> T {
+    let (before, result) = (Ticks::now(), benchmark());
+    let stolen = before.zip(Ticks::now()).map_or(0.0, |(before, after)| after.share(before, |ticks| ticks.stolen));
+    if stolen > STOLEN_MAX {
+        eprintln!(
+            "warning: the hypervisor stole {:.0}% of the CPU time, so these results are too slow",
+            stolen * 100.0
+        );
+    }
+    result
+}
+
 /// The type of the file system that holds `dir`: that of the last line of `/proc/mounts` with the longest matching path.
 fn file_system<'a>(mounts: &'a str, dir: &Path) -> Option<&'a str> {
     let lines = mounts.lines().filter_map(|line| {
@@ -62,18 +76,32 @@ fn file_system<'a>(mounts: &'a str, dir: &Path) -> Option<&'a str> {
     lines.filter(|(path, _)| dir.starts_with(path)).max_by_key(|(path, _)| path.len()).map(|(_, kind)| kind)
 }
 
-/// The total and idle ticks of all CPUs since boot, from `/proc/stat`.
-fn cpu_times(stat: &str) -> Option<(u64, u64)> {
-    let ticks: Vec<u64> =
-        stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().map_while(|word| word.parse().ok()).collect();
-    // user nice system idle iowait irq softirq steal; the fields after them are part of user.
-    let idle = ticks.get(3)? + ticks.get(4)?;
-    Some((ticks.iter().take(8).sum(), idle))
+/// The time of all CPUs since boot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Ticks {
+    total: u64,
+    busy: u64,
+    stolen: u64,
 }
 
-fn busy_share((total, idle): (u64, u64), (total_after, idle_after): (u64, u64)) -> f64 {
-    let passed = total_after.saturating_sub(total).max(1);
-    1.0 - idle_after.saturating_sub(idle).min(passed) as f64 / passed as f64
+impl Ticks {
+    fn now() -> Option<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        let words = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace();
+        let ticks: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
+        // user nice system idle iowait irq softirq steal; the fields after them are part of user.
+        let ticks: &[u64; 8] = ticks.first_chunk()?;
+        let total = ticks.iter().sum();
+        Some(Self { total, busy: total - ticks[3] - ticks[4], stolen: ticks[7] })
+    }
+
+    /// The share of the time since `before` that was of one kind.
+    fn share(self, before: Self, kind: fn(Self) -> u64) -> f64 {
+        kind(self).saturating_sub(kind(before)) as f64 / self.total.saturating_sub(before.total).max(1) as f64
+    }
 }
 
 /// The median and the 90th percentile of the time to overwrite and fsync one page.
@@ -107,11 +135,12 @@ mod tests {
 
     #[test]
     fn time_that_is_not_idle_is_busy() {
-        let before = cpu_times("cpu  100 0 100 700 100 0 0 0 0 0\ncpu0 1").unwrap();
-        let after = cpu_times("cpu  140 0 110 740 110 0 0 0 0 0\ncpu0 1").unwrap();
-        assert_eq!(before, (1000, 800));
-        assert!((busy_share(before, after) - 0.5).abs() < 1e-9);
-        assert_eq!(cpu_times("nothing"), None);
+        let before = Ticks::parse("cpu  100 0 100 700 100 0 0 0 0 0\ncpu0 1").unwrap();
+        let after = Ticks::parse("cpu  120 0 110 740 110 0 0 20 0 0\ncpu0 1").unwrap();
+        assert_eq!(before, Ticks { total: 1000, busy: 200, stolen: 0 });
+        assert!((after.share(before, |ticks| ticks.busy) - 0.5).abs() < 1e-9);
+        assert!((after.share(before, |ticks| ticks.stolen) - 0.2).abs() < 1e-9);
+        assert_eq!(Ticks::parse("nothing"), None);
     }
 
     #[cfg(target_os = "linux")]
