@@ -16,8 +16,8 @@
 //!
 //! The formats are described at the top of the files in `format` and in `d_engine_core::slot`; every file
 //! carries a version. Opening reads the seals of all segments but the last; damage in a sealed one is found by the read that
-//! meets it, and by [`FileLogStore::verify`]. Within the last 50 ms before a crash, damage to the last group cannot
-//! be told from a torn write.
+//! meets it, and by [`FileLogStore::verify`]. If the last flush came less than about 100 ms before a crash, damage to
+//! its batches cannot be distinguished from a torn write.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

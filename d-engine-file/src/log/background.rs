@@ -1,7 +1,7 @@
 //! The background thread of the log.
 //!
 //! * It prepares the next segment before it is needed: a purged one, or a new file of zeros in steps paced by the appends.
-//! * It saves the synced position in the state file once no flush has come for 50 ms.
+//! * It saves the synced position in the state file 50 to 100 ms after the last flush.
 //! * It checks whether the active segment's file still has a name.
 //! * It frees entries that the cache has dropped, and closes the files of removed segments.
 //! * It removes the spare files of an idle log.
@@ -23,7 +23,7 @@ use crate::log::index::Segment;
 use crate::log::wal::{Prepared, STEP, WalDir};
 use crate::vfs::VfsFile;
 
-/// The synced position is saved in the state file after this time without a flush.
+/// The synced position is checked at this interval, and saved in the state file once it has not changed between two checks.
 const REST: Duration = Duration::from_millis(50);
 
 /// From this many bytes per append on, the next segment is allocated and not filled with zeros: the zeros would double what

@@ -60,6 +60,9 @@ pub(crate) struct Corruption {
     pub(crate) role: Role,
     /// What was done, to which file, and where.
     pub(crate) text: String,
+    /// Whether the bytes are in the tail of the file log that is not yet recorded as fsynced. Recovery cannot distinguish such damage from a
+    /// torn write.
+    pub(crate) is_like_a_torn_write: bool,
 }
 
 /// Flips a bit, or overwrites a sector with zeros or noise, in a random file of this role or of any. `None` if there is no such file.
@@ -89,8 +92,19 @@ pub(crate) fn corrupt(data: &Path, role: Option<Role>, rng: &mut Rng) -> io::Res
             "a flipped bit"
         }
     };
+    let is_like_a_torn_write = is_in_unconfirmed_tail(data, &file, start as u64);
     overwrite(&data.join(&file), start, &bytes[sector])?;
-    Ok(Some(Corruption { role, text: format!("{how} at byte {offset} of {}", file.display()) }))
+    let tail = if is_like_a_torn_write { " (the unconfirmed tail)" } else { "" };
+    let text = format!("{how} at byte {offset} of {}{tail}", file.display());
+    Ok(Some(Corruption { role, text, is_like_a_torn_write }))
+}
+
+/// False while a node holds the lock of the log, and for the logs of other engines.
+fn is_in_unconfirmed_tail(data: &Path, file: &Path, offset: u64) -> bool {
+    let Ok(log) = d_engine::file::inspect(data.join("log")) else { return false };
+    let segment = log.segments.iter().find(|segment| segment.path == data.join(file));
+    let tail = segment.and_then(|segment| segment.synced.zip(segment.end));
+    tail.is_some_and(|(synced, end)| (synced..end).contains(&offset))
 }
 
 /// Changes every stored copy of `value` so that its CRC-32 stays valid, as after a memory error. False if no file holds it.
@@ -151,6 +165,9 @@ fn files(data: &Path, folder: &Path) -> io::Result<Vec<PathBuf>> {
 
 #[cfg(test)]
 mod tests {
+    use d_engine::file::FileStorageEngine;
+    use d_engine_core::{Entry, EntryKind, LogStore as _, StorageEngine as _};
+
     use super::*;
 
     #[test]
@@ -171,5 +188,26 @@ mod tests {
             hit.insert(corruption.role.to_string());
         }
         assert_eq!(hit.len(), 5, "{hit:?}");
+    }
+
+    #[tokio::test]
+    async fn only_the_last_batch_of_a_log_that_was_not_closed_is_unconfirmed() {
+        let (closed, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let segment = Path::new("log/wal/0000000000000001.wal");
+        let engine = FileStorageEngine::open(closed.path().join("log")).unwrap();
+        let entry = |index| vec![Entry::new(index, 1, EntryKind::Command, [7; 100])];
+        engine.log_store().persist_entries(entry(1)).await.unwrap();
+        let state_before_the_flush = fs::read(closed.path().join("log/log_state")).unwrap();
+        engine.log_store().flush().await.unwrap();
+        engine.log_store().persist_entries(entry(2)).await.unwrap();
+        drop(engine);
+        fs::create_dir_all(crashed.path().join("log/wal")).unwrap();
+        fs::copy(closed.path().join(segment), crashed.path().join(segment)).unwrap();
+        fs::write(crashed.path().join("log/log_state"), state_before_the_flush).unwrap();
+
+        // The segment header, the two batches and unused space each start a page.
+        let pages = |data: &Path| [0, 1, 2, 3].map(|page| is_in_unconfirmed_tail(data, segment, page * 4096));
+        assert_eq!(pages(crashed.path()), [false, false, true, false]);
+        assert_eq!(pages(closed.path()), [false; 4]);
     }
 }
