@@ -232,7 +232,7 @@ impl Consensus {
     fn next_group(&mut self) -> (usize, Option<Instant>) {
         let tail = self.parts.core.uncommitted();
         self.groups.note(tail);
-        self.groups.next(tail, self.parts.core.has_spare_window())
+        self.groups.next(tail, || self.parts.core.has_spare_window())
     }
 
     /// What may wait until the next turn.

@@ -152,7 +152,11 @@ impl Groups {
     }
 
     /// How many proposals make the next group, and from when on fewer do; `tail` as in [`note`](Groups::note).
-    pub(crate) fn next(&self, tail: Option<(u64, u64)>, has_spare_window: bool) -> (usize, Option<Instant>) {
+    pub(crate) fn next(
+        &self,
+        tail: Option<(u64, u64)>,
+        has_spare_window: impl FnOnce() -> bool,
+    ) -> (usize, Option<Instant>) {
         let in_flight =
             tail.map_or(0, |(last, commit)| usize::try_from(last.saturating_sub(commit)).unwrap_or(usize::MAX));
         let at = self.latest + self.interval(has_spare_window);
@@ -163,8 +167,8 @@ impl Groups {
         (if is_open { in_flight } else { usize::MAX }, Some(at))
     }
 
-    fn interval(&self, has_spare_window: bool) -> Duration {
-        if self.commit_time < SLOW_COMMIT || !has_spare_window {
+    fn interval(&self, has_spare_window: impl FnOnce() -> bool) -> Duration {
+        if self.commit_time < SLOW_COMMIT || !has_spare_window() {
             return GROUP_INTERVAL;
         }
         GROUP_INTERVAL.min(self.commit_time / GROUPS_PER_SLOW_COMMIT)
@@ -182,7 +186,7 @@ mod tests {
             groups.note(tail);
             // Keeps the interval from expiring during the test.
             groups.latest = Instant::now() + Duration::from_secs(60);
-            groups.next(tail, true).0
+            groups.next(tail, || true).0
         };
         assert_eq!(next(None), 0, "a node that does not lead refuses at once");
         assert_eq!(next(Some((7, 7))), 0, "nothing is under way");
@@ -200,10 +204,10 @@ mod tests {
         let tail = Some((1000, 1));
         groups.note(tail);
         groups.latest += Duration::from_secs(60);
-        let (min, at) = groups.next(tail, true);
+        let (min, at) = groups.next(tail, || true);
         assert_eq!((min, at), (usize::MAX, Some(groups.latest + GROUP_INTERVAL)));
         groups.latest = Instant::now().checked_sub(GROUP_INTERVAL).unwrap();
-        assert_eq!(groups.next(tail, true), (0, None));
+        assert_eq!(groups.next(tail, || true), (0, None));
     }
 
     #[test]
@@ -215,8 +219,8 @@ mod tests {
         assert!(groups.commit_time >= SLOW_COMMIT);
         for (commit_ms, interval_us) in [(1, 2000), (15, 2000), (20, 625), (80, 2000)] {
             groups.commit_time = Duration::from_millis(commit_ms);
-            assert_eq!(groups.interval(true), Duration::from_micros(interval_us));
-            assert_eq!(groups.interval(false), GROUP_INTERVAL);
+            assert_eq!(groups.interval(|| true), Duration::from_micros(interval_us));
+            assert_eq!(groups.interval(|| false), GROUP_INTERVAL);
         }
     }
 }
