@@ -46,5 +46,5 @@ pub(crate) fn available(engine: Engine) -> Result<(), Failure> {
     let why = format!(
         "this d-engine binary was built without the {engine} storage engine; rebuild it with the {engine} feature{needs}"
     );
-    Err(Failure::usage(why).next(format!("cargo install --path d-engine-cli --features {engine}")))
+    Err(Failure::usage(why).next(format!("cargo install --locked --path d-engine-cli --features {engine}")))
 }
