@@ -243,7 +243,7 @@ impl OrderedMap {
 
     /// Applies one step; `likely` is where its key belonged before the steps in front of it.
     fn write_one(&mut self, op: &WriteOp, likely: Option<Likely>) -> Option<Handle> {
-        let still_there = |likely: &Likely| self.chunks.is_of(likely.chunk, likely.head, key_of(op));
+        let still_there = |likely: &Likely| self.chunks.is_of(likely.chunk, likely.head);
         let likely = likely.filter(still_there).unwrap_or_else(|| self.likely(key_of(op)));
         match op {
             WriteOp::Put(key, value) => self.put(key, value, likely),

@@ -68,12 +68,10 @@ impl Chunks {
         behind.saturating_sub(1)
     }
 
-    /// Whether `key`, whose head is given, is within the range of the chunk `at`. Reads other keys only if their heads are equal.
-    pub(super) fn is_of(&self, at: usize, head: u128, key: &[u8]) -> bool {
-        let begins_by = |at: usize| {
-            self.heads.get(at).is_some_and(|first| *first < head || *first == head && self.list[at].first[..] <= *key)
-        };
-        begins_by(at) && !begins_by(at + 1)
+    /// Whether a key with this head belongs to the chunk `at` for certain, without a look at other keys.
+    pub(super) fn is_of(&self, at: usize, head: u128) -> bool {
+        let begins = self.heads.get(at).is_some_and(|first| *first < head);
+        begins && self.heads.get(at + 1).is_none_or(|next| head < *next)
     }
 
     /// The head of the first key of a chunk.

@@ -177,13 +177,8 @@ impl Leaf {
             false => other < key,
         };
         let from = self.heads.partition_point(|other| *other < head);
-        let equal = &self.order[from..][..self.heads[from..].iter().take_while(|other| **other == head).count()];
-        let is_below = |place: &u8| is_below(self.at(usize::from(*place)).key());
-        // Keys with equal heads often end in a growing number, as the versions of a key do, so one comparison usually decides.
-        match equal.split_last() {
-            Some((last, others)) if !is_below(last) => from + others.partition_point(is_below),
-            _ => from + equal.len(),
-        }
+        let equal = self.heads[from..].iter().take_while(|other| **other == head).count();
+        from + self.order[from..from + equal].partition_point(|place| is_below(self.at(usize::from(*place)).key()))
     }
 
     /// Whether `key` begins as all keys of the leaf do.
