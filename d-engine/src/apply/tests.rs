@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use d_engine_core::{KvCommand, StorageEngine as _};
+use d_engine_core::{Entry, EntryKind, KvCommand, StorageEngine as _};
 use d_engine_mem::MemStorageEngine;
 use tokio::sync::watch;
 

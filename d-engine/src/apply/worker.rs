@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use d_engine_raft::Input;
 
-use super::{Applier, ApplyQueue, Pause, is_worth_gathering};
+use super::job::is_worth_gathering;
+use super::{Applier, ApplyQueue, Pause};
 use crate::event_loop::{Apply, EventLoop};
 use crate::util::combiner::Combiner;
 use crate::util::threads::catch;

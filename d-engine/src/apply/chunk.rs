@@ -1,0 +1,254 @@
+//! Passes one range of committed entries to the state machine, and responds to the callers that wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Instant;
+
+use d_engine_core::{ApplyResult, Entry, EntryKind, Error, LogId, Severity};
+
+use super::Applier;
+use super::job::{ApplyJob, is_over};
+use super::mark::Mark;
+use super::waiters::{Decided, not_leader};
+use crate::disk::shortage::retry_while_short;
+use crate::event_loop::{Applied, EventLoop, Refusal};
+use crate::util::poll_once::{Begun, begun, poll_once};
+use crate::util::sync::lock;
+use crate::util::{spans, trace};
+
+/// A call of [`StateMachine::apply`](d_engine_core::StateMachine::apply) that is in progress.
+type Commands = Begun<Result<Vec<ApplyResult>, Error>>;
+
+/// The outcome of the first poll of that call.
+enum Attempt {
+    Done(Vec<ApplyResult>),
+    Waits(Commands),
+}
+
+/// The entries `first..=last`, which the state machine receives in one call.
+struct Chunk {
+    first: u64,
+    last: u64,
+    term: Option<u64>,
+}
+
+/// A chunk whose call is still pending, which the apply thread completes.
+pub(super) struct Unfinished {
+    chunk: Chunk,
+    commands: Commands,
+    /// The jobs that were dequeued after it.
+    pub(super) rest: Vec<ApplyJob>,
+}
+
+impl Applier {
+    /// Applies the entries `first..=last`, and reads them from the log if `entries` is empty.
+    pub(super) fn apply_range(
+        &mut self,
+        first: u64,
+        last: u64,
+        entries: Vec<Entry>,
+        events: &EventLoop,
+    ) -> Result<(), Error> {
+        if !entries.is_empty() {
+            return self.apply(first, last, entries, events);
+        }
+        let mut next = first;
+        while next <= last {
+            let read = || self.runtime.block_on(self.log.read_limited(next..=last, self.read_chunk_bytes));
+            let entries = self.retry(events, read).map_err(in_log(next, last))?;
+            let Some(end) = entries.last().map(|entry| entry.index) else {
+                return Err(in_log(next, last)(Error::corrupt(format!("log: committed entry {next} is missing"))));
+            };
+            self.apply(next, end, entries, events)?;
+            next = end + 1;
+        }
+        Ok(())
+    }
+
+    /// Applies `entries`, which are those of `first..=last`. Each mark starts a new chunk, so that a check sees the state at its index.
+    fn apply(&mut self, mut first: u64, last: u64, mut entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
+        let mut handled = 0;
+        while let Some(place) = entries.iter().skip(handled).position(Mark::is_in) {
+            let rest = entries.split_off(handled + place);
+            if !entries.is_empty() {
+                self.apply_chunk(first, rest[0].index - 1, entries, events)?;
+                first = rest[0].index;
+            }
+            if let Some(checks) = &mut self.checks {
+                checks.reached(&rest[0], &rest[1..], &*self.machine);
+            }
+            (entries, handled) = (rest, 1);
+        }
+        self.apply_chunk(first, last, entries, events)
+    }
+
+    fn apply_chunk(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
+        self.snapshots.wait_for_memory();
+        let (chunk, commands) = self.begin(first, last, entries)?;
+        let applied = match self.attempt(commands) {
+            Ok(Attempt::Done(results)) => Ok(results),
+            Ok(Attempt::Waits(commands)) => self.runtime.block_on(commands),
+            Err(error) => Err(error),
+        };
+        self.settle(&chunk, applied, events)
+    }
+
+    /// Handles the result of the first attempt. Retries the chunk while space is short, and then responds to the callers.
+    fn settle(
+        &mut self,
+        chunk: &Chunk,
+        applied: Result<Vec<ApplyResult>, Error>,
+        events: &EventLoop,
+    ) -> Result<(), Error> {
+        let mut applied = Some(applied);
+        let results = self.retry(events, || applied.take().unwrap_or_else(|| self.apply_again(chunk)))?;
+        self.answer(chunk, results);
+        Ok(())
+    }
+
+    /// The failed attempt consumed the entries, so they are read from the log again.
+    fn apply_again(&self, chunk: &Chunk) -> Result<Vec<ApplyResult>, Error> {
+        let entries = self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last));
+        let mut entries = entries.map_err(in_log(chunk.first, chunk.last))?;
+        check_whole(chunk.first, chunk.last, &entries)?;
+        entries.retain(|entry| entry.kind == EntryKind::Command);
+        self.runtime.block_on(self.machine.apply(entries))
+    }
+
+    fn retry<T>(&self, events: &EventLoop, attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        retry_while_short("applying", events, || is_over(&self.snapshots.queue), attempt)
+    }
+
+    /// [`apply`](Applier::apply) for a thread that must not block. If the call is pending, the chunk is left unfinished.
+    pub(super) fn apply_at_once(&mut self, first: u64, last: u64, entries: Vec<Entry>) -> Result<(), Error> {
+        let (chunk, commands) = self.begin(first, last, entries)?;
+        let commands = match self.attempt(commands) {
+            Ok(Attempt::Done(results)) => {
+                self.answer(&chunk, results);
+                return Ok(());
+            }
+            Ok(Attempt::Waits(commands)) => commands,
+            // The apply thread may wait for it.
+            Err(error) if error.severity() == Severity::Retryable => begun(std::future::ready(Err(error))),
+            Err(error) => return Err(error),
+        };
+        self.unfinished = Some(Unfinished { chunk, commands, rest: Vec::new() });
+        Ok(())
+    }
+
+    /// Starts applying the commands, and records how long that takes.
+    fn attempt(&mut self, commands: Vec<Entry>) -> Result<Attempt, Error> {
+        if commands.is_empty() {
+            return Ok(Attempt::Done(Vec::new()));
+        }
+        let (count, since) = (commands.len(), Instant::now());
+        let machine = Arc::clone(&self.machine);
+        let mut commands: Commands = begun(async move { machine.apply(commands).await });
+        let work = &self.snapshots.work;
+        let Poll::Ready(applied) = poll_once(&mut commands, &self.runtime) else {
+            self.pace.waited();
+            let work = Arc::clone(work);
+            return Ok(Attempt::Waits(begun(async move {
+                let results = commands.await?;
+                work.applied(count, since.elapsed());
+                Ok(results)
+            })));
+        };
+        let results = applied?;
+        let time = since.elapsed();
+        work.applied(count, time);
+        self.pace.took(count, time);
+        Ok(Attempt::Done(results))
+    }
+
+    /// Checks the entries and returns the commands among them.
+    fn begin(&mut self, first: u64, last: u64, mut entries: Vec<Entry>) -> Result<(Chunk, Vec<Entry>), Error> {
+        check_whole(first, last, &entries)?;
+        self.writes.decide(&entries, &mut self.decided);
+        self.snapshots.see(&entries);
+        self.terms.clear();
+        self.terms.extend(entries.chunk_by(|a, b| a.term == b.term).map(|run| run[0].id()));
+        let term = entries.last().map(|entry| entry.term);
+        entries.retain(|entry| entry.kind == EntryKind::Command);
+        Ok((Chunk { first, last, term }, entries))
+    }
+
+    /// Responds to the callers that wait for an applied chunk.
+    fn answer(&mut self, chunk: &Chunk, results: Vec<ApplyResult>) {
+        // Before the replies, so that a caller reads its own write.
+        self.applied.store(chunk.last, Ordering::Release);
+        trace::reached("apply", self.snapshots.node, chunk.last);
+        spans::applied(self.snapshots.node, chunk.term, chunk.last);
+        self.snapshots.applied();
+        if let Some(term) = chunk.term {
+            self.clock.applied(term);
+        }
+        if let Some(checks) = &mut self.checks {
+            checks.answered(&results);
+        }
+        let mut results = results.into_iter().peekable();
+        for decided in self.decided.drain(..) {
+            match decided {
+                Decided::Applied(at, reply) => {
+                    while results.next_if(|result| result.index < at.index).is_some() {}
+                    reply.send(match results.next_if(|result| result.index == at.index) {
+                        Some(result) => Ok(Applied { at, response: result.response }),
+                        None => Err(Refusal::Unknown("the state machine returned no result for the command".into())),
+                    });
+                }
+                Decided::Replaced(reply) => not_leader(reply),
+                Decided::Passed(reply) => reply.send(Err(Refusal::Unknown(
+                    "the command's result is unavailable because this node has already applied the \
+                     entry at that log index"
+                        .into(),
+                ))),
+            }
+        }
+        self.release_reads();
+        if results.peek().is_some() {
+            self.retain_results(results);
+        }
+    }
+
+    /// Keeps results of the chunk just applied for the node that proposed the commands.
+    fn retain_results(&self, results: impl Iterator<Item = ApplyResult>) {
+        let mut recent = lock(&self.recent);
+        for result in results {
+            if let Some(run) = self.terms.iter().rev().find(|run| run.index <= result.index) {
+                recent.push(LogId::new(run.term, result.index), result.response);
+            }
+        }
+    }
+
+    /// Completes the unfinished chunk, if there is one, and returns the jobs that were dequeued after it.
+    pub(super) fn finish(&mut self, events: &EventLoop) -> Vec<ApplyJob> {
+        let Some(Unfinished { chunk, commands, rest }) = self.unfinished.take() else {
+            return std::mem::take(&mut self.jobs);
+        };
+        let (first, last) = (chunk.first, chunk.last);
+        let applied = self.runtime.block_on(commands);
+        let result = self.settle(&chunk, applied, events);
+        self.report(first, last, result, events);
+        rest
+    }
+}
+
+fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
+    let is_whole = entries.len() as u64 == last - first + 1
+        && entries.iter().zip(first..).all(|(entry, index)| entry.index == index);
+    if is_whole {
+        Ok(())
+    } else {
+        let why = format!("log: one or more entries are missing in the range {first} to {last}");
+        Err(in_log(first, last)(Error::corrupt(why)))
+    }
+}
+
+/// Makes damage to the log name its entries, which distinguishes it from damage to the state.
+fn in_log(first: u64, last: u64) -> impl Fn(Error) -> Error {
+    move |error| match error {
+        Error::Corrupt { place, indexes } => Error::Corrupt { place, indexes: indexes.or(Some(first..=last)) },
+        other => other,
+    }
+}

@@ -1,0 +1,113 @@
+//! The jobs of the apply queue, and the rules for when and on which thread they may run.
+
+use bytes::Bytes;
+use d_engine_core::{Entry, LogId};
+
+use super::mark::Mark;
+use super::pace::Pace;
+use super::snapshots::Built;
+use crate::event_loop::{Applied, ReplySender};
+use crate::util::queue::Queue;
+
+/// The entries to apply and the callers that wait for them. The queue is bounded because the consensus core limits the entries,
+/// and the event loop limits the requests in flight.
+pub(crate) type ApplyQueue = Queue<ApplyJob>;
+
+/// The maximum number of entries that a follower collects before it applies them.
+const GATHERED_MAX: usize = 256;
+/// The maximum number of jobs that a thread other than the apply thread performs at once.
+const FEW_JOBS: usize = 1024;
+
+pub(crate) enum ApplyJob {
+    /// The caller's command is the entry `at`.
+    Expect { at: LogId, reply: ReplySender<Applied> },
+    /// The caller may read once `index` is applied.
+    ReadAt { index: u64, reply: ReplySender<()> },
+    /// Apply entries `first..=last`; empty: read them from the log.
+    Apply { first: u64, last: u64, entries: Vec<Entry> },
+    /// Another node has applied consecutive entries from `first`, with these results.
+    Relayed { first: LogId, responses: Vec<Bytes> },
+    /// Install the received snapshot of this entry.
+    Install { last_included: LogId },
+    /// Remove the received snapshot of this entry.
+    Discard { last_included: LogId },
+    /// Make a snapshot now; the reply is its last entry.
+    Snapshot { reply: ReplySender<LogId> },
+    /// The build of a snapshot has ended.
+    Built(Built),
+    /// The node has failed: nothing will be applied.
+    Fail { why: String },
+}
+
+impl ApplyJob {
+    /// Whether the job changes the state, which can be slow. All other jobs are quick.
+    pub(super) fn is_work(&self) -> bool {
+        matches!(self, Self::Apply { .. } | Self::Install { .. })
+    }
+
+    /// Whether the job can be deferred until another one arrives. No caller waits for the entries that a follower applies.
+    pub(crate) fn may_wait(&self, leads: bool) -> bool {
+        match self {
+            Self::Expect { .. } => true,
+            Self::Apply { .. } => !leads && self.few_entries().is_some(),
+            _ => false,
+        }
+    }
+
+    /// The number of entries to apply, if it is below `GATHERED_MAX`.
+    fn few_entries(&self) -> Option<usize> {
+        match self {
+            // An empty list stands for a long range that is read from the log.
+            Self::Apply { entries, .. } => Some(entries.len()).filter(|count| (1..GATHERED_MAX).contains(count)),
+            _ => None,
+        }
+    }
+
+    /// Whether the job only serves a caller that has stopped waiting.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Expect { reply, .. } => reply.is_closed(),
+            Self::ReadAt { reply, .. } => reply.is_closed(),
+            Self::Snapshot { reply } => reply.is_closed(),
+            Self::Apply { .. }
+            | Self::Relayed { .. }
+            | Self::Install { .. }
+            | Self::Discard { .. }
+            | Self::Built(_)
+            | Self::Fail { .. } => false,
+        }
+    }
+}
+
+/// Whether these are a follower's few entries, which no caller waits for.
+pub(super) fn is_worth_gathering(jobs: &[ApplyJob]) -> bool {
+    let few = jobs.iter().try_fold(0, |count, job| job.few_entries().map(|more| count + more));
+    few.is_some_and(|count| (1..GATHERED_MAX).contains(&count))
+}
+
+/// Whether the node is shutting down or has failed, so that retrying is pointless.
+pub(super) fn is_over(queue: &ApplyQueue) -> bool {
+    queue.is_closed() || queue.look(|jobs| jobs.iter().any(|job| matches!(job, ApplyJob::Fail { .. })))
+}
+
+/// Whether these jobs are quick enough for a thread other than the apply thread. A follower's entries accumulate unless a reader
+/// is waiting for them.
+pub(super) fn are_few(jobs: &[ApplyJob], leads: bool, pace: &Pace) -> bool {
+    let mut entries_count = 0;
+    let mut is_awaited = leads;
+    let are_simple = jobs.len() <= FEW_JOBS
+        && jobs.iter().all(|job| match job {
+            ApplyJob::Apply { entries, .. } => {
+                entries_count += entries.len();
+                // No entries: they are read from the log. A mark may take long.
+                !entries.is_empty() && !entries.iter().any(Mark::is_in)
+            }
+            ApplyJob::ReadAt { .. } => {
+                is_awaited = true;
+                true
+            }
+            ApplyJob::Expect { .. } => true,
+            _ => false,
+        });
+    are_simple && (is_awaited || entries_count == 0) && pace.is_quick(entries_count)
+}
