@@ -49,17 +49,20 @@ impl Cluster {
         self.nodes.ids().into_iter().try_for_each(|id| self.nodes.processes.kill(id))
     }
 
-    pub(crate) async fn statuses(&self) -> Vec<(Id, Option<NodeStatus>)> {
+    pub(crate) async fn statuses(&self) -> Vec<(Id, Result<NodeStatus, String>)> {
         let mut statuses = Vec::new();
         for id in self.nodes.ids() {
             let asked = timeout(Duration::from_secs(1), self.client.status_of(self.nodes.address(id))).await;
-            statuses.push((id, asked.ok().and_then(Result::ok)));
+            statuses.push((
+                id,
+                asked.map_or_else(|late| Err(late.to_string()), |status| status.map_err(|error| error.to_string())),
+            ));
         }
         statuses
     }
 
     pub(crate) async fn leader(&self) -> Option<(Id, NodeStatus)> {
-        let leaders = self.statuses().await.into_iter().filter_map(|(id, status)| Some((id, status?)));
+        let leaders = self.statuses().await.into_iter().filter_map(|(id, status)| Some((id, status.ok()?)));
         leaders.filter(|(_, status)| status.role == "leader").max_by_key(|(_, status)| status.term)
     }
 
@@ -316,8 +319,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node has on its disk what the leader had committed when this began. Not what it commits later: under
-    /// load no follower ever has all of the leader's log.
+    /// Waits until every node has persisted what the leader had committed at the start of the call. Later commits do not count,
+    /// because under load no follower ever has the leader's whole log.
     pub(crate) async fn until_caught_up(&mut self) -> Result<(), String> {
         self.until_served().await?;
         let started = Instant::now();
@@ -326,8 +329,8 @@ impl Cluster {
             if let Some((_, leader)) = self.leader().await {
                 let goal = *goal.get_or_insert(leader.commit);
                 let statuses = self.statuses().await;
-                let has_caught_up = |status: &Option<NodeStatus>| {
-                    status.as_ref().is_some_and(|status| status.persisted >= goal && status.failure.is_none())
+                let has_caught_up = |status: &Result<NodeStatus, String>| {
+                    status.as_ref().is_ok_and(|status| status.persisted >= goal && status.failure.is_none())
                 };
                 if statuses.iter().all(|(_, status)| has_caught_up(status)) {
                     return Ok(());
@@ -335,10 +338,7 @@ impl Cluster {
             }
             self.nodes.check()?;
             if started.elapsed() > RECOVERY_TIMEOUT {
-                let mut statuses = Vec::new();
-                for id in self.nodes.ids() {
-                    statuses.push((id, self.client.status_of(self.nodes.address(id)).await));
-                }
+                let statuses = self.statuses().await;
                 return Err(format!("not every node caught up within {} s: {statuses:?}", RECOVERY_TIMEOUT.as_secs()));
             }
             sleep(POLL_INTERVAL).await;

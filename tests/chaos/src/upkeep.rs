@@ -59,7 +59,8 @@ impl Cluster {
 
     /// Whether every node works, and knows all nodes as voters under their current incarnations.
     async fn all_vote(&self) -> bool {
-        let statuses: Option<Vec<NodeStatus>> = self.statuses().await.into_iter().map(|(_, status)| status).collect();
+        let statuses: Option<Vec<NodeStatus>> =
+            self.statuses().await.into_iter().map(|(_, status)| status.ok()).collect();
         let Some(statuses) = statuses else { return false };
         let is_voter = |node: &NodeStatus, according_to: &NodeStatus| {
             let member = according_to.members.iter().find(|member| member.node == node.node);
