@@ -338,13 +338,17 @@ impl Scan<'_> {
         Ok(Err(why))
     }
 
-    /// Every valid batch header at or behind `end`. The rest is zeros, what a torn write has left, and what the file held
-    /// before it became this segment.
+    /// Finds every valid batch header from offset `end` on. The other bytes are zeros, remains of a torn write, or the contents of
+    /// the file before it was recycled.
     fn headers_behind<'b>(&'b self, bytes: &'b Bytes, end: u64) -> impl Iterator<Item = batch::Header> + 'b {
-        (end as usize..bytes.len().saturating_sub(batch::HEADER_LEN - 1))
-            .step_by(8)
-            .filter(|at| bytes[*at..at + batch::MAGIC.len()] == batch::MAGIC)
-            .filter_map(|at| batch::header_at(bytes, at as u64, &self.seed))
+        let pages = bytes.get(end as usize..).unwrap_or_default().chunks(PAGE as usize);
+        // Most pages are zeros, which `contains` skips at the speed of memchr.
+        (end..)
+            .step_by(PAGE as usize)
+            .zip(pages)
+            .filter(|(_, page)| page.contains(&batch::MAGIC[0]))
+            .flat_map(|(start, _)| (start..start + PAGE).step_by(8))
+            .filter_map(|at| batch::header_at(bytes, at, &self.seed))
     }
 
     fn apply(&self, index: &mut LogIndex, batch: Batch) -> Result<()> {
