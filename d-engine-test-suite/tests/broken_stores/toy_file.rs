@@ -84,7 +84,7 @@ impl ToyFile {
     /// Appends records with one write. A full disk leaves the file as it was.
     pub(crate) fn append(&mut self, records: &[Vec<u8>]) -> Result<()> {
         self.check()?;
-        let bytes: Vec<u8> = records.iter().flat_map(|record| frame(record)).collect();
+        let bytes = frames(records);
         if is(Fault::FlushKeepsSomeInMemory) {
             self.held_back.extend(bytes);
             return Ok(());
@@ -163,7 +163,7 @@ impl ToyFile {
     pub(crate) fn rewrite(&mut self, records: &[Vec<u8>]) -> Result<()> {
         self.check()?;
         let mut bytes = header(self.generation + 1);
-        bytes.extend(records.iter().flat_map(|record| frame(record)));
+        bytes.extend(frames(records));
         match self.spend().and_then(|()| replace(&self.dir.path, "records", &bytes)) {
             Ok(file) => {
                 for number in 1..=self.further {
@@ -231,6 +231,10 @@ impl Drop for ToyFile {
         let _ = self.write(&held_back);
         let _ = self.sync();
     }
+}
+
+fn frames(records: &[Vec<u8>]) -> Vec<u8> {
+    records.iter().map(|record| frame(record)).collect::<Vec<_>>().concat()
 }
 
 fn frame(payload: &[u8]) -> Vec<u8> {

@@ -291,6 +291,12 @@ pub(super) const STEPS: &[Step] = &[
         "all laws on redb, including those of state machines",
         Tests("--locked -p unify-features -p d-engine-redb"),
     ),
+    step(
+        Soak,
+        "laws-in-one-call",
+        "the laws on files and sled again, through `run_all_tests`",
+        Tests("--locked -p unify-features -p d-engine-file -p d-engine-sled --test=laws -- --ignored in_one_call::"),
+    ),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
     step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),

@@ -92,7 +92,7 @@ impl Child {
         let test = self.test.as_deref().unwrap_or_default();
         let mut line: Vec<OsString> = wrapper.to_vec();
         line.push(std::env::current_exe()?.into());
-        line.extend([test, "--exact", "--nocapture", "--test-threads=1"].map(OsString::from));
+        line.extend([test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"].map(OsString::from));
         let mut command = Command::new(&line[0]);
         command
             .args(&line[1..])
