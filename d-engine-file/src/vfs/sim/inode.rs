@@ -59,7 +59,8 @@ impl Inode {
 
 pub(super) fn put(bytes: &mut Vec<u8>, at: usize, data: &[u8]) {
     if bytes.len() < at + data.len() {
-        bytes.resize(at + data.len(), 0);
+        // In the dev profile, `resize` writes byte by byte, which would take half of the time of the crash tests.
+        bytes.append(&mut vec![0; at + data.len() - bytes.len()]);
     }
     bytes[at..at + data.len()].copy_from_slice(data);
 }
