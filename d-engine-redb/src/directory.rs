@@ -1,10 +1,11 @@
 //! The directory of a store: its lock, its file, and its free space.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use d_engine_core::directory::{FileLock, create_durably, parent_of};
 use d_engine_core::{Error, Result};
 
 const LOCK: &str = "LOCK";
@@ -20,7 +21,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// Kept open, so that an fsync of the directory cannot fail for lack of file descriptors.
     handle: File,
-    lock: File,
+    lock: FileLock,
 }
 
 impl Directory {
@@ -28,13 +29,11 @@ impl Directory {
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let failed = |error| Error::refused(format!("opening {}", path.display()), error);
         create_durably(path).map_err(failed)?;
+        // Also for an existing directory, whose creator may have crashed before this fsync.
+        File::open(parent_of(path)).and_then(|parent| parent.sync_all()).map_err(failed)?;
         let handle = File::open(path).map_err(failed)?;
-        let lock = private().create(true).truncate(false).open(path.join(LOCK)).map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(Error::Locked { path: path.display().to_string() }),
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
-        }
+        let lock = FileLock::try_new(&path.join(LOCK)).map_err(failed)?;
+        let lock = lock.ok_or_else(|| Error::Locked { path: path.display().to_string() })?;
         let directory = Self { path: path.to_owned(), handle, lock };
         directory.discard_replacement();
         Ok(directory)
@@ -61,12 +60,12 @@ impl Directory {
         if self.is_used()? {
             return Ok(());
         }
-        let written = self.lock.write_all_at(b"This directory contains a store.\n", 0);
-        written.and_then(|()| self.lock.sync_all()).map_err(self.failed("writing the lock file"))
+        let written = self.lock.file().write_all_at(b"This directory contains a store.\n", 0);
+        written.and_then(|()| self.lock.file().sync_all()).map_err(self.failed("writing the lock file"))
     }
 
     fn is_used(&self) -> Result<bool> {
-        Ok(self.lock.metadata().map_err(self.failed("reading the lock file"))?.len() > 0)
+        Ok(self.lock.file().metadata().map_err(self.failed("reading the lock file"))?.len() > 0)
     }
 
     /// Creates an empty file that can later replace the store's.
@@ -119,26 +118,8 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
-    fn drop(&mut self) {
-        // Closing the file is not enough, because a child process that is starting shares the lock.
-        let _ = self.lock.unlock();
-    }
-}
-
 fn private() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).mode(0o600);
     options
-}
-
-/// Creates a directory and its ancestors, and makes their names durable.
-fn create_durably(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    if !parent.exists() && parent != path {
-        create_durably(parent)?;
-    }
-    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    // Also for an existing directory, whose creator may have crashed before this fsync.
-    File::open(parent)?.sync_all()
 }

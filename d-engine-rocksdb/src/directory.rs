@@ -1,13 +1,13 @@
 //! The directory of one store: its lock, its format file, its free space. Nothing here calls RocksDB.
 
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use d_engine_core::directory::{FileLock, create_durably, make_private, parent_of};
 use d_engine_core::{Error, Result};
 
-const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const VERSION: u32 = 1;
 
@@ -46,17 +46,18 @@ pub(crate) struct Directory {
     is_new: bool,
     /// Open, so that syncing its names takes no new file descriptor.
     held: File,
-    _lock: DirectoryLock,
+    _lock: FileLock,
 }
 
 impl Directory {
     /// Makes the directory if needed and locks it.
     pub(crate) fn open(path: &Path, content: Content) -> Result<Self> {
-        make(path).map_err(|error| Error::io(format!("creating the directory {}", path.display()), error))?;
-        let lock = lock(path)?;
+        create_durably(path).map_err(|error| Error::io(format!("creating the directory {}", path.display()), error))?;
+        let lock = FileLock::of_directory(path)?;
         let is_new = !is_used(path, content)?;
         if !is_new {
-            make_private(path);
+            // Best effort, because another user may own the directory.
+            let _ = make_private(path);
         }
         let held = File::open(path).map_err(|error| Error::refused(format!("opening {}", path.display()), error))?;
         Ok(Self { path: path.to_path_buf(), is_new, held, _lock: lock })
@@ -108,62 +109,6 @@ impl Directory {
     }
 }
 
-/// Makes a directory and those above it; the names of all are durable on return.
-fn make(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = parent_of(path);
-    make(parent)?;
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => return Err(error),
-        _ => {}
-    }
-    File::open(parent)?.sync_all()
-}
-
-fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-        None => path,
-    }
-}
-
-/// Makes a directory readable by its owner alone; earlier versions made it readable by all, as RocksDB does its files. Best
-/// effort: only the owner may change the permissions.
-fn make_private(dir: &Path) {
-    if let Ok(found) = fs::metadata(dir) {
-        let mode = found.permissions().mode();
-        // A sticky directory, such as /tmp, is shared by many users.
-        if mode & 0o077 != 0 && mode & 0o1000 == 0 {
-            let _ = fs::set_permissions(dir, Permissions::from_mode(mode & !0o077));
-        }
-    }
-}
-
-/// The lock on a directory.
-#[derive(Debug)]
-struct DirectoryLock(File);
-
-impl Drop for DirectoryLock {
-    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
-    fn drop(&mut self) {
-        let _ = self.0.unlock();
-    }
-}
-
-fn lock(dir: &Path) -> Result<DirectoryLock> {
-    let doing = |error| Error::io(format!("locking {}", dir.display()), error);
-    let mut options = File::options();
-    let file = options.create(true).truncate(false).write(true).mode(0o600).open(dir.join(LOCK)).map_err(doing)?;
-    match file.try_lock() {
-        Ok(()) => Ok(DirectoryLock(file)),
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(doing(error)),
-    }
-}
-
 /// Whether the directory has been opened before; its content must then be what is asked for.
 fn is_used(dir: &Path, content: Content) -> Result<bool> {
     let path = dir.join(FORMAT);
@@ -203,18 +148,4 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     File::open(dir)
         .and_then(|file| file.sync_all())
         .map_err(|error| Error::io(format!("syncing the directory {}", dir.display()), error))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
-        let dir = tempfile::tempdir().unwrap();
-        let held = lock(dir.path()).unwrap();
-        let _inherited = held.0.try_clone().unwrap();
-        drop(held);
-        lock(dir.path()).unwrap();
-    }
 }

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use d_engine_core::directory::{FileLock, make_private};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
 
-const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const SLED: &str = "sled";
 /// This file exists while sled makes its first files, because sled cannot open what a crash leaves of them.
@@ -56,7 +56,7 @@ pub(crate) struct Database {
     /// waits for the sync must get it.
     syncing: Mutex<BTreeSet<OsString>>,
     failure: OnceLock<String>,
-    _lock: DirectoryLock,
+    _lock: FileLock,
 }
 
 impl fmt::Debug for Database {
@@ -70,12 +70,13 @@ impl Database {
     pub(crate) fn open(dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
-        let lock = lock_directory(dir)?;
+        let lock = FileLock::of_directory(dir)?;
         let is_new = !is_used(dir, content)?;
         if is_new {
             begin_to_make(dir)?;
         } else {
-            make_private(dir);
+            // Best effort, because another user may own the directory.
+            let _ = make_private(dir);
         }
         remove_unfinished(&dir.join(SLED))?;
         let db = open_sled(&dir.join(SLED), cache_bytes)?;
@@ -198,7 +199,7 @@ fn close_sled(db: Option<Db>, path: &Path) {
     while let Ok(file) = File::open(path.join("db")) {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(Duration::from_millis(1)),
-            // Explicitly, for the same reason as in `DirectoryLock`.
+            // Explicitly, for the same reason as in `FileLock`.
             _ => return drop(file.unlock()),
         }
     }
@@ -248,47 +249,15 @@ fn sync_files(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Takes a directory that an earlier version made away from everybody but its owner; sled's files in it are readable by
-/// all. Best effort: somebody else may own it.
-fn make_private(dir: &Path) {
-    if let Ok(found) = fs::metadata(dir) {
-        let mode = found.permissions().mode();
-        // A sticky directory is one that many share, whatever lies in it.
-        if mode & 0o077 != 0 && mode & 0o1000 == 0 {
-            let _ = fs::set_permissions(dir, Permissions::from_mode(mode & !0o077));
-        }
-    }
-}
-
-/// The lock on a directory.
-#[derive(Debug)]
-struct DirectoryLock(File);
-
-impl Drop for DirectoryLock {
-    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
-    fn drop(&mut self) {
-        let _ = self.0.unlock();
-    }
-}
-
-fn lock_directory(dir: &Path) -> Result<DirectoryLock> {
-    let doing = |error| Error::io(format!("locking {}", dir.display()), error);
-    let file = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(doing)?;
-    match file.try_lock() {
-        Ok(()) => Ok(DirectoryLock(file)),
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(doing(error)),
-    }
-}
-
 /// Whether the directory has been opened before. Its content must then be what is asked for, and its files be there:
 /// sled would make new ones.
 fn is_used(dir: &Path, content: Content) -> Result<bool> {
     let path = dir.join(FORMAT);
-    let found = match fs::read_to_string(&path) {
+    let found = match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         found => found.map_err(|error| Error::io(format!("reading {}", path.display()), error))?,
     };
+    let found = String::from_utf8_lossy(&found);
     if found != content.format() {
         // The file has no checksum, so only one that no version could have written counts as damaged.
         let is_well_formed = matches!(
@@ -356,18 +325,4 @@ fn sync_blobs(dir: &Path, synced: &mut BTreeSet<OsString>) -> Result<(), (PathBu
     }
     *synced = present;
     if added { File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir)) } else { Ok(()) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
-        let dir = tempfile::tempdir().unwrap();
-        let held = lock_directory(dir.path()).unwrap();
-        let _inherited = held.0.try_clone().unwrap();
-        drop(held);
-        lock_directory(dir.path()).unwrap();
-    }
 }

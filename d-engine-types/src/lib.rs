@@ -7,6 +7,9 @@ mod allocator;
 mod codec;
 pub mod command;
 mod compact;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod directory;
 mod entry;
 mod entry_maker;
 mod error;

@@ -1,16 +1,17 @@
 //! The operating system's file system.
 
-use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine_core::directory::{self, FileLock};
+
 use super::{Vfs, VfsDir, VfsFile, VfsLock};
 
-/// Permissions of new files and directories: their owner's alone.
+/// New files are accessible only to their owner.
 const PRIVATE_FILE: u32 = 0o600;
-const PRIVATE_DIR: u32 = 0o700;
 
 /// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,19 +19,7 @@ pub struct OsDisk;
 
 impl Vfs for OsDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        if path.as_os_str().is_empty() || path.is_dir() {
-            return Ok(());
-        }
-        let parent = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        self.create_dir_all(parent)?;
-        match DirBuilder::new().mode(PRIVATE_DIR).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => return Err(error),
-            _ => {}
-        }
-        self.sync_dir(parent)
+        directory::create_durably(path)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
@@ -64,23 +53,11 @@ impl Vfs for OsDisk {
     }
 
     fn make_private(&self, path: &Path) -> io::Result<()> {
-        const STICKY: u32 = 0o1000;
-        let mode = std::fs::metadata(path)?.permissions().mode();
-        // A sticky directory, such as /tmp, is shared by many users.
-        if mode & 0o077 == 0 || mode & STICKY != 0 {
-            return Ok(());
-        }
-        std::fs::set_permissions(path, Permissions::from_mode(mode & !0o077))
+        directory::make_private(path)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn VfsLock>>> {
-        let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE).open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(Box::new(OsLock { file }))),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        Ok(FileLock::try_new(path)?.map(|lock| Box::new(lock) as _))
     }
 }
 
@@ -162,22 +139,13 @@ impl VfsDir for OsDir {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct OsLock {
-    pub(super) file: File,
-}
-
-impl VfsLock for OsLock {}
-
-impl Drop for OsLock {
-    /// Closing the file is not enough: a child process that is being started shares the lock until it has closed its copy too.
-    fn drop(&mut self) {
-        let _ = self.file.unlock();
-    }
-}
+impl VfsLock for FileLock {}
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
     use crate::vfs::sim::SimDisk;
 
@@ -201,10 +169,10 @@ mod tests {
     fn a_lock_is_released_although_a_child_process_has_a_copy_of_its_descriptor() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("LOCK");
-        let file = File::create(&path).unwrap();
-        file.lock().unwrap();
-        let _inherited = file.try_clone().unwrap();
-        drop(OsLock { file });
+        let lock = FileLock::of_directory(dir.path()).unwrap();
+        assert!(OsDisk.try_lock(&path).unwrap().is_none());
+        let _inherited = lock.file().try_clone().unwrap();
+        drop(lock);
         assert!(OsDisk.try_lock(&path).unwrap().is_some());
     }
 

@@ -1,11 +1,13 @@
 //! A file system that refuses every change, for the inspection of a directory.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::os_disk::{OsDisk, OsFile, OsLock};
+use d_engine_core::directory::FileLock;
+
+use super::os_disk::{OsDisk, OsFile};
 use super::{Vfs, VfsFile, VfsLock};
 
 /// The operating system's file system, of which nothing can be changed: every call that would is refused.
@@ -45,17 +47,13 @@ impl Vfs for ReadOnlyDisk {
         refused()
     }
 
-    /// LogFiles with others who only look; a lock file that is not there is not made, and nobody holds it.
+    /// Shares the lock with other readers. A missing lock file is not created, and counts as unlocked.
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn VfsLock>>> {
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some(Box::new(NoLock))),
             file => file?,
         };
-        match file.try_lock_shared() {
-            Ok(()) => Ok(Some(Box::new(OsLock { file }))),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        Ok(FileLock::try_shared(file)?.map(|lock| Box::new(lock) as _))
     }
 }
 

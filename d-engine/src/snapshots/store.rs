@@ -28,7 +28,7 @@ use files::DATA;
 pub(crate) use files::{Record, settle_data};
 use receiving::Receiving;
 
-use crate::util::fs::{create_dir, io_error, make_dir_all, make_private, sync_dir};
+use crate::util::fs::{create_dir, io_error, make_dir_all, sync_dir};
 use crate::util::sync::lock;
 
 const BUILDING: &str = "building";
@@ -121,7 +121,9 @@ impl SnapshotStore {
             }
         }
         shelf.kept.sort_by_key(|record| record.at().index);
-        make_private(dir);
+        // Best effort, because another user may own the directory.
+        #[cfg(unix)]
+        let _ = d_engine_core::directory::make_private(dir);
         Ok(Self {
             dir: dir.to_path_buf(),
             is_temporary: false,

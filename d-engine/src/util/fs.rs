@@ -64,21 +64,6 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
-/// Lets only its owner read a directory that an earlier version has made. Best effort: another user may own it.
-pub(crate) fn make_private(dir: &Path) {
-    #[cfg(unix)]
-    if let Ok(found) = fs::metadata(dir) {
-        use std::os::unix::fs::PermissionsExt as _;
-        let mode = found.permissions().mode();
-        // A sticky directory is one that many share, whatever lies in it.
-        if mode & 0o077 != 0 && mode & 0o1000 == 0 {
-            let _ = fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o077));
-        }
-    }
-    #[cfg(not(unix))]
-    let _ = dir;
-}
-
 /// Only Unix can, and needs to, sync a directory.
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     if !cfg!(unix) {
