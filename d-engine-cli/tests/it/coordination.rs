@@ -125,10 +125,10 @@ fn a_command_ends_when_its_lock_is_lost() {
 #[test]
 fn a_command_ends_when_the_cluster_is_out_of_reach_for_longer_than_the_lease_lasts() {
     let server = Server::temporary();
-    let holder = lock(&server, &["--ttl", "1", "l"], &["sleep", "600"]);
+    let holder = lock(&server, &["--ttl", "3", "l"], &["sleep", "600"]);
     eventually("the command runs", || !children_of(holder.id()).is_empty());
     server.kill();
-    ended(holder).failed(125, "its lease could not be renewed for 1 s");
+    ended(holder).failed(125, "its lease could not be renewed for 3 s");
 }
 
 #[test]
