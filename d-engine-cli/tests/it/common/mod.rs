@@ -16,6 +16,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The binary, with an environment that says nothing to it.
 pub fn d_engine(arguments: &[&str]) -> Command {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| std::thread::spawn(let_children_receive_sigint).join().unwrap());
     let mut command = Command::new(env!("CARGO_BIN_EXE_d-engine"));
     command
         .args(arguments)
@@ -24,6 +26,19 @@ pub fn d_engine(arguments: &[&str]) -> Command {
         .env_remove("D_ENGINE_TOKEN")
         .env_remove("RUST_LOG");
     command
+}
+
+/// A script starts a background job with SIGINT ignored. Children inherit that, and `d-engine lock` respects it. A handler that does
+/// nothing has the same effect on this process, but is not inherited.
+fn let_children_receive_sigint() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    if ignored.is_some_and(|mask| mask & (1 << (Signal::INT.as_raw() - 1)) != 0) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let _entered = runtime.enter();
+        // tokio never removes a handler.
+        drop(tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap());
+    }
 }
 
 /// What a command printed and how it ended.
