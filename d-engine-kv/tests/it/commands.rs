@@ -7,7 +7,7 @@ use d_engine_core::command::{
     KeySpan, KvCompare, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTest, KvTxn, LeaseChoice, LeaseMark, LeaseTime,
     Relation, SessionHeader,
 };
-use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvRequest, StateMachine};
+use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvReject, KvRequest, StateMachine};
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
 use proptest::collection::vec;
@@ -260,9 +260,15 @@ proptest! {
             prop_assert_eq!(digest(&deferring), digest(&direct));
             let mut range = range.clone();
             range.revision = direct.key_value_counts().unwrap().revision.saturating_sub(len as u64 / 2);
-            for query in [KvQuery::Range(range), KvQuery::Lease { id: 1, keys: true }] {
-                prop_assert_eq!(ask(&deferring, &query), ask(&direct, &query));
+            let found = ask(&deferring, &KvQuery::Range(range.clone()));
+            // Only a replica that still holds a compacted revision serves later pages of it, and a restart ends the hold.
+            // Every replica rejects a first page.
+            if matches!(found.0, KvAnswer::Rejected(KvReject::Compacted { .. })) {
+                range.after = None;
             }
+            prop_assert_eq!(found, ask(&direct, &KvQuery::Range(range)));
+            let lease = KvQuery::Lease { id: 1, keys: true };
+            prop_assert_eq!(ask(&deferring, &lease), ask(&direct, &lease));
         }
         deferring.flush().unwrap();
         prop_assert_eq!(digest(&deferring), digest(&direct));
