@@ -148,6 +148,9 @@ fn an_installed_snapshot_ends_no_watch_of_a_key_that_it_leaves_as_it_was() {
     install(&target, &metadata, dir.path()).unwrap();
     let back = watch(&target, &from(KeySpan::key("config"), 2));
     back.created();
+    // Only the key's record proves that the snapshot did not change it, so the watch thread must read it before the next put. It has
+    // done so when it confirms another watch.
+    watch(&target, &KvWatch::new(KeySpan::key("other"))).created();
     outcomes(&target, 4, &[put("config", "4")]);
     assert_eq!((live.changes(1)[0].0, back.changes(1)[0].0), (4, 4));
     assert_eq!(watch(&target, &from(KeySpan::key("c"), 2)).end(), WatchEnd::Compacted { first_revision: 4 });
