@@ -161,7 +161,9 @@ impl PemFile<'_> {
             [2, 1, 3, ..] => Err(self.convert("is in PKCS#12 format", "pkcs12 -nodes")),
             [6, ..] => Err(self.convert("is in PKCS#7 format", "pkcs7 -inform DER -print_certs")),
             _ => {
-                let found = elements(self.content).or_else(|| elements(self.content.trim_ascii_end()));
+                // An editor may have appended whitespace, but the last bytes of a signature can look like whitespace too.
+                let mut ends = self.content.trim_ascii_end().len()..=self.content.len();
+                let found = ends.find_map(|end| elements(&self.content[..end]));
                 found.map(Some).ok_or_else(|| self.error("is not valid DER; check that the file was copied correctly"))
             }
         }

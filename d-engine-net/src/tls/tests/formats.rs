@@ -92,6 +92,11 @@ fn every_block_is_read_however_two_files_were_saved_and_joined() {
         assert_eq!(file("crl", &list).revocation_lists().unwrap().len(), 1, "{name}");
     }
     assert_eq!(subjects([der(&one.pem()), der(&two.pem()), b"\n".to_vec()].concat()), both, "DER");
+    let mut ends_in_a_space = der(&two.pem());
+    *ends_in_a_space.last_mut().unwrap() = b' ';
+    for appended in [&b""[..], b"\n", b"\r\n"] {
+        assert_eq!(subjects([&der(&one.pem()), &ends_in_a_space, appended].concat()), both, "DER and {appended:?}");
+    }
     let trusted = block("TRUSTED CERTIFICATE", &[der(&two.pem()), vec![0x30, 0]].concat());
     assert_eq!(subjects(one.pem().replace("CERTIFICATE", "X509 CERTIFICATE") + &trusted), both, "other labels");
 }
