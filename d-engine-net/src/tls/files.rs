@@ -10,7 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 
 use super::certificate::Certificate;
 use super::pem::{self, Block, Kind};
-use super::signed::{SEQUENCE, elements, fields};
+use super::signed::{SEQUENCE, elements, elements_of_file, fields};
 
 /// Maximum size of a file. An operating system's CA bundle is about 200 KB.
 const FILE_LEN_MAX: u64 = 16 << 20;
@@ -153,19 +153,18 @@ impl PemFile<'_> {
         let body = match self.content {
             // The low bits of a long length give the number of length bytes.
             [SEQUENCE, len @ 0x80..=0x84, rest @ ..] => rest.get(usize::from(len & 0x7f)..).unwrap_or_default(),
-            [SEQUENCE, len, rest @ ..] if usize::from(*len) == rest.len() => rest,
+            [SEQUENCE, len, rest @ ..] if (rest.trim_ascii_end().len()..=rest.len()).contains(&usize::from(*len)) => {
+                rest
+            }
             _ => return Ok(None),
         };
         match body {
             // PKCS#12 begins with its version, 3, and PKCS#7 with an object identifier.
             [2, 1, 3, ..] => Err(self.convert("is in PKCS#12 format", "pkcs12 -nodes")),
             [6, ..] => Err(self.convert("is in PKCS#7 format", "pkcs7 -inform DER -print_certs")),
-            _ => {
-                // An editor may have appended whitespace, but the last bytes of a signature can look like whitespace too.
-                let mut ends = self.content.trim_ascii_end().len()..=self.content.len();
-                let found = ends.find_map(|end| elements(&self.content[..end]));
-                found.map(Some).ok_or_else(|| self.error("is not valid DER; check that the file was copied correctly"))
-            }
+            _ => elements_of_file(self.content)
+                .map(Some)
+                .ok_or_else(|| self.error("is not valid DER; check that the file was copied correctly")),
         }
     }
 

@@ -150,6 +150,19 @@ pub(super) fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
     std::iter::from_fn(|| (!reader.is_finished()).then(|| reader.tlv_bytes().ok())).collect()
 }
 
+/// Splits the elements of a DER file, and skips the whitespace that an editor or a script may have appended to each.
+///
+/// The file cannot be trimmed first, because the last bytes of a signature can look like whitespace.
+pub(super) fn elements_of_file(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut found = Vec::new();
+    while !rest.is_empty() {
+        let element = SliceReader::new(rest).ok()?.tlv_bytes().ok()?;
+        found.push(element);
+        rest = rest[element.len()..].trim_ascii_start();
+    }
+    Some(found)
+}
+
 /// The elements inside a constructed element.
 pub(super) fn fields(element: &[u8]) -> Option<Vec<&[u8]>> {
     elements(content(element)?)

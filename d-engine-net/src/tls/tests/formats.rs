@@ -58,6 +58,8 @@ fn keys_of_every_common_format_are_read() {
     assert_eq!(identity(RSA.0, RSA.1), Ok(()), "PKCS#1");
     assert_eq!(identity(RSA.0, RSA.1.replace("RSA ", "")), Ok(()), "PKCS#1 with the label of PKCS#8");
     assert_eq!(identity(EC.0, EC.1), Ok(()), "SEC1, after parameters");
+    let short = file("k.key", EC.1).keys().unwrap().remove(0);
+    assert_eq!(identity(EC.0, [short.secret_der(), b"\n"].concat()), Ok(()), "DER of under 128 bytes, and a newline");
     let (certificate, key) = Authority::new("a").sign("n", HOST, Flaw::None);
     assert_eq!(identity(&certificate, &key), Ok(()), "PKCS#8");
     assert_eq!(identity(der(&certificate), der(&key)), Ok(()), "DER");
@@ -94,8 +96,9 @@ fn every_block_is_read_however_two_files_were_saved_and_joined() {
     assert_eq!(subjects([der(&one.pem()), der(&two.pem()), b"\n".to_vec()].concat()), both, "DER");
     let mut ends_in_a_space = der(&two.pem());
     *ends_in_a_space.last_mut().unwrap() = b' ';
-    for appended in [&b""[..], b"\n", b"\r\n"] {
-        assert_eq!(subjects([&der(&one.pem()), &ends_in_a_space, appended].concat()), both, "DER and {appended:?}");
+    for appended in [&b""[..], b"\n", b"\r\n", &[b'\n'; 12]] {
+        let joined = [&der(&one.pem()), appended, &ends_in_a_space, appended].concat();
+        assert_eq!(subjects(joined), both, "DER and {appended:?}");
     }
     let trusted = block("TRUSTED CERTIFICATE", &[der(&two.pem()), vec![0x30, 0]].concat());
     assert_eq!(subjects(one.pem().replace("CERTIFICATE", "X509 CERTIFICATE") + &trusted), both, "other labels");
