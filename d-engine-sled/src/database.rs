@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use d_engine_core::directory::{FileLock, make_private};
+use d_engine_core::directory::{FileLock, create_durably, make_private, parent_of};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
@@ -66,10 +65,9 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
-    /// Opens or makes the directory; what sled shows then is synced. `cache_bytes` of memory are for pages.
+    /// Opens or creates the directory, and fsyncs everything that sled recovered. `cache_bytes` sizes the page cache.
     pub(crate) fn open(dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
+        create_durably(dir).map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
         let lock = FileLock::of_directory(dir)?;
         let is_new = !is_used(dir, content)?;
         if is_new {
@@ -158,7 +156,7 @@ impl Database {
         self.file.sync_data().map_err(|error| self.poison(sync(&self.dir, error)))
     }
 
-    /// Syncs what sled leaves to chance when it opens, the directories included, and notes what a new one is for.
+    /// Fsyncs the files and directories that sled does not sync when it opens, and writes `FORMAT` in a new directory.
     fn sync_everything(&self, new: Option<Content>) -> Result<()> {
         let doing = |error| Error::io(format!("syncing the contents of {}", self.dir.display()), error);
         sync_files(&self.dir.join(SLED)).map_err(doing)?;
@@ -170,15 +168,12 @@ impl Database {
                 .map_err(doing)?;
         }
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(doing)?;
-        // Only now that the directory has its name for good.
+        // The marker must outlive any crash that could lose `FORMAT`.
         match fs::remove_file(self.dir.join(MAKING)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(doing(error)),
             _ => {}
         }
-        match self.dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            Some(parent) => File::open(parent).and_then(|dir| dir.sync_all()).map_err(doing),
-            None => Ok(()),
-        }
+        File::open(parent_of(&self.dir)).and_then(|dir| dir.sync_all()).map_err(doing)
     }
 }
 

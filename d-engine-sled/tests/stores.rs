@@ -165,6 +165,21 @@ fn a_directory_of_another_kind_or_without_its_files_is_refused() {
     assert!(matches!(SledKvStore::open(dir.path()), Err(Error::Corrupt { .. })));
 }
 
+#[test]
+fn a_garbled_format_file_is_damage_and_a_newer_one_is_unsupported() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(SledKvStore::open(dir.path()).unwrap());
+    let open_with = |format: &[u8]| {
+        std::fs::write(dir.path().join("FORMAT"), format).unwrap();
+        SledKvStore::open(dir.path()).map(drop)
+    };
+    for garbled in [&b"d-engine-sled d\xe1ta 1\n"[..], b"d-engine-sled da", b""] {
+        assert!(matches!(open_with(garbled), Err(Error::Corrupt { .. })), "{garbled:?}");
+    }
+    assert!(matches!(open_with(b"d-engine-sled data 2\n"), Err(Error::Unsupported { .. })));
+    open_with(b"d-engine-sled data 1\n").unwrap();
+}
+
 #[tokio::test]
 async fn an_open_right_after_the_last_handle_is_gone_finds_everything() {
     let dir = tempfile::tempdir().unwrap();
