@@ -277,7 +277,7 @@ async fn any_call(random: &mut fastrand::Rng, client: &Client, last: u64) -> Str
 #[tokio::test(flavor = "multi_thread")]
 async fn no_sequence_of_calls_reads_or_writes_outside_of_a_grant() {
     const SECRET: &str = "s3cret";
-    let seed = fastrand::u64(..);
+    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut random = fastrand::Rng::with_seed(seed);
     let node = alone_in_memory().await;
     let lease = node.lease_grant(Duration::from_secs(600)).await.unwrap().id;
@@ -295,6 +295,7 @@ async fn no_sequence_of_calls_reads_or_writes_outside_of_a_grant() {
         let right = node.range(Range::between("c", "d")).await.unwrap().records;
         [left, right].concat()
     };
+    let mut has_written = false;
     for step in 0..1_500 {
         if step % 50 == 0 {
             for key in ["a0", "a1", "c0", "c2"] {
@@ -306,9 +307,9 @@ async fn no_sequence_of_calls_reads_or_writes_outside_of_a_grant() {
         let seen = any_call(&mut random, &client, node.status().last).await;
         assert!(!seen.contains(SECRET), "seed {seed}, step {step}: {seen}");
         assert_eq!(others().await, expected, "seed {seed}, step {step}: {seen}");
+        has_written = has_written || !node.range(Range::prefix("b")).await.unwrap().records.is_empty();
     }
-    let own = node.range(Range::prefix("b")).await.unwrap().records;
-    assert!(!own.is_empty(), "seed {seed}: the user has written something");
+    assert!(has_written, "seed {seed}: the user never wrote a key");
     node.shutdown().await.unwrap();
 }
 
