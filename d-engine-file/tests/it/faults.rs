@@ -20,7 +20,7 @@ fn a_failed_sync_is_never_retried_and_refuses_every_later_write() {
     now(log.persist_entries(entries(1..=2, 1))).unwrap();
     now(log.flush()).unwrap();
     now(log.persist_entries(entries(3..=3, 1))).unwrap();
-    disk.fail(Operation::Sync, 0, 1);
+    disk.fail_on_this_thread(Operation::Sync);
     assert!(matches!(now(log.flush()), Err(Error::Io { .. })));
     assert!(matches!(now(log.flush()), Err(Error::Poisoned { .. })));
     assert!(matches!(now(log.persist_entries(entries(4..=4, 1))), Err(Error::Poisoned { .. })));
@@ -42,7 +42,7 @@ fn a_failed_write_refuses_every_later_one_and_shows_nothing_of_itself() {
     let disk = SimDisk::default();
     let log = open(&disk).log_store();
     now(log.persist_entries(entries(1..=2, 1))).unwrap();
-    disk.fail(Operation::Write, 0, 1);
+    disk.fail_on_this_thread(Operation::Write);
     assert!(matches!(now(log.persist_entries(entries(3..=4, 1))), Err(Error::Io { .. })));
     assert!(matches!(now(log.persist_entries(entries(3..=4, 1))), Err(Error::Poisoned { .. })));
     assert!(matches!(now(log.flush()), Err(Error::Poisoned { .. })));
@@ -56,7 +56,7 @@ fn a_failed_save_of_the_hard_state_refuses_every_later_one() {
     let disk = SimDisk::default();
     let meta = open(&disk).meta_store();
     meta.save_hard_state(&HardState::new(1, Some(1), None)).unwrap();
-    disk.fail(Operation::Sync, 0, 1);
+    disk.fail_on_this_thread(Operation::Sync);
     assert!(matches!(meta.save_hard_state(&HardState::new(2, Some(1), None)), Err(Error::Io { .. })));
     assert!(matches!(meta.save_hard_state(&HardState::new(2, Some(1), None)), Err(Error::Poisoned { .. })));
     drop(meta);

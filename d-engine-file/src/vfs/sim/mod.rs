@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, ThreadId};
 
 use d_engine_core::sync::lock;
 use inode::{Inode, NameChange};
@@ -52,6 +53,8 @@ struct Fault {
     operation: Operation,
     skipped: u64,
     count: u64,
+    /// The only thread that is affected, if any.
+    thread: Option<ThreadId>,
 }
 
 #[derive(Debug, Default)]
@@ -112,7 +115,13 @@ impl SimDisk {
 
     /// After the next `skipped` operations of this kind, `count` fail with an input/output error.
     pub fn fail(&self, operation: Operation, skipped: u64, count: u64) {
-        self.state().faults.push(Fault { operation, skipped, count });
+        self.state().faults.push(Fault { operation, skipped, count, thread: None });
+    }
+
+    /// Fails the calling thread's next operation of this kind. Unlike with [`SimDisk::fail`], a store's background thread cannot
+    /// consume the fault.
+    pub fn fail_on_this_thread(&self, operation: Operation) {
+        self.state().faults.push(Fault { operation, skipped: 0, count: 1, thread: Some(thread::current().id()) });
     }
 
     /// While full, no file gets longer and none is made.
@@ -222,7 +231,10 @@ impl State {
 
     /// An error if this operation is one of those that are to fail.
     fn strike(&mut self, operation: Operation) -> io::Result<()> {
-        let due = self.faults.iter_mut().find(|fault| fault.operation == operation);
+        let due = self
+            .faults
+            .iter_mut()
+            .find(|fault| fault.operation == operation && fault.thread.is_none_or(|id| id == thread::current().id()));
         match due {
             None => return Ok(()),
             Some(Fault { skipped, .. }) if *skipped > 0 => {

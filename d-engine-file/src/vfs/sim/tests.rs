@@ -59,6 +59,16 @@ fn a_name_may_be_lost_until_its_directory_is_synced() {
 }
 
 #[test]
+fn a_fault_of_one_thread_spares_the_others() {
+    let disk = SimDisk::new();
+    let f = file(&disk, "f");
+    disk.fail_on_this_thread(Operation::Write);
+    std::thread::scope(|scope| scope.spawn(|| f.write_all_at(b"x", 0)).join().unwrap()).unwrap();
+    f.write_all_at(b"x", 0).unwrap_err();
+    f.write_all_at(b"x", 0).unwrap();
+}
+
+#[test]
 fn faults_come_when_they_are_due_and_a_full_disk_takes_no_more() {
     let disk = SimDisk::new();
     let f = file(&disk, "f");
