@@ -1,4 +1,4 @@
-//! What a replica wants done.
+//! The outputs of the consensus core.
 
 use d_engine_core::{Entry, HardState, LogId};
 
@@ -6,11 +6,11 @@ use d_engine_core::{Entry, HardState, LogId};
 use crate::Input;
 use crate::{Append, Message, NodeId, Rejection};
 
-/// What a replica wants done.
+/// An operation that the consensus core asks its caller to perform.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Action {
-    /// Write to the local disk, in the order of the numbers.
+    /// Write to the local disk, in sequence number order.
     Write(Write),
     /// Send a message; it may be lost.
     Send {
@@ -19,8 +19,8 @@ pub enum Action {
         /// The message.
         message: Message,
     },
-    /// Fill `append` with the entries of `term` up to index `last`, and send it; if one is missing or has another term,
-    /// send nothing and report [`Input::NotSent`].
+    /// Fill `append` with the entries up to index `last`, and send it. If an entry is missing or its term is not
+    /// `entries_term`, send nothing and report [`Input::NotSent`].
     SendEntries {
         /// Receiver.
         to: NodeId,
@@ -33,25 +33,25 @@ pub enum Action {
         /// Index of the last entry.
         last: u64,
     },
-    /// Work on a snapshot.
+    /// Perform a snapshot task.
     Snapshot(SnapshotTask),
-    /// Entries up to `up_to` are committed and durable here: apply them.
+    /// Apply the entries up to `up_to`, which are committed and locally durable.
     Apply {
         /// Index of the last one.
         up_to: u64,
     },
-    /// The answer to a request.
+    /// Deliver the response to a request.
     Answer(Answer),
 }
 
-/// One write. First the hard state, then the log: purge, replace, append; all writes form one sequence.
+/// A disk write. Its steps are, in order: save the hard state, purge, truncate, append. All writes form one sequence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Write {
-    /// Its number; consecutive.
+    /// The sequence number. Numbers are consecutive.
     pub seq: u64,
     /// The hard state to save, if it changed.
     pub hard_state: Option<HardState>,
-    /// Purge the log up to this entry; all of it if it does not hold that one.
+    /// Purge the log up to this entry. If the log does not contain the entry, purge all of it.
     pub purge: Option<LogId>,
     /// Remove the entries from this index on before appending.
     pub replace_from: Option<u64>,
@@ -59,72 +59,74 @@ pub struct Write {
     pub entries: Vec<Entry>,
 }
 
-/// Work on a snapshot.
+/// A snapshot operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotTask {
-    /// Send the newest snapshot to a follower that needs purged entries; answered by [`Input::SnapshotSent`].
+    /// Send the newest snapshot to a follower that needs purged entries. Report the result with
+    /// [`Input::SnapshotSent`].
     Send {
         /// Receiver.
         to: NodeId,
-        /// Replication stream, given back in the answer.
+        /// The replication session, echoed in the result.
         session: u64,
         /// This leader's term.
         term: u64,
     },
-    /// Install a received snapshot in the state machine, after what was handed out to be applied; answered by
-    /// [`Input::SnapshotInstalled`] or [`Input::StorageFailed`]. The purge of the log follows as a write; the mark may be
-    /// cleared once that is durable.
+    /// Install a received snapshot in the state machine, after the entries already sent to it. Report the result with
+    /// [`Input::SnapshotInstalled`] or [`Input::StorageFailed`]. A write that purges the log follows, and the
+    /// installation marker may be cleared once that write is durable.
     Install {
-        /// Which.
+        /// The last entry in the snapshot.
         last_included: LogId,
     },
-    /// A received snapshot is not needed: delete it.
+    /// Delete a received snapshot that is not needed.
     Discard {
-        /// Which.
+        /// The last entry in the snapshot.
         last_included: LogId,
     },
 }
 
-/// The answer to a request; each request gets exactly one, or the node fails. A proposal that was
-/// accepted is answered by its application.
+/// The response to a request. Each request gets exactly one, unless the node fails. The result of an accepted proposal
+/// becomes known when its index is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The proposal has a place in the log. Whether it stays there, its application tells.
+    /// The proposal was appended to the log. It may still be overwritten, which becomes known when its index is
+    /// applied.
     Accepted {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
-        /// The place.
+        /// The id of its log entry.
         at: LogId,
     },
-    /// A read may be answered from a state that has applied `index`.
+    /// The read may be served once the state machine has applied `index`.
     ReadReady {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
         /// The read index.
         index: u64,
     },
     /// A membership change has committed.
     Changed {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
-        /// Index of its last configuration.
+        /// The index of its final configuration.
         index: u64,
     },
-    /// This node is no longer the leader; whether the change takes effect is not known.
+    /// This node is no longer the leader, and the outcome of the membership change is unknown.
     Lost {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
     },
-    /// Leadership has moved to another node, as requested.
+    /// This node stepped down after it told the target to campaign, or it is itself the target.
     Transferred {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
     },
-    /// A request is refused; it has had and will have no effect.
+    /// The request was rejected, and will never take effect.
     Rejected {
-        /// The caller's number.
+        /// The caller's request id.
         id: u64,
-        /// Why.
+        /// The reason.
         why: Rejection,
     },
 }

@@ -1,12 +1,12 @@
-//! Changes of the membership (§4): what a change makes of a configuration, and through which steps.
+//! Membership changes (§4): the target configuration of a change, and the steps that lead to it.
 //!
-//! Pure functions; the leader decides when a step may be taken.
+//! These are pure functions. The leader decides when a step may be taken.
 
 use d_engine_core::{Member, MemberKind, Membership};
 
 use crate::NodeId;
 
-/// A change of the cluster's membership, as asked for.
+/// A requested membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
@@ -14,12 +14,12 @@ pub enum Change {
     AddLearner {
         /// Its id.
         node: NodeId,
-        /// Its data directory.
+        /// The incarnation of its data directory.
         incarnation: u128,
-        /// Where it is reached.
+        /// Its address.
         address: String,
     },
-    /// Let a learner vote.
+    /// Promote a learner to voter.
     Promote {
         /// The learner.
         node: NodeId,
@@ -29,62 +29,63 @@ pub enum Change {
         /// The member.
         node: NodeId,
     },
-    /// Replace a member, dead or wiped, by a new learner in one step.
+    /// Replace a dead or wiped member with a new learner, in one step.
     Replace {
         /// The member to remove.
         old: NodeId,
-        /// Id of the new one; may be the same.
+        /// The id of the new member, which may equal `old`.
         node: NodeId,
-        /// Its data directory.
+        /// The incarnation of its data directory.
         incarnation: u128,
-        /// Where it is reached.
+        /// Its address.
         address: String,
     },
-    /// Tell everybody a member's new address.
+    /// Change a member's address.
     SetAddress {
         /// The member.
         node: NodeId,
-        /// Where it is reached.
+        /// Its new address.
         address: String,
     },
-    /// Let exactly these members vote; the others become learners. Through a joint configuration where more than one
-    /// voter changes (§4.3).
+    /// Make exactly these members voters, and the others learners. Uses joint consensus if more than one voter changes
+    /// (§4.3).
     SetVoters {
         /// The voters.
         voters: Vec<NodeId>,
     },
-    /// Raise the feature level to what every member understands.
+    /// Raise the feature level to one that every member supports.
     RaiseFeatureLevel {
         /// The level.
         level: u32,
     },
-    /// Share another lower bound of election timeouts: how long voters protect a leader, and how long its lease may last. A
-    /// leader shares its own setting by itself, so another value lasts until its next heartbeat.
+    /// Set the cluster-wide minimum election timeout, which determines how long voters protect a leader and how long
+    /// its lease may last. A leader automatically shares its own setting, so any other value lasts only until its next
+    /// heartbeat.
     ShareElectionTimeout {
-        /// The bound in milliseconds.
+        /// The timeout in milliseconds.
         min_ms: u64,
     },
 }
 
-/// Why a change is refused. Nothing has changed.
+/// The reason why a membership change was rejected. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// Another change is not finished.
+    /// Another change is in progress.
     #[error("another membership change is in progress (entry {index}); wait for it to finish")]
     InProgress {
         /// Index of the configuration that has not committed.
         index: u64,
     },
-    /// The caller looked at another configuration than the present one.
+    /// The request was based on a configuration that is no longer current.
     #[error(
         "the membership has changed: its log index is {found}, but the request expected {expected}; \
          check the member list and try again"
     )]
     BaseMoved {
-        /// The index that the caller named.
+        /// The index in the request.
         expected: u64,
-        /// The present configuration's index.
+        /// The index of the current configuration.
         found: u64,
     },
     /// The leader has not committed in its term yet.
@@ -96,37 +97,37 @@ pub enum ChangeError {
         /// The node.
         node: NodeId,
     },
-    /// There is such a member already, and not as asked.
+    /// The node is already a member, but does not match the request.
     #[error("node {node} is already a member with a different address or data directory; remove or replace it first")]
     AlreadyMember {
         /// The node.
         node: NodeId,
     },
-    /// Everything is as asked for already, and committed: a caller that missed the answer to an earlier try has it here.
+    /// The committed membership already matches the request. A caller that retries after a lost response gets this.
     #[error("nothing to change: the membership (log index {index}) already matches the request")]
     NoChange {
-        /// Index of the present configuration.
+        /// The index of the current configuration.
         index: u64,
     },
-    /// Nobody could vote any more.
+    /// The change would leave no voters.
     #[error("the change would leave no voters; a cluster requires at least one voter")]
     NoVoters,
-    /// The learner's log is not there yet.
+    /// The learner has not caught up, or has not recently acknowledged an entry.
     #[error("node {node} has replicated only {matched} of {last} entries; promote it once it has caught up")]
     NotCaughtUp {
         /// The learner.
         node: NodeId,
-        /// Highest index it is known to hold.
+        /// Its match index.
         matched: u64,
         /// The leader's last index.
         last: u64,
     },
-    /// The node does not understand what the cluster uses.
+    /// The node does not support the cluster's feature level.
     #[error("node {node} supports feature level {offers}, but the cluster uses level {needs}; upgrade the node first")]
     TooOld {
         /// The node.
         node: NodeId,
-        /// Newest level that it offered.
+        /// The highest level that it supports.
         offers: u32,
         /// Level of the cluster.
         needs: u32,
@@ -134,12 +135,12 @@ pub enum ChangeError {
 }
 
 impl Change {
-    /// Whether `membership` is as this change would make it.
+    /// Whether `membership` already reflects this change.
     pub fn is_done_in(&self, membership: &Membership) -> bool {
         self.target(membership).is_ok_and(|target| target == *membership)
     }
 
-    /// The members as they should be in the end; the present ones if that has been reached already.
+    /// The membership after this change. It equals `current` if the change has already been made.
     pub(crate) fn target(&self, current: &Membership) -> Result<Membership, ChangeError> {
         let mut target = current.clone();
         match self {
@@ -174,7 +175,7 @@ impl Change {
     }
 }
 
-/// Whether there is this very member, with a vote or without one.
+/// Whether exactly this member exists, as a voter or a learner.
 fn is_in(membership: &Membership, node: NodeId, incarnation: u128, address: &str) -> bool {
     membership.member(node).is_some_and(|member| member.incarnation == incarnation && member.address == address)
 }
@@ -208,10 +209,10 @@ fn set_voters(membership: &mut Membership, voters: &[NodeId]) -> Result<(), Chan
     Ok(())
 }
 
-/// The first step from `current` to `target`, neither of them joint: the target itself if at most one voter changes
-/// (§4.1: any two majorities then overlap), else the joint configuration of both (§4.3).
+/// The first step from `current` to `target`, neither of which is joint. If at most one voter changes, this is the
+/// target itself, because any two majorities overlap (§4.1). Otherwise it is the joint configuration (§4.3).
 ///
-/// A voter that keeps its id and changes its data directory is another voter.
+/// A voter with the same id but a new incarnation counts as a different voter.
 pub(crate) fn first_step(current: &Membership, target: &Membership) -> Membership {
     let same = |a: &Member, b: &Membership| b.member(a.node).is_some_and(|b| b.incarnation == a.incarnation);
     let is_voter = |member: &Member| member.kind == MemberKind::Voter;

@@ -1,4 +1,4 @@
-//! Settings of one replica's consensus.
+//! Consensus settings of one replica.
 
 use std::time::Duration;
 
@@ -11,58 +11,59 @@ pub struct Config {
     pub node: NodeId,
     /// Address at which peers and clients reach this node.
     pub address: String,
-    /// Members to found a cluster with, this node included. Empty: a cluster of one. Ignored once formed.
+    /// The members that bootstrap the cluster, including this node. Empty means a single-node cluster. Ignored once
+    /// formed.
     pub founders: Vec<(NodeId, String)>,
     /// Wait to be added by the leader of an existing cluster. Ignored once formed.
     pub join: bool,
-    /// Election timeouts are drawn from `election_timeout_min..election_timeout_max`; the lower bound is also how long a
-    /// voter protects a leader it has heard (§4.2.3).
+    /// Election timeouts are drawn from `election_timeout_min..election_timeout_max`. The minimum is also how long a
+    /// voter refuses to vote after it hears from a leader (§4.2.3).
     pub election_timeout_min: Duration,
-    /// Upper bound of election timeouts, and how long a leader goes on without hearing from a quorum.
+    /// The maximum election timeout. A leader also steps down if it does not hear from a quorum within this time.
     pub election_timeout_max: Duration,
     /// Time between heartbeats of an idle leader.
     pub heartbeat_interval: Duration,
-    /// Serve reads from a leader lease (§6.4.1): no round of messages, at the price of trusting clock rates.
+    /// Serve reads under a leader lease (§6.4.1). This saves a round trip, but relies on bounded clock drift.
     pub lease: bool,
-    /// Newest feature level that this node understands.
+    /// The highest feature level that this node supports.
     pub feature_level: u32,
-    /// How much faster or slower than true time a clock may run, in parts per million, for leases. chrony corrects a clock by up
-    /// to 100,000.
+    /// The maximum clock drift that leases tolerate, in parts per million. chrony slews a clock by up to 100,000.
     pub clock_drift_ppm: u32,
-    /// AppendEntries messages under way to one follower, at most.
+    /// The maximum number of AppendEntries messages in flight to one follower.
     pub max_inflight_messages: usize,
-    /// Bytes of entries under way to one follower, at most.
+    /// The maximum bytes of entries in flight to one follower.
     pub max_inflight_bytes: usize,
-    /// Bytes of entries in one message; a single larger entry still travels alone.
+    /// The maximum bytes of entries in one message. A larger entry is sent in a message of its own.
     pub max_message_bytes: usize,
-    /// Bytes of entries that are not applied here yet, at most; beyond, proposals are refused as busy.
+    /// The maximum bytes of unapplied entries. Further proposals are rejected as busy.
     pub max_unapplied_bytes: usize,
-    /// Bytes of one command, at most.
+    /// The maximum size of a command, in bytes.
     pub max_command_bytes: usize,
-    /// Reads that wait for their index, at most; beyond, reads are refused as busy.
+    /// The maximum number of reads that wait for a read index. Further reads are rejected as busy.
     pub max_pending_reads: usize,
-    /// Entries kept in the log behind a snapshot, at most, for followers that still need them.
+    /// The maximum number of entries that a snapshot covers but the log keeps for lagging followers.
     pub max_entries_behind_snapshot: u64,
-    /// Bytes that one read of entries which are no longer in memory may return; at least `max_message_bytes`, whatever is set.
+    /// The maximum bytes in one read of entries that are no longer in memory. Raised to `max_message_bytes` if it is
+    /// lower.
     pub cold_read_bytes: usize,
     /// Bytes of recent entries kept in memory for followers and apply.
     pub tail_bytes: usize,
-    /// The rule to break, for the tests of the tests.
+    /// The rule to break, for mutation testing.
     #[cfg(feature = "mutants")]
     pub mutant: crate::Mutant,
 }
 
-/// The newest feature level that this build understands.
+/// The highest feature level that this build supports.
 pub const FEATURE_LEVEL: u32 = 1;
-/// The feature level that every cluster begins with; its leader raises it once every member offers more.
+/// The feature level of a new cluster. The leader raises it once every member supports a higher one.
 pub(crate) const FIRST_FEATURE_LEVEL: u32 = 1;
-/// Entries that may be with the state machine at once.
+/// The maximum number of entries sent to the state machine but not yet applied.
 pub(crate) const MAX_APPLYING_ENTRIES: u64 = 1 << 14;
-/// Entries that may be unapplied at a leader; their sizes are kept in memory.
+/// The maximum number of unapplied entries on a leader. Their sizes are kept in memory.
 pub(crate) const MAX_UNAPPLIED_ENTRIES: u64 = 1 << 16;
 
 impl Config {
-    /// Defaults for node `node`, reached at `address`.
+    /// The default settings for `node` at `address`.
     pub fn new(node: NodeId, address: impl Into<String>) -> Self {
         Self {
             node,
@@ -89,7 +90,7 @@ impl Config {
         }
     }
 
-    /// Every contradiction between the settings.
+    /// Validates the settings, and returns every error.
     pub fn errors(&self) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         let (min, max, beat) = (self.election_timeout_min, self.election_timeout_max, self.heartbeat_interval);
@@ -135,11 +136,11 @@ impl Config {
     }
 }
 
-/// One setting that cannot be.
+/// An invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {why}")]
 pub struct ConfigError {
-    /// The key as it stands in the configuration file.
+    /// The key in the configuration file.
     pub key: String,
     /// What is wrong with it, with the values involved.
     pub why: String,

@@ -1,6 +1,7 @@
-//! The core with what else must be exactly right around it: filling messages, write order, applying.
+//! Wraps the consensus core with other correctness-critical logic: filling messages, ordering writes and applying
+//! entries.
 //!
-//! Sans-IO like the core: a runtime performs the [`Command`]s and reports with [`Event`]s.
+//! Like the core, it is sans-IO. A runtime performs the [`Command`]s and reports back with [`Event`]s.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,17 +16,17 @@ use crate::{
     StartError, Status, Write,
 };
 
-/// What happens to a node.
+/// An input to the driver.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Event {
-    /// Something that the core decides about.
+    /// An input for the consensus core.
     Input(Input),
-    /// Answer to [`Command::ReadLog`].
+    /// The result of [`Command::ReadLog`].
     LogRead {
-        /// As asked.
+        /// The ticket of the request.
         ticket: u64,
-        /// The entries that fitted, in order; or why there are none.
+        /// The entries that fit, in order, or the reason why the read failed.
         entries: Result<Vec<Entry>, String>,
     },
 }
@@ -36,11 +37,11 @@ impl From<Input> for Event {
     }
 }
 
-/// What a node wants done.
+/// An operation that the driver asks the runtime to perform.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Command {
-    /// Write to the local disk, in order; answered by [`Input::Persisted`] or [`Input::StorageFailed`].
+    /// Write to the local disk, in order. Report the result with [`Input::Persisted`] or [`Input::StorageFailed`].
     Write(Write),
     /// Send a message; it may be lost.
     Send {
@@ -49,9 +50,9 @@ pub enum Command {
         /// The message.
         message: Message,
     },
-    /// Read entries `first..=last` from the log, while the disk writes; answered by [`Event::LogRead`].
+    /// Read entries `first..=last` from the log, concurrently with writes. Report the result with [`Event::LogRead`].
     ReadLog {
-        /// Names the request in its answer.
+        /// Identifies the request, and is echoed in the result.
         ticket: u64,
         /// First index.
         first: u64,
@@ -60,35 +61,35 @@ pub enum Command {
         /// Stop once this many bytes of entries are reached.
         max_bytes: usize,
     },
-    /// Apply entries `first..=last`, in order; answered by [`Input::Applied`] or [`Input::StorageFailed`].
+    /// Apply entries `first..=last`, in order. Report the result with [`Input::Applied`] or [`Input::StorageFailed`].
     Apply {
         /// First index.
         first: u64,
         /// Last index.
         last: u64,
-        /// The entries, no-ops and memberships included; empty: read them from the log.
+        /// The entries, including no-ops and memberships. If this is empty, read them from the log.
         entries: Vec<Entry>,
     },
-    /// Work on a snapshot.
+    /// Perform a snapshot task.
     Snapshot(SnapshotTask),
-    /// The answer to a request.
+    /// Deliver the response to a request.
     Answer(Answer),
 }
 
-/// One node, sans-IO. Times are since an origin of the runtime's choice that never goes back.
+/// A sans-IO node. Times come from a monotonic clock whose origin the runtime chooses.
 #[derive(Debug)]
 pub struct Driver {
     raft: Raft,
     tail: Tail,
     commands: VecDeque<Command>,
-    /// Messages to a peer that wait, in order, behind one whose entries are being read from the disk.
+    /// Messages to each peer that are queued, in order, behind one whose entries are being read from disk.
     outboxes: BTreeMap<NodeId, VecDeque<Outgoing>>,
     next_ticket: u64,
     apply_sent: u64,
-    /// Entries that the state machine has been handed and not yet applied: last index and bytes of each handful.
+    /// The last index and size in bytes of each batch that was sent to the state machine but is not yet applied.
     applying: VecDeque<(u64, usize)>,
     applying_bytes: usize,
-    /// Bytes of entries handed to the state machine at once; beyond, it reads them from the log itself.
+    /// The limit for `applying_bytes`. Beyond it, the state machine reads the entries from the log itself.
     max_applying_bytes: usize,
     cold_read_bytes: usize,
 }
@@ -100,7 +101,7 @@ enum Outgoing {
 }
 
 impl Outgoing {
-    /// Term and replication stream.
+    /// The term and replication session.
     fn stream(&self) -> Option<(u64, u64)> {
         match self {
             Self::Ready(Message { term, body: Body::Append(append), .. }) => Some((*term, append.session)),
@@ -110,7 +111,7 @@ impl Outgoing {
     }
 }
 
-/// An AppendEntries whose entries are still to come.
+/// An AppendEntries message that has not been filled with its entries yet.
 #[derive(Debug)]
 struct Unfilled {
     term: u64,
@@ -120,10 +121,10 @@ struct Unfilled {
 }
 
 impl Driver {
-    /// A node that begins with what survived the last run.
+    /// Creates a node from the state that was restored from disk.
     ///
     /// # Errors
-    /// The directory's state contradicts itself or the configuration; nothing has been changed.
+    /// The restored state is inconsistent, or does not match the configuration. Nothing has been changed.
     pub fn new(mut config: Config, restored: Restored, boot: Boot, now: Duration) -> Result<Self, StartError> {
         let tail = Tail::new(config.tail_bytes);
         let apply_sent = restored.last_applied.index;
@@ -148,7 +149,7 @@ impl Driver {
         })
     }
 
-    /// Takes one event. What follows from it waits in [`Driver::poll`].
+    /// Handles one event. [`Driver::poll`] returns the resulting commands.
     pub fn handle(&mut self, now: Duration, event: impl Into<Event>) {
         let input = match event.into() {
             Event::LogRead { ticket, entries } => return self.on_log_read(ticket, entries),
@@ -168,7 +169,8 @@ impl Driver {
         }
     }
 
-    /// The next command, until `None`. Handle all events that wait before polling: they then share writes and messages.
+    /// Returns the next command, if any. Handle all pending events before polling, so that they share writes and
+    /// messages.
     pub fn poll(&mut self) -> Option<Command> {
         loop {
             if let Some(answer) = self.raft.poll_answer() {
@@ -182,22 +184,22 @@ impl Driver {
         }
     }
 
-    /// When to send the next [`Input::Timeout`]. Events that arrived before it go first.
+    /// When the next [`Input::Timeout`] is due. Handle events that arrived earlier first.
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.raft.poll_timeout()
     }
 
-    /// What the node can tell about itself.
+    /// The node's current status.
     pub fn status(&self, now: Duration) -> Status {
         self.raft.status(now)
     }
 
-    /// Term, role and leader, without the cost of a whole status.
+    /// The term, role and leader. This is cheaper than a full status.
     pub fn leadership(&self) -> (u64, Role, Option<NodeId>) {
         self.raft.leadership()
     }
 
-    /// The log's last index and the commit index, of a leader.
+    /// The last log index and the commit index, if this node is the leader.
     pub fn uncommitted(&self) -> Option<(u64, u64)> {
         matches!(self.raft.role, RoleState::Leader(_)).then(|| (self.raft.log.last().index, self.raft.commit))
     }
@@ -219,17 +221,18 @@ impl Driver {
         self.raft.next_read_round_at()
     }
 
-    /// Whether something that was handed to the state machine is not known to be applied.
+    /// Whether the state machine has entries that it has not yet reported as applied.
     pub fn is_applying(&self) -> bool {
         self.raft.applied < self.raft.apply_sent
     }
 
-    /// Whether the state machine has as much as it may: only [`Input::Applied`] brings it more.
+    /// Whether the state machine's queue is full. It gets no more entries until [`Input::Applied`].
     pub fn is_apply_full(&self) -> bool {
         self.raft.apply_sent >= self.raft.applied + MAX_APPLYING_ENTRIES
     }
 
-    /// Whether this node has stopped for good. A directory that was refused by founders may still be welcomed.
+    /// Whether this node has stopped until it is restarted. A node that the founders refused has not: it may still be
+    /// welcomed.
     pub fn has_failed(&self) -> bool {
         matches!(self.raft.role, RoleState::Failed(_))
     }
@@ -240,8 +243,8 @@ impl Driver {
         self.raft.has_lost_entries
     }
 
-    /// The commit index, and until when this leader may answer reads by itself: what a reader in the node's own process
-    /// goes by. To be shown, at the latest, before a command of [`Driver::poll`] is performed.
+    /// The commit index and the expiry of the leader lease, which in-process readers rely on. Publish them before
+    /// performing any command from [`Driver::poll`].
     pub fn read_point(&self) -> (u64, Option<Duration>) {
         (self.raft.commit, self.raft.lease_until())
     }
@@ -274,7 +277,7 @@ impl Driver {
         let mut entries = self.tail.range(first, up_to).unwrap_or_default();
         let bytes: usize = entries.iter().map(Entry::encoded_len).sum();
         if !self.applying.is_empty() && self.applying_bytes + bytes > self.max_applying_bytes {
-            // A state machine that lags must not keep in memory what has left the tail.
+            // A lagging state machine must not keep entries in memory after the tail has evicted them.
             entries = Vec::new();
         } else {
             self.applying.push_back((up_to, bytes));
@@ -295,12 +298,12 @@ impl Driver {
         }
         if let (Some(outbox), Body::Append(append)) = (self.outboxes.get_mut(&to), &mut message.body) {
             if !append.entries.is_empty() {
-                // An AppendEntries that overtook an earlier one would be refused.
+                // The follower would reject an AppendEntries that overtook an earlier one.
                 return outbox.push_back(Outgoing::Ready(message));
             }
-            // A heartbeat overtakes: it refers to what the receiver has acknowledged. A slow read silences no leader. If that
-            // was purged meanwhile, the receiver refuses the purge boundary, and so its leader learns that it needs a
-            // snapshot.
+            // A heartbeat skips the queue, so that a slow read does not silence the leader. It therefore refers to the
+            // receiver's match index. If that entry has been purged, the receiver rejects the purge boundary instead,
+            // and the leader learns that it needs a snapshot.
             let prev = match self.raft.log.id_at(append.matched) {
                 None if self.raft.config.breaks(Mutant::SilentWhileLogIsRead) => return,
                 prev => prev.unwrap_or(self.raft.log.purged()),
@@ -325,7 +328,7 @@ impl Driver {
         self.commands.push_back(Command::ReadLog { ticket, first, last, max_bytes: self.cold_read_bytes });
     }
 
-    /// Messages of an older stream say nothing any more, and must not hold up those of the present one.
+    /// Drops messages of older sessions, which are obsolete and must not block those of the current one.
     fn drop_stale(&mut self, to: NodeId, term: u64, session: u64) {
         let Some(outbox) = self.outboxes.get_mut(&to) else { return };
         outbox.retain(|outgoing| outgoing.stream() == Some((term, session)));
@@ -334,7 +337,8 @@ impl Driver {
         }
     }
 
-    /// Fills a message if every entry is there with the right term; it is never shortened. `Err` is its session.
+    /// Fills a message if every entry is present and has the expected term. It is never shortened. `Err` holds its
+    /// session.
     fn fill(&self, message: Unfilled, entries: Vec<Entry>) -> Result<Message, u64> {
         let Unfilled { term, mut append, entries_term, last } = message;
         let expected = append.prev.index + 1..=last;

@@ -11,7 +11,7 @@ use crate::status::Bad;
 use crate::writes::OnceDurable;
 use crate::{Body, Mutant, NodeId, VoteRequest};
 
-/// Answers of one round of votes or pre-votes.
+/// The responses in one round of votes or pre-votes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ballot {
     pub(crate) granted: BTreeSet<NodeId>,
@@ -21,7 +21,7 @@ pub(crate) struct Ballot {
 impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {
         let spread = self.election_timeout_spread().as_micros() as u64;
-        // Not before it would vote for another: its own vote may be the one that a lease goes by.
+        // Do not campaign before this node could vote for another, because a leader's lease may rely on this node.
         self.election_at = self.now + self.protection() + Duration::from_micros(self.rng.u64(0..spread.max(1)));
     }
 
@@ -42,8 +42,8 @@ impl Raft {
         self.election_at += (disk_wait + backoff).min(self.disk_wait_max());
     }
 
-    /// How far election timeouts are drawn apart. Candidates whose timeouts differ by less than a vote takes split the votes
-    /// again and again (§3.4), so a narrow range doubles with each election that ends without a leader.
+    /// The width of the range of election timeouts. Candidates whose timeouts differ by less than the duration of a
+    /// vote split the vote repeatedly (§3.4), so a narrow range doubles with each failed election.
     fn election_timeout_spread(&self) -> Duration {
         let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
         if self.config.breaks(Mutant::TimeoutsWithoutSpread) {
@@ -53,8 +53,9 @@ impl Raft {
         spread.max((spread * (1 << self.elections_begun.min(16))).min(min))
     }
 
-    /// Only a voter campaigns: of its latest configuration, or of one before it as long as the latest may not have
-    /// committed (§4.2.2). A voter that appended its own removal may hold the only log that the remaining voters accept.
+    /// Whether this node is a voter in its latest configuration, or in an earlier one while the latest may be
+    /// uncommitted (§4.2.2). A voter that has appended its own removal may hold the only log that the remaining voters
+    /// accept.
     pub(crate) fn may_campaign(&self) -> bool {
         let commit = if self.config.breaks(Mutant::RemovedNeverCampaigns) { u64::MAX } else { self.commit };
         self.log.possible_memberships(commit).any(|(_, membership)| {
@@ -67,8 +68,8 @@ impl Raft {
         self.may_campaign() && self.membership().is_some_and(|m| has_quorum(m, |node| node == self.config.node))
     }
 
-    /// Whether a leader was heard so recently that its lease may go on (§4.2.3). A node that has just started counts as
-    /// having just heard one: it may have, before the restart.
+    /// Whether this node heard from a leader so recently that the leader's lease may still be valid (§4.2.3). Startup
+    /// counts as hearing from a leader, because the node may have done so just before it restarted.
     pub(crate) fn is_protecting_leader(&self) -> bool {
         if self.config.breaks(Mutant::NoStickiness) {
             return false;
@@ -77,8 +78,8 @@ impl Raft {
             || self.heard_at.is_some_and(|heard| self.now < heard + self.protection())
     }
 
-    /// For how long this voter protects a leader that it has heard: for as long as a lease may last that it has confirmed. A
-    /// leader goes by the timeout that its configuration shares, whatever this node's own is by now.
+    /// How long this voter refuses to vote after it hears from a leader: as long as any lease that it has confirmed can
+    /// last. Leases use the timeout shared in the configuration, which may differ from this node's own setting.
     fn protection(&self) -> Duration {
         let own = self.config.election_timeout_min;
         if self.config.breaks(Mutant::OwnTimeoutProtectsLease) {
@@ -88,8 +89,8 @@ impl Raft {
         possible.filter_map(|(_, membership)| shared_timeout(membership)).fold(own, Duration::max)
     }
 
-    /// Whether a vote could be saved now: nothing waits for space, and no earlier vote or term for the disk. Campaigns that
-    /// overtake their own votes would never end.
+    /// Whether a vote could be persisted now: the disk is not full, and no earlier vote or term is pending. If
+    /// elections started faster than their votes became durable, none would finish.
     fn may_save_a_vote(&self) -> bool {
         self.full.is_none() && self.writes.is_hard_state_durable()
     }
@@ -98,11 +99,11 @@ impl Raft {
         self.elections_begun = self.elections_begun.saturating_add(1);
         self.reset_election_timer();
         if self.is_protecting_leader() && !self.is_only_voter() {
-            // The configuration that says for how long came after the timer was set.
+            // A configuration with a longer timeout arrived after the timer was set.
             return;
         }
         if !self.may_save_a_vote() {
-            // Its vote for itself would wait; a node with a working disk is a better candidate.
+            // This node's own vote would be delayed, so a node with a working disk is a better candidate.
             if matches!(self.role, RoleState::Follower) {
                 self.follow(None);
             }
@@ -120,7 +121,7 @@ impl Raft {
         self.ask_voters(|raft, to| raft.send(to, body.clone()));
     }
 
-    /// Asks for votes in a new term (§3.4). The requests leave once the own vote is durable.
+    /// Starts an election in a new term (§3.4). The requests are sent once this node's own vote is durable.
     pub(crate) fn campaign(&mut self, transfer: bool) {
         assert!(self.may_campaign(), "only a voter may start an election");
         self.follow(None);
@@ -147,7 +148,7 @@ impl Raft {
         }
     }
 
-    /// The own vote is durable.
+    /// Counts this node's own vote, which is now durable.
     pub(crate) fn on_own_vote(&mut self) {
         self.on_vote_reply(self.config.node, true);
     }
@@ -216,12 +217,12 @@ impl Raft {
     }
 }
 
-/// The longest time for which one node's settings may bind the others: a leader that shares a timeout of an hour and dies
-/// would otherwise keep them from electing for that hour.
+/// Caps the timeout that one node's settings impose on the others. Otherwise, a leader that shared a timeout of one
+/// hour and then died would block elections for that hour.
 const SHARED_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
-/// The lower bound of election timeouts that the members of a configuration share, if it says one. Leases and their protection
-/// both go by it.
+/// The minimum election timeout that a configuration shares, if any. It determines both the length of a lease and how
+/// long voters protect it.
 pub(crate) fn shared_timeout(membership: &Membership) -> Option<Duration> {
     let millis = membership.settings.election_timeout_min_ms;
     (millis > 0).then(|| Duration::from_millis(millis).min(SHARED_TIMEOUT_MAX))

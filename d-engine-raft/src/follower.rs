@@ -42,10 +42,11 @@ impl Raft {
         }
     }
 
-    /// Within a term a follower keeps what it has acknowledged to the leader. If it is gone, the disk was put back to an
-    /// older state or lied about a sync, and nothing else it holds can be trusted.
+    /// Detects the loss of acknowledged entries. Within a term, a follower never removes what it has acknowledged. If
+    /// such entries are missing, the disk was restored from an older copy or ignored an fsync, and none of its data can
+    /// be trusted.
     fn lost_acknowledged_entries(&self, append: &Append) -> Option<String> {
-        // A late message may be meant for the directory that this one replaced.
+        // A delayed message may be addressed to this node's previous incarnation.
         if append.receiver != self.identity.incarnation {
             return None;
         }
@@ -61,7 +62,7 @@ impl Raft {
         })
     }
 
-    /// An append or heartbeat of the current leader, refused or not, restarts the election timer.
+    /// Any AppendEntries from the current leader restarts the election timer, even if it is rejected.
     pub(crate) fn hear_leader(&mut self, from: NodeId) {
         if self.leader != Some(from) || !matches!(self.role, RoleState::Follower) {
             self.follow(Some(from));
@@ -83,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// Brings the log in line with the message; returns the message's end.
+    /// Makes the log match the message, and returns the message's last index.
     fn take_entries(&mut self, append: Append) -> Result<u64, Refusal> {
         let (end, prev) = (append.end(), append.prev);
         let purged = self.log.purged();
@@ -128,7 +129,7 @@ impl Raft {
         Ok(end)
     }
 
-    /// Truncates at a real conflict of terms, and only there.
+    /// Truncates the log. Must only be called at an entry whose term conflicts with the leader's.
     fn replace_from(&mut self, from: u64, prev: LogId) -> Result<(), Refusal> {
         if from <= self.commit {
             let commit = self.commit;
@@ -151,8 +152,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Acknowledges the end of the message once the disk has it. Heartbeats and new confirmation rounds are echoed at
-    /// once: they ask who leads, not what is durable.
+    /// Acknowledges the message's last index once it is durable. Heartbeats and new confirmation rounds are echoed
+    /// immediately, because they confirm leadership, not durability.
     fn acknowledge(&mut self, to: NodeId, session: u64, round: u64, matched: u64, is_heartbeat: bool) {
         let reply = |outcome| Body::AppendReply(AppendReply { session, round, outcome });
         let accepted = reply(AppendOutcome::Accepted { matched });
@@ -165,7 +166,7 @@ impl Raft {
             self.echoed_round = self.echoed_round.max(round);
             self.send(to, reply(AppendOutcome::Pending));
         }
-        // While a disk hangs, heartbeats must not pile up acknowledgements: the same one is held already.
+        // Hold each acknowledgement only once, so that heartbeats do not pile them up while the disk is stalled.
         if self.held_acknowledgement != Some((session, matched)) {
             if self.held_acknowledgement.is_some_and(|(promised, _)| promised != session) {
                 self.writes.forget_acknowledgements(Some(session));
@@ -175,7 +176,7 @@ impl Raft {
         }
     }
 
-    /// The leader says this much is committed, and the log up to there equals the leader's.
+    /// Advances the commit index. The leader must have committed `commit`, and the logs must match up to it.
     pub(crate) fn follow_commit(&mut self, commit: u64) {
         if commit > self.commit {
             self.commit = commit;
@@ -184,12 +185,13 @@ impl Raft {
     }
 }
 
-/// A message is taken whole or not at all, so this is asked before anything is truncated or appended.
+/// Whether the entry can be decoded. A message is accepted whole or not at all, so this is checked before the log
+/// changes.
 fn is_readable(entry: &Entry) -> bool {
     entry.kind != EntryKind::Membership || Membership::decode(&entry.data).is_ok()
 }
 
-/// Why entries were not taken.
+/// The reason why entries were not accepted.
 enum Refusal {
     Mismatch { prev: u64, hint: LogId },
     Fork(String),

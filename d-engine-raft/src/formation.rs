@@ -1,8 +1,9 @@
-//! How a data directory becomes part of a cluster: alone, or with founders that are all empty.
+//! Cluster formation (bootstrap): a node forms a cluster alone, or with other founders that are all empty.
 //!
-//! With founders, everybody asks everybody; once *all* have answered that they are empty, the lowest id writes the first
-//! entry, a membership with a random cluster id, and sends it to every node that asks. A node that belongs to no cluster never votes,
-//! campaigns or acknowledges. One that a member has greeted does vote: its directory is named in the configuration.
+//! Every founder probes all the others. Once *all* have reported that they are empty, the one with the lowest id writes
+//! the first entry, a membership with a random cluster id, and sends it to every node that asks. A node that belongs to
+//! no cluster never votes, campaigns or acknowledges entries. A node that a member has welcomed does vote, because the
+//! configuration names its incarnation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::{Body, Mutant, NodeId};
 /// Term of the entry that forms a cluster.
 const FORMATION_TERM: u64 = 1;
 
-/// What an unformed node knows.
+/// The state of an unformed node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Formation {
     pub(crate) probe_at: Duration,
@@ -34,11 +35,11 @@ impl Raft {
     pub(crate) fn begin_formation(&mut self) {
         self.role = RoleState::Unformed(Formation { probe_at: self.now, ..Formation::default() });
         if self.identity.cluster != 0 {
-            // A member has greeted this directory; if its entries became durable and the hard state did not, go on.
+            // A member has welcomed this node. Finish joining if the entries became durable but the hard state did not.
             return self.maybe_join();
         }
         if let Some(membership) = self.log.formation().cloned() {
-            // The entry became durable, the hard state that says so did not.
+            // The first entry became durable, but the hard state that records the formation did not.
             return self.store_formation(&membership);
         }
         if !self.config.join && self.config.founders.iter().all(|(node, _)| *node == self.config.node) {
@@ -65,8 +66,8 @@ impl Raft {
         self.store_formation(&membership);
     }
 
-    /// The first entry is in the log; the hard state follows it, never the other way round: formed without a log would be
-    /// refused at start.
+    /// Stages the hard state after the first entry. The order matters: a node refuses to start if it is formed but has
+    /// no log.
     fn store_formation(&mut self, membership: &Membership) {
         if let RoleState::Unformed(formation) = &mut self.role {
             formation.storing = true;
@@ -77,7 +78,7 @@ impl Raft {
         self.once_durable(OnceDurable::Formed);
     }
 
-    /// Entry and identity are durable.
+    /// Completes the formation once the first entry and the identity are durable.
     pub(crate) fn on_formed(&mut self) {
         if !matches!(self.role, RoleState::Unformed(_)) {
             return;
@@ -93,7 +94,7 @@ impl Raft {
         if let Some(membership) = self.log.formation().cloned() {
             let is_lowest = membership.members.first().is_some_and(|member| member.node == self.config.node);
             if is_lowest {
-                // Nobody else can win before it has the entry, so the one who hands it out need not wait long.
+                // No other node can win before it has the entry, so the node that distributes it can campaign early.
                 self.election_at = self.now + self.config.heartbeat_interval;
                 self.others().into_iter().for_each(|to| self.send(to, Body::Formation(formation_entry(&membership))));
             }
@@ -117,8 +118,9 @@ impl Raft {
 
     pub(crate) fn on_formation_probe(&mut self, from: NodeId, incarnation: u128) {
         if let RoleState::Unformed(formation) = &self.role {
-            // The founder will name this incarnation for good, so it must survive a crash first; until then it asks again.
-            // A node that joins belongs to an existing cluster, and must not help emptied founders to form another.
+            // The founder records this incarnation permanently, so it must be durable first. Until then, the founder
+            // keeps probing. A joining node belongs to an existing cluster, and must not help wiped founders to form
+            // another.
             if !formation.storing && self.writes.is_settled() && self.identity.cluster == 0 && !self.config.join {
                 self.send(from, Body::FormationEmpty);
             }
@@ -134,7 +136,7 @@ impl Raft {
                 let entry = formation_entry(membership);
                 self.send(from, Body::Formation(entry));
             }
-            // The first entry is purged. As a member it is sent what it lacks by the next leader, which may need its vote first.
+            // The first entry has been purged. The next leader will catch this member up, but may need its vote first.
             None if self.membership().is_some_and(listed) => {
                 if !self.config.breaks(Mutant::PurgedFormationIsForgotten) {
                     self.send(from, Body::Welcome { cluster: self.identity.cluster, receiver: incarnation });
@@ -182,7 +184,7 @@ impl Raft {
         self.store_formation(&membership);
     }
 
-    /// `from` does not leave this directory out any more.
+    /// Records that `from` no longer refuses this node.
     fn on_accepted_by(&mut self, from: NodeId) {
         if let RoleState::Unformed(formation) = &mut self.role {
             formation.refused_by.retain(|node| *node != from);
@@ -197,8 +199,9 @@ impl Raft {
         }
     }
 
-    /// `from` has this directory in its configuration: from now on it votes and takes a leader's entries, and the first of them
-    /// forms it. If `from` names another directory under this id, this one is a stranger (wiped, perhaps) and stays out.
+    /// Handles a welcome from a member whose configuration includes this node. From now on, the node votes and accepts
+    /// entries, and the first entry makes it formed. If `from` names a different incarnation, this node (which may have
+    /// been wiped) is not a member and stays out.
     pub(crate) fn on_welcome(&mut self, from: NodeId, cluster: u128, receiver: u128) {
         if !matches!(&self.role, RoleState::Unformed(formation) if !formation.storing)
             || self.identity.cluster == cluster
@@ -216,7 +219,7 @@ impl Raft {
         self.stage_hard_state();
     }
 
-    /// Entries of the cluster that welcomed this directory are in the log: the hard state that says so follows them.
+    /// Marks a welcomed node as formed once its log has entries. The hard state is written after them.
     pub(crate) fn maybe_join(&mut self) {
         if !self.identity.formed && self.log.last().index > 0 {
             self.identity = self.identity.form(self.identity.cluster);
@@ -236,7 +239,7 @@ impl Raft {
     }
 }
 
-/// The entry that forms a cluster; equal on every founder, byte for byte.
+/// The entry that forms a cluster. It is byte-for-byte identical on every founder.
 fn formation_entry(membership: &Membership) -> Entry {
     Entry::new(1, FORMATION_TERM, EntryKind::Membership, membership.encode())
 }
@@ -251,7 +254,7 @@ mod tests {
         std::iter::from_fn(|| raft.poll_action()).collect()
     }
 
-    /// Seed 9599 of the simulation: a directory that had applied its first entry came back without knowing its cluster.
+    /// Regression test for simulator seed 9599: a node that had applied its first entry restarted without a cluster id.
     #[test]
     fn nothing_is_applied_before_the_directory_durably_belongs_to_a_cluster() {
         let founders = vec![(1, "a:1".into()), (2, "b:1".into())];

@@ -1,84 +1,85 @@
-//! What happens to a replica.
+//! The inputs of the consensus core.
 
 use bytes::Bytes;
 use d_engine_core::{LogId, Membership};
 
 use crate::{Change, Message, NodeId};
 
-/// What happens to a replica.
+/// An input to the consensus core.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Input {
     /// A message from another replica.
     Message {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: Message,
     },
     /// A client's command.
     Propose {
-        /// The caller's number for it, given back in the answer.
+        /// The caller's request id, echoed in the response.
         id: u64,
         /// The command.
         command: Bytes,
     },
     /// Append a no-op that carries `data`. It is accepted or rejected like a proposal, but no state machine sees it.
     Mark {
-        /// The caller's request id, which the answer repeats.
+        /// The caller's request id, echoed in the response.
         id: u64,
         /// The payload.
         data: Bytes,
     },
     /// A client asks for a linearizable read index.
     Read {
-        /// The caller's number for it, given back in the answer.
+        /// The caller's request id, echoed in the response.
         id: u64,
-        /// A leader whose lease is valid may answer by itself, which trusts clock rates; otherwise a round confirms it.
+        /// Allows a leader with a valid lease to skip the confirmation round. This relies on bounded clock drift.
         by_lease: bool,
     },
     /// Change the membership.
     ChangeMembership {
-        /// The caller's number for it, given back in the answer.
+        /// The caller's request id, echoed in the response.
         id: u64,
-        /// Index of the configuration that the caller looked at; another one refuses the change.
+        /// The index of the configuration that the change is based on. The change is rejected if that is no longer
+        /// current.
         base: Option<u64>,
         /// What to change.
         change: Change,
     },
-    /// Hand leadership over to a voter.
+    /// Transfer leadership to a voter.
     Transfer {
-        /// The caller's number for it, given back in the answer.
+        /// The caller's request id, echoed in the response.
         id: u64,
         /// The voter.
         to: NodeId,
     },
-    /// The disk holds everything up to write `seq`.
+    /// All writes up to `seq` are durable.
     Persisted {
-        /// Number of a [`Write`](crate::Write).
+        /// The sequence number of a [`Write`](crate::Write).
         seq: u64,
     },
-    /// Storage or state machine failed: the node stops taking part.
+    /// The storage or the state machine failed, so the node stops participating.
     StorageFailed {
-        /// The cause in plain words.
+        /// A human-readable cause.
         why: String,
     },
-    /// A write was refused for want of space before its first byte. The writes wait there, in order, until there is
-    /// space: then [`Input::StorageFreed`], then [`Input::Persisted`].
+    /// A write was refused for lack of space before it changed anything. It and all later writes wait, in order. Once
+    /// there is space, report [`Input::StorageFreed`] and then [`Input::Persisted`].
     StorageFull {
-        /// The cause in plain words.
+        /// A human-readable cause.
         why: String,
     },
-    /// The writes that waited for space go on.
+    /// The writes that were waiting for space have resumed.
     StorageFreed,
     /// The state machine has applied everything up to `index`.
     Applied {
         /// Index of an entry.
         index: u64,
     },
-    /// A snapshot of the own state is durable and verified.
+    /// A snapshot of this node's state is durable and verified.
     SnapshotMade {
-        /// The last entry whose effects it holds.
+        /// The last entry in the snapshot.
         last_included: LogId,
     },
     /// Keep the log from `from` on, even if a snapshot covers it. This replaces the previous hold, and does not survive a
@@ -102,25 +103,25 @@ pub enum Input {
         to: NodeId,
         /// As in [`SnapshotTask::Send`](crate::SnapshotTask::Send).
         session: u64,
-        /// The snapshot's last entry if the receiver holds that state now; `None`: try again.
+        /// The snapshot's last entry if the receiver now has that state, or `None` to retry.
         installed: Option<LogId>,
     },
-    /// A leader's snapshot is complete, verified and durable here.
+    /// A snapshot from a leader has been received, verified and stored durably.
     SnapshotReceived {
         /// The leader.
         from: NodeId,
         /// Its term.
         term: u64,
-        /// The last entry whose effects the snapshot holds.
+        /// The last entry in the snapshot.
         last_included: LogId,
         /// The configuration as of that entry.
         membership: Membership,
     },
-    /// Answer to [`SnapshotTask::Install`](crate::SnapshotTask::Install).
+    /// The result of [`SnapshotTask::Install`](crate::SnapshotTask::Install).
     SnapshotInstalled {
-        /// As asked.
+        /// The last entry in the snapshot, as in the task.
         last_included: LogId,
-        /// False: the file was bad, the old state stands.
+        /// False if the file was invalid, in which case the old state is unchanged.
         ok: bool,
     },
     /// A message of [`Action::SendEntries`](crate::Action::SendEntries) could not be filled.
@@ -129,19 +130,19 @@ pub enum Input {
         to: NodeId,
         /// Its session.
         session: u64,
-        /// How many of its entries would have fitted, if it was too large.
+        /// If the message was too large, how many of its entries would have fit.
         fitting: Option<u64>,
     },
     /// The handshake with a peer succeeded.
     PeerHello {
         /// The peer.
         from: NodeId,
-        /// Its data directory.
+        /// The incarnation of its data directory.
         incarnation: u128,
-        /// Newest feature level that it understands.
+        /// The highest feature level that it supports.
         feature_level: u32,
     },
-    /// The connection to a peer broke: what was under way may be lost.
+    /// The connection to a peer broke, so messages in flight may be lost.
     Unreachable {
         /// The peer.
         to: NodeId,
@@ -151,6 +152,6 @@ pub enum Input {
         /// The sender.
         from: NodeId,
     },
-    /// The time of [`Raft::poll_timeout`](crate::Raft::poll_timeout) has come.
+    /// The deadline from [`Raft::poll_timeout`](crate::Raft::poll_timeout) has passed.
     Timeout,
 }

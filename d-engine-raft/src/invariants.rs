@@ -1,4 +1,4 @@
-//! What must hold between the fields of one replica after every input; checked in builds with debug assertions.
+//! Invariants of a replica's state. Builds with debug assertions check them after every input.
 
 use crate::raft::{Raft, RoleState};
 

@@ -35,14 +35,14 @@ pub(crate) struct Leader {
     /// Voters that were asked to take over because this leader cannot write.
     pub(crate) asked_successors: Vec<NodeId>,
     pub(crate) disk_lag: DiskLag,
-    /// Makes the entries of this term.
+    /// Creates the entries of this term.
     pub(crate) maker: EntryMaker,
-    /// No voter any more: takes nothing new, and steps down once what it has taken is committed.
+    /// This leader is no longer a voter. It accepts no new writes, and steps down once its whole log is committed.
     pub(crate) is_retiring: bool,
 }
 
 impl Raft {
-    /// Won the election: append a no-op, so that this term may commit, and tell everybody.
+    /// Becomes the leader, and appends a no-op so that it can commit an entry in this term.
     pub(crate) fn lead(&mut self) {
         assert!(matches!(self.role, RoleState::Candidate(_)), "only a candidate may become the leader");
         assert!(self.voted_for == Some(self.config.node), "a leader must have voted for itself");
@@ -72,13 +72,13 @@ impl Raft {
         self.append_own(EntryKind::Noop, Bytes::new());
     }
 
-    /// What the handshake with a peer said it understands.
+    /// Records the feature level from a peer's handshake.
     pub(crate) fn on_peer_hello(&mut self, from: NodeId, incarnation: u128, feature_level: u32) {
         self.offered_levels.insert(from, (incarnation, feature_level));
     }
 
-    /// Keeps what all members share up to date: the feature level rises once every member, learners too, understands a higher
-    /// one, and never falls; the lower bound of election timeouts is the leader's own.
+    /// Updates the cluster-wide settings. The feature level rises once every member, including learners, supports a
+    /// higher one, and never falls. The minimum election timeout follows the leader's own setting.
     fn maybe_update_settings(&mut self) {
         let Some(membership) = self.membership() else { return };
         let level = membership.members.iter().map(|member| self.offered_level(member).unwrap_or(0)).min().unwrap_or(0);
@@ -157,7 +157,7 @@ impl Raft {
         self.maybe_update_settings();
     }
 
-    /// Check-quorum (§6.2): nobody may be left behind by a leader that cannot commit.
+    /// Check-quorum (§6.2): a leader that cannot reach a quorum steps down, so that clients do not keep waiting for it.
     fn has_lost_quorum(&self) -> bool {
         let (RoleState::Leader(leader), Some(membership)) = (&self.role, self.membership()) else { return false };
         if self.config.breaks(Mutant::NoCheckQuorum) {
@@ -208,7 +208,8 @@ impl Raft {
         self.maybe_hand_over();
     }
 
-    /// Commits what a quorum holds durably, if it is of this term; older entries commit with it (§3.6.2).
+    /// Commits the highest index that is durable on a quorum, if it is from this term. Earlier entries commit with it
+    /// (§3.6.2).
     pub(crate) fn maybe_commit(&mut self) {
         let (RoleState::Leader(leader), Some(membership)) = (&self.role, self.log.membership()) else { return };
         let unpersisted = self.config.breaks(Mutant::LeaderCountsUnpersisted);
@@ -227,7 +228,7 @@ impl Raft {
         }
     }
 
-    /// A message could not be filled: its entries are gone, or it was too large.
+    /// Handles a message that could not be filled, because its entries were unavailable or too large.
     pub(crate) fn on_not_sent(&mut self, to: NodeId, session: u64, fitting: Option<u64>) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&to).filter(|progress| progress.session == session) else { return };
@@ -236,7 +237,7 @@ impl Raft {
         }
         self.sessions += 1;
         progress.probe(progress.matched + 1, self.sessions);
-        // Entries that cannot be read now are asked for again with the next heartbeat, not at once and for ever.
+        // Retry unreadable entries at the next heartbeat, to avoid a busy loop.
         progress.must_send = fitting.is_some();
     }
 
@@ -248,13 +249,13 @@ impl Raft {
         }
     }
 
-    /// The newest configuration is another one: follow it.
+    /// Updates the tracked followers to match the newest configuration.
     pub(crate) fn on_membership_changed(&mut self) {
         let (last, own) = (self.log.last().index, self.config.node);
         let (RoleState::Leader(leader), Some(membership)) = (&mut self.role, self.log.membership()) else { return };
         let (peers, sessions) = (&mut leader.peers, &mut self.sessions);
         let inherits = self.config.breaks(Mutant::ProgressSurvivesReplacement);
-        // Another directory under the same id is another follower: nothing is known of it.
+        // A new incarnation with the same id is a different follower, whose progress is unknown.
         let stays = |node: &NodeId, progress: &mut Progress| {
             membership.member(*node).is_some_and(|member| inherits || member.incarnation == progress.incarnation)
         };
@@ -268,7 +269,7 @@ impl Raft {
     }
 }
 
-/// The follower does not hold `prev`: continue where the logs may agree. Never below what is known to match.
+/// Handles a rejection of `prev` by probing where the logs may match, but never below the match index.
 fn rewind(log: &Log, progress: &mut Progress, session: u64, prev: u64, hint: LogId, skips_terms: bool) {
     let is_current = match progress.flow {
         Flow::Probe => prev == progress.next - 1,

@@ -1,4 +1,4 @@
-//! The leader lease (§6.4.1): for how long no other leader can exist, counted from when a confirmed round was *sent*.
+//! The leader lease (§6.4.1): a period in which no other leader can exist. It starts when a confirmed round was *sent*.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::election::shared_timeout;
 use crate::log::Log;
 use crate::{Config, Mutant};
 
-/// Rounds whose sending times are kept; older ones can only give shorter leases.
+/// The number of rounds whose send times are kept. Older rounds could only give shorter leases.
 const KEPT: usize = 64;
 
 /// A leader's lease.
@@ -19,18 +19,20 @@ pub(crate) struct Lease {
     ended: bool,
 }
 
-/// What a lease goes by: the configurations that may be in force, and the election timeout that they share (§6.4.1).
+/// The parameters of a lease, derived from the shared election timeouts of the configurations that may be in force
+/// (§6.4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LeaseTerms {
-    /// Index of the configuration that says how long a voter protects its leader. Only a voter that holds it counts.
+    /// The index of the configuration that sets how long voters protect the leader. Only voters that have this entry
+    /// count.
     pub(crate) since: u64,
     /// How long a lease lasts on this node's clock.
     pub(crate) length: Duration,
 }
 
 impl LeaseTerms {
-    /// Every voter protects a leader for the timeout of a configuration that may be in force, or for longer. This node's own
-    /// timeout counts as well: a lease longer than that is more than its operator asked for.
+    /// Uses the shortest timeout of the configurations that may be in force, since every voter protects a leader for at
+    /// least that long. This node's own timeout is a limit too, because its operator has not asked for a longer lease.
     pub(crate) fn new(log: &Log, commit: u64, config: &Config) -> Self {
         let (mut since, mut timeout) = (0, config.election_timeout_min);
         if !config.breaks(Mutant::OwnTimeoutProtectsLease) {
@@ -39,14 +41,14 @@ impl LeaseTerms {
                 timeout = timeout.min(shared_timeout(membership).unwrap_or(timeout));
             }
         }
-        // Either clock may be off by the bound, in opposite directions.
+        // The two clocks may each drift by the maximum, in opposite directions.
         let drift = 2 * config.clock_drift_ppm;
         Self { since, length: timeout * (1_000_000 - drift) / 1_000_000 }
     }
 }
 
 impl Lease {
-    /// A round is being sent.
+    /// Records when a round is sent.
     pub(crate) fn sent(&mut self, round: u64, now: Duration) {
         if self.sent.len() == KEPT {
             self.sent.pop_front();
@@ -54,7 +56,7 @@ impl Lease {
         self.sent.push_back((round, now));
     }
 
-    /// A quorum has echoed every round up to `round`: each voter among them protects this leader for `length`.
+    /// Extends the lease once a quorum has echoed `round`. Each of those voters protects this leader for `length`.
     pub(crate) fn confirmed(&mut self, round: u64, now: Duration, length: Duration, config: &Config) {
         while let Some((_, at)) = self.sent.pop_front_if(|(sent, _)| *sent <= round) {
             let at = if config.breaks(Mutant::LeaseFromConfirmation) { now } else { at };
@@ -64,13 +66,13 @@ impl Lease {
         }
     }
 
-    /// For the rest of this term there is none: another node was asked to campaign, and that cannot be recalled.
+    /// Ends the lease for the rest of this term. Another node may campaign early, and that cannot be revoked.
     pub(crate) fn end(&mut self) {
         self.ended = true;
     }
 
-    /// Until when no other leader can exist; `None`: not known. `length` is what the present configurations allow: a shorter
-    /// timeout shortens the lease that is running, before any voter goes by it.
+    /// When the lease expires, or `None` if there is none. `length` is what the current configurations allow, so a
+    /// reduced timeout shortens the running lease before any voter uses that timeout.
     pub(crate) fn until(&self, length: Duration) -> Option<Duration> {
         let (at, confirmed_length) = self.confirmed.filter(|_| !self.ended)?;
         Some(at + length.min(confirmed_length))

@@ -1,9 +1,9 @@
-//! Sans-IO Raft: decides, never does.
+//! A sans-IO implementation of Raft.
 //!
-//! [`Raft`] is the consensus core. It takes [`Input`]s and hands out [`Action`]s; it keeps log ids, never payload bytes.
-//! [`Driver`] wraps it with what else must be exactly right (filling messages, write order, applying) and is sans-IO as
-//! well: a runtime performs its [`Command`]s and reports back with [`Event`]s. Neither has a clock, a thread, a source of
-//! randomness other than its seed, or any I/O, so the same inputs always give the same outputs.
+//! [`Raft`] is the consensus core. It takes [`Input`]s and returns [`Action`]s, and it tracks log ids instead of
+//! storing payloads. [`Driver`] wraps it with other correctness-critical logic: filling messages, ordering writes and
+//! applying entries. A runtime performs the driver's [`Command`]s and reports back with [`Event`]s. Neither type uses
+//! clocks, threads, I/O or unseeded randomness, so the same inputs always produce the same outputs.
 //!
 //! Sections (§) refer to Ongaro's dissertation, figures to the Raft paper.
 

@@ -1,4 +1,4 @@
-//! The shape of the log: log ids as runs of equal terms, memberships, sizes of the newest entries. No payload.
+//! Log metadata: runs of entries with the same term, memberships, and the sizes of the newest entries. No payloads.
 
 use std::collections::VecDeque;
 
@@ -6,10 +6,11 @@ use d_engine_core::{Entry, EntryKind, LogId, LogSummary, Membership};
 
 use crate::config::MAX_UNAPPLIED_ENTRIES;
 
-/// Entries in one message when their sizes are not known any more.
+/// The maximum number of entries in a message when their sizes are no longer known.
 const COLD_ENTRIES: u64 = 256;
 
-/// What the core knows of its log. Memory grows with the number of terms, not of entries.
+/// The core's view of its log. Apart from the bounded `sizes`, memory grows with terms and memberships, not with
+/// entries.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     purged: LogId,
@@ -18,9 +19,9 @@ pub(crate) struct Log {
     runs: Vec<LogId>,
     /// Membership entries by index.
     memberships: Vec<(u64, Membership)>,
-    /// The configuration as of the purge boundary, with its index; the snapshot's after an installation.
+    /// The configuration at the purge boundary, with its index. After a snapshot is installed, this is the snapshot's.
     base: Option<(u64, Membership)>,
-    /// Encoded sizes of the newest entries, the last one's at the back.
+    /// The encoded sizes of the newest entries, oldest first.
     sizes: VecDeque<u32>,
     applied: u64,
     unapplied_bytes: usize,
@@ -48,7 +49,7 @@ impl Log {
         self.last
     }
 
-    /// Term of the entry at `index`; of the purge boundary too. `None`: not in the log.
+    /// The term at `index`, which may be the purge boundary. `None` if the index is outside the log.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.purged.index {
             return Some(self.purged.term);
@@ -76,8 +77,8 @@ impl Log {
         self.runs.get(self.run_of(index).wrapping_add(1)).map_or(self.last.index, |next| next.index - 1)
     }
 
-    /// The newest entry at or before `limit` whose term is at most `term`: nothing between it and `limit` can match a
-    /// log whose entry there has that term. Skips whole terms (§3.5).
+    /// The newest entry at or before `limit` whose term is at most `term`. No later entry up to `limit` can match a log
+    /// that has `term` at `limit`. Skips whole terms (§3.5).
     pub(crate) fn newest_at_most(&self, limit: u64, term: u64) -> LogId {
         let mut index = limit.min(self.last.index);
         while index > self.purged.index {
@@ -90,7 +91,8 @@ impl Log {
         self.purged
     }
 
-    /// The end of the run `runs` before the one that holds `index`; the purge boundary if there are fewer runs.
+    /// The last index of the run that is `runs` runs before the one containing `index`, or the purge boundary if there
+    /// is none.
     pub(crate) fn earlier_run_end(&self, index: u64, runs: usize) -> u64 {
         if index <= self.purged.index || runs == 0 {
             return index;
@@ -106,12 +108,13 @@ impl Log {
         self.newest_membership().map(|(_, membership)| membership)
     }
 
-    /// The same with its index.
+    /// The newest configuration with its index.
     pub(crate) fn newest_membership(&self) -> Option<(u64, &Membership)> {
         self.memberships.last().or(self.base.as_ref()).map(|(index, membership)| (*index, membership))
     }
 
-    /// The newest configuration up to `commit` and all after it, newest first, with their indexes: one of them is in force.
+    /// The configurations that may be in force, newest first, with their indexes: all after `commit`, and the last up
+    /// to it.
     pub(crate) fn possible_memberships(&self, commit: u64) -> impl Iterator<Item = (u64, &Membership)> {
         let all = self.memberships.iter().rev().chain(self.base.as_ref());
         let mut is_older = false;
@@ -153,7 +156,7 @@ impl Log {
     fn forget_oldest_size(&mut self) {
         let index = self.last.index + 1 - self.sizes.len() as u64;
         if let Some(size) = self.sizes.pop_front().filter(|_| index > self.applied) {
-            // Nobody will know how much to subtract once it is applied.
+            // Subtract it now, because its size will be unknown when it is applied.
             self.unapplied_bytes = self.unapplied_bytes.saturating_sub(size as usize);
         }
     }
@@ -165,7 +168,7 @@ impl Log {
         self.memberships.truncate(self.memberships.partition_point(|(at, _)| *at <= index));
     }
 
-    /// Removes the entries from `from` on, not the configurations among them.
+    /// Removes the entries from `from` on, but keeps their configurations.
     pub(crate) fn truncate_entries(&mut self, from: u64) {
         assert!(from > self.purged.index, "purged entries are committed and must not be truncated");
         while self.last.index >= from {
@@ -179,8 +182,8 @@ impl Log {
         self.last.term = self.runs.last().map_or(self.purged.term, |run| run.term);
     }
 
-    /// Drops the entries up to `up_to`; all of them if the log does not hold that one, and then `membership` is the
-    /// configuration that stands for them.
+    /// Purges the entries up to `up_to`. If the log does not contain that entry, purges all of them, and `membership`
+    /// becomes the base configuration.
     pub(crate) fn purge(&mut self, up_to: LogId, membership: Option<Membership>) {
         assert!(up_to.index > self.purged.index, "the purge boundary must only advance");
         if self.id_at(up_to.index) != Some(up_to) {
@@ -215,7 +218,7 @@ impl Log {
         self.applied = self.applied.max(index);
     }
 
-    /// Bytes and number of the entries that are not applied.
+    /// The total size in bytes and the number of the unapplied entries.
     pub(crate) fn unapplied(&self) -> (usize, u64) {
         (self.unapplied_bytes, self.last.index - self.applied.min(self.last.index))
     }
@@ -227,7 +230,7 @@ impl Log {
         self.unapplied_bytes = 0;
     }
 
-    /// Forgets what was applied, as the restart of a state machine that keeps nothing does.
+    /// Resets the applied index, as a restart with a volatile state machine does.
     #[cfg(feature = "simulator")]
     pub(crate) fn forget_applied(&mut self) {
         self.applied = 0;
@@ -239,9 +242,9 @@ impl Log {
         self.sizes.get(at).map(|size| *size as usize)
     }
 
-    /// The last index of a message that begins at `first`, has one term and at most `max_entries` entries and `max_bytes` of
-    /// them (one always fits), and its bytes. Where sizes are not known the message has at most [`COLD_ENTRIES`] entries, none
-    /// of known size, and `None` for its bytes.
+    /// The last index and size in bytes of a message that starts at `first`. Its entries have one term, and are limited
+    /// by `max_entries` and `max_bytes`, although one entry always fits. If the size of `first` is unknown, the message
+    /// has at most [`COLD_ENTRIES`] entries, all of unknown size, and its size is `None`.
     pub(crate) fn message_end(&self, first: u64, max_bytes: usize, max_entries: u64) -> (u64, Option<usize>) {
         let run_end = self.run_end(first).min(first.saturating_add(max_entries.max(1) - 1));
         let known_from = self.last.index + 1 - self.sizes.len() as u64;
@@ -336,7 +339,7 @@ mod tests {
         assert_eq!(log.earlier_run_end(3, 2), 3);
     }
 
-    /// A read of old entries that ends early shortens the next message only if all of them are of unknown size.
+    /// A short read of old entries shortens the next message only if all of its entries are of unknown size.
     #[test]
     fn messages_of_old_entries_hold_no_new_ones() {
         let mut log = log(&[1, 1, 1, 1, 1, 1]);

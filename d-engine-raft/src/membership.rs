@@ -1,4 +1,4 @@
-//! Quorums: one piece of code decides votes, commits, read rounds and whether a leader is still connected.
+//! Quorum arithmetic, shared by elections, commits, read confirmation and check-quorum.
 
 use std::borrow::Cow;
 
@@ -7,14 +7,14 @@ use d_engine_core::{MemberKind, Membership};
 use crate::change::leave_joint;
 use crate::{Config, Mutant, NodeId};
 
-/// The largest value that a quorum of the configuration has reached; absent voters count as zero. A joint configuration
-/// needs a majority of both halves (§4.3). Zero without voters.
+/// The largest value that a quorum of the configuration has reached, or zero if there are no voters. `value` should
+/// return zero for an absent voter. A joint configuration needs a majority of both halves (§4.3).
 pub fn quorum_value(membership: &Membership, value: impl Fn(NodeId) -> u64) -> u64 {
     let new = majority_value(membership.voters(), &value);
     if membership.is_joint() { new.min(majority_value(membership.old_voters(), &value)) } else { new }
 }
 
-/// The configuration that decides: itself, unless the rule that it does is broken.
+/// The configuration that quorums are counted in. This is `membership`, unless a mutant is active.
 pub(crate) fn deciding<'a>(membership: &'a Membership, config: &Config) -> Cow<'a, Membership> {
     if config.breaks(Mutant::JointUsesOneMajority) && membership.is_joint() {
         return Cow::Owned(leave_joint(membership));
@@ -28,7 +28,7 @@ pub(crate) fn deciding<'a>(membership: &'a Membership, config: &Config) -> Cow<'
     Cow::Borrowed(membership)
 }
 
-/// Whether a quorum of the configuration fulfils `holds`.
+/// Whether `holds` is true for a quorum of the configuration.
 pub fn has_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     quorum_value(membership, |node| u64::from(holds(node))) == 1
 }
@@ -66,7 +66,7 @@ mod tests {
         Membership::new(1, members, ClusterSettings::default())
     }
 
-    /// The definition, by trying every value.
+    /// A reference implementation that tries every value.
     fn naive(membership: &Membership, values: &[u64]) -> u64 {
         let reached = |voters: Vec<NodeId>, value: u64| {
             voters.iter().filter(|node| values[**node as usize - 1] >= value).count() > voters.len() / 2

@@ -1,86 +1,87 @@
-//! What replicas say to each other.
+//! Messages between replicas.
 
 use bytes::Bytes;
 use d_engine_core::{Entry, LogId};
 
-/// One message. It does not name its sender: the connection that it came by does.
+/// A message between replicas. The connection identifies the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// The sender's term.
     pub term: u64,
-    /// The sender's data directory; votes and acknowledgements of another than the membership names do not count.
+    /// The incarnation of the sender's data directory. Votes and acknowledgements count only if it matches the
+    /// membership.
     pub incarnation: u128,
-    /// Raft group; 0 for now.
+    /// The Raft group, which is always 0.
     pub group: u64,
-    /// What is said.
+    /// The contents.
     pub body: Body,
 }
 
-/// What a message says.
+/// The contents of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Body {
-    /// From a node that belongs to no cluster yet: what are you?
+    /// An unformed node asks whether the receiver belongs to a cluster.
     FormationProbe,
-    /// Answer of another such node: I am empty too.
+    /// The response to a probe from a node that is unformed too.
     FormationEmpty,
     /// The first entry of the log, from a node that has it.
     Formation(Entry),
-    /// This cluster was formed without the asker's data directory.
+    /// The response to a probe if the cluster was formed without the prober's incarnation.
     FormationRefused,
-    /// Would you vote for me in `next_term`? (§9.6) Changes nobody's term.
+    /// Asks whether the receiver would vote for the sender in `next_term` (§9.6). It never changes a term.
     PreVote {
         /// The term the sender would campaign in.
         next_term: u64,
-        /// The sender's round of pre-votes, echoed.
+        /// The sender's pre-vote round, echoed in the response.
         round: u64,
         /// The sender's last entry.
         last: LogId,
     },
-    /// Answer to [`Body::PreVote`].
+    /// The response to [`Body::PreVote`].
     PreVoteReply {
-        /// The round asked in.
+        /// The round of the request.
         round: u64,
         /// Whether the vote would be granted.
         granted: bool,
     },
     /// RequestVote (§3.4).
     RequestVote(VoteRequest),
-    /// Answer to [`Body::RequestVote`] in the message's term.
+    /// The response to [`Body::RequestVote`] for the message's term.
     VoteReply {
-        /// Whether the vote is given; if so it is durable.
+        /// Whether the vote is granted. A granted vote is durable.
         granted: bool,
     },
-    /// AppendEntries (§3.5), also as heartbeat.
+    /// AppendEntries (§3.5), which also serves as the heartbeat.
     Append(Append),
-    /// Answer to [`Body::Append`].
+    /// The response to [`Body::Append`].
     AppendReply(AppendReply),
-    /// Campaign now: the leader hands over (§3.10).
+    /// Tells the target of a leadership transfer to campaign immediately (§3.10).
     TimeoutNow {
-        /// The replication stream to the receiver; of another one it is stale.
+        /// The receiver's replication session. A message from any other session is stale.
         session: u64,
     },
-    /// A member greets another one whose data directory belongs to no cluster yet.
+    /// Tells a node that may still be unformed that it is a member of a cluster.
     Welcome {
         /// The cluster.
         cluster: u128,
-        /// The data directory that is a member; another one under the same id is none.
+        /// The incarnation that is a member. Any other incarnation with the same node id is not.
         receiver: u128,
     },
     /// A follower asks for the leader's read index (§6.4).
     ReadIndex {
-        /// Random number of the asker's start, so that counters of an earlier life are not confused.
+        /// A random number chosen at startup, which distinguishes the sender's counters from those before a restart.
         nonce: u64,
-        /// The asker's count of such requests.
+        /// The sequence number of the request.
         counter: u64,
     },
-    /// Answer to [`Body::ReadIndex`].
+    /// The response to [`Body::ReadIndex`].
     ReadIndexReply {
-        /// As asked.
+        /// Echoed from the request.
         nonce: u64,
-        /// As asked.
+        /// Echoed from the request.
         counter: u64,
-        /// The confirmed read index; `None`: not leading, ask elsewhere.
+        /// The confirmed read index, or `None` if the sender is not the leader or has too many pending reads.
         index: Option<u64>,
     },
     /// Asks for the state machine's responses to committed commands that the sender cannot apply yet, because its disk is behind.
@@ -105,32 +106,31 @@ pub enum Body {
 pub struct VoteRequest {
     /// The candidate's last entry.
     pub last: LogId,
-    /// Set when the leader asked for this election (§3.10): stickiness does not apply.
+    /// Set if the leader requested this election (§3.10), in which case leader stickiness does not apply.
     pub transfer: bool,
 }
 
 /// Arguments of AppendEntries. The entries follow `prev` without a gap and all have one term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// Replication stream, echoed; acknowledgements of an older one do not move progress.
+    /// The replication session, echoed in the response. Acknowledgements from older sessions do not advance progress.
     pub session: u64,
-    /// The entry before the first of this message.
+    /// The entry that precedes `entries`.
     pub prev: LogId,
     /// The leader's commit index.
     pub commit: u64,
-    /// What the receiver has acknowledged in this term, as far as the leader knows: a receiver that lacks it has lost what
-    /// it acknowledged.
+    /// The receiver's match index in this term. A receiver whose log is shorter has lost acknowledged entries.
     pub matched: u64,
-    /// The data directory that acknowledged it.
+    /// The incarnation that `matched` refers to.
     pub receiver: u128,
-    /// The leader's newest confirmation round, echoed (§6.4).
+    /// The leader's latest confirmation round, echoed in the response (§6.4).
     pub round: u64,
     /// The entries; none in a heartbeat.
     pub entries: Vec<Entry>,
 }
 
 impl Append {
-    /// The end of this message: index of its last entry, or of `prev`.
+    /// The index of the last entry, or of `prev` if there are no entries.
     pub fn end(&self) -> u64 {
         self.entries.last().map_or(self.prev.index, |entry| entry.index)
     }
@@ -150,32 +150,32 @@ impl Append {
 /// Results of AppendEntries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendReply {
-    /// As in the request.
+    /// Echoed from the request.
     pub session: u64,
-    /// As in the request: the sender followed this leader when it arrived.
+    /// Echoed from the request. It confirms that the sender followed this leader when the request arrived.
     pub round: u64,
-    /// What became of the entries.
+    /// The outcome of the request.
     pub outcome: AppendOutcome,
 }
 
-/// What became of an AppendEntries.
+/// The outcome of an AppendEntries request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AppendOutcome {
-    /// Received; the disk has not spoken yet, another answer follows.
+    /// The request was received, but is not durable yet. Another response follows.
     Pending,
-    /// Everything up to this index equals the leader's log and is durable.
+    /// The log matches the leader's and is durable up to `matched`.
     Accepted {
-        /// End of the message, never the follower's own last index.
+        /// The last index of the request, never the follower's own last index.
         matched: u64,
     },
     /// The log does not hold `prev`.
     Rejected {
-        /// Index of the refused `prev`.
+        /// The index of the rejected `prev`.
         prev: u64,
-        /// The follower's newest entry that may still match: nothing after it can (skips whole terms).
+        /// The follower's newest entry that may still match. It lets the leader skip whole terms.
         hint: LogId,
     },
-    /// The request's term is old; the reply's term says how old.
+    /// The request's term is stale. The response carries the current term.
     Stale,
 }

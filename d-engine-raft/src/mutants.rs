@@ -1,5 +1,5 @@
-//! Deliberate breaches of single rules. The simulator must find each of them; a rule whose breach is never found is not
-//! tested. Without the feature `mutants` none can be switched on.
+//! Mutants: deliberate violations of single rules. The simulator must detect each one, because a rule whose violation
+//! goes undetected is untested. They can be enabled only with the `mutants` feature.
 
 /// One rule to break.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -8,15 +8,15 @@ pub enum Mutant {
     /// Break nothing.
     #[default]
     None,
-    /// A vote is given before the hard state that says so is durable.
+    /// A vote is granted before it is durable.
     VoteReplyBeforePersist,
     /// Entries are acknowledged before they are durable.
     AcknowledgeBeforePersist,
     /// The leader counts itself before its own disk has the entries.
     LeaderCountsUnpersisted,
-    /// Entries of older terms commit by counting (Figure 8).
+    /// Entries from older terms are committed by counting replicas (Figure 8).
     CommitOldTermByCounting,
-    /// Votes are given without comparing logs (§3.6.1).
+    /// Votes are granted without comparing logs (§3.6.1).
     VoteWithoutLogCheck,
     /// Followers do not check the entry before the new ones.
     AppendWithoutConsistencyCheck,
@@ -26,79 +26,79 @@ pub enum Mutant {
     ReadWithoutRound,
     /// Reads are served before the leader's no-op has committed.
     ReadBeforeNoop,
-    /// Acknowledgements held back for the disk go out although the term has changed.
+    /// Acknowledgements that waited for the disk are sent even though the term has changed.
     ReleaseHeldAcrossTerms,
-    /// Completions of overwritten entries count for their replacements (the ABA of asynchronous appends).
+    /// Completed writes of overwritten entries count for their replacements (the ABA problem of asynchronous appends).
     PersistedByIndexOnly,
-    /// A joint configuration decides by its new half alone (§4.3).
+    /// A joint configuration needs a majority of only its new half (§4.3).
     JointUsesOneMajority,
     /// C_new is appended before the joint configuration has committed (§4.3).
     LeaveJointBeforeCommitted,
-    /// Changes begin before the leader has committed in its term (the bug of 2015).
+    /// A membership change starts before the leader has committed in its term (the 2015 single-server change bug).
     ChangeBeforeOwnTermCommit,
-    /// Changes begin before the one before them has committed.
+    /// A membership change starts before the previous one has committed.
     ChangeFromUncommittedConfig,
     /// A configuration stays in force although its entry was truncated.
     MembershipNotRolledBack,
-    /// An installed snapshot does not bring its configuration.
+    /// Installing a snapshot does not install its configuration.
     SnapshotKeepsOldMembership,
-    /// The log is purged up to what is applied, not to what the snapshot holds.
+    /// The log is purged up to the applied index instead of the snapshot's last entry.
     PurgeBeyondSnapshot,
     /// The log is purged although a hold still needs it.
     PurgeIgnoresHolds,
     /// The log is purged before the state machine has installed the snapshot.
     InstallPurgesBeforeMachine,
-    /// A snapshot is installed before the term it came in is durable.
+    /// A snapshot is installed before the term in which it arrived is durable.
     InstallBeforeHardState,
     /// A node that rejoins with an empty disk keeps its incarnation.
     RejoinKeepsIncarnation,
     /// A repair from a peer's snapshot drops the entries after that snapshot.
     RepairDropsLaterEntries,
-    /// Another data directory under the same id inherits what its predecessor acknowledged.
+    /// A new incarnation inherits the match index of the one that it replaces.
     ProgressSurvivesReplacement,
-    /// Answers of data directories that the membership does not name are counted.
+    /// Responses from incarnations that are not in the membership are counted.
     CountStrangerIncarnation,
     /// A node whose removal may not have committed does not campaign (§4.2.2).
     RemovedNeverCampaigns,
-    /// The lease counts from the confirmation, not from the sending, of a round.
+    /// The lease starts when a round is confirmed instead of when it is sent.
     LeaseFromConfirmation,
-    /// A leader that told another one to campaign keeps its lease.
+    /// A leader keeps its lease after it tells another node to campaign.
     LeaseSurvivesTransfer,
-    /// Voters that hear a leader grant votes to others (§4.2.3).
+    /// Voters grant votes although they have recently heard from a leader (§4.2.3).
     NoStickiness,
-    /// A voter that has just started does not count as having heard a leader.
+    /// Startup does not count as hearing from a leader.
     VoteAtStartInsideLease,
-    /// Followers commit up to the leader's commit index although their log may differ behind the message.
+    /// Followers commit up to the leader's commit index although their log may differ after the end of the message.
     CommitBeyondMessageEnd,
-    /// Entries are applied before they are durable here.
+    /// Entries are applied before they are locally durable.
     ApplyBeforePersisted,
-    /// A vote is given when its term is durable; the vote itself follows.
+    /// A vote is granted once its term is durable, before the vote itself is.
     TermAndVoteSavedApart,
     /// A rejection with a hint counts as an acknowledgement of the hint.
     RejectionMovesMatch,
-    /// Reads join the confirmation round that is under way.
+    /// Reads join a confirmation round that is already in flight.
     ReadJoinsRoundUnderWay,
-    /// Entries of leaders of older terms are accepted.
+    /// Entries from leaders of older terms are accepted.
     AcceptStaleTerm,
-    /// A directory that is no member joins although the cluster has another one under its id.
+    /// A node accepts a welcome that is addressed to a different incarnation.
     StrangerAcceptsWelcome,
-    /// Votes and acknowledgements leave while an earlier write waits for space.
+    /// Votes and acknowledgements are sent while an earlier write waits for space.
     PromisesOvertakeFullDisk,
-    /// A leader that nobody answers goes on leading (§6.2).
+    /// A leader does not step down when it loses contact with a quorum (§6.2).
     NoCheckQuorum,
-    /// A leader that hands over takes proposals (§3.10).
+    /// A leader accepts proposals during a leadership transfer (§3.10).
     TransferTakesProposals,
-    /// A rejection's hint moves the next entry to send below what matches.
+    /// A rejection's hint moves the next index below the match index.
     HintMovesNextBelowMatch,
-    /// Answers of older replication streams move progress.
+    /// Responses from older replication sessions advance progress.
     OldSessionsCount,
-    /// Answers to read questions of an earlier life are taken for answers to those of this one.
+    /// Responses to read index requests from before a restart are accepted.
     ForeignNonceCounts,
     /// Learners count as voters (§4.2.1).
     LearnersCount,
-    /// Followers drop what lies behind the end of a message.
+    /// Followers truncate their log after the end of a message, even without a conflict.
     TruncateWithoutConflict,
-    /// A start forgets whom the node voted for.
+    /// A node forgets its vote when it restarts.
     VoteForgottenAtStart,
     /// Refused votes are counted like granted ones.
     RefusedVoteCounts,
@@ -106,21 +106,21 @@ pub enum Mutant {
     LearnerPromotedEmpty,
     /// A member whose log is still empty never votes (§3.4).
     EmptyMemberNeverVotes,
-    /// A message larger than one read of old entries is asked for again, unchanged, for ever.
+    /// A message that is too large for one read of old entries is retried unchanged forever.
     ColdReadCutsMessages,
-    /// A founder that is formed again after a loss of power forgets that it may have heard a leader.
+    /// A founder that completes its formation again after a power loss forgets that it may have heard from a leader.
     FormationForgetsLeader,
-    /// Leases and their protection last for each node's own election timeout, not for the one that all members share.
+    /// Leases and their protection use each node's own election timeout instead of the shared one.
     OwnTimeoutProtectsLease,
-    /// No heartbeat leaves while entries are read that have been purged meanwhile.
+    /// No heartbeat is sent during a read of entries that have since been purged.
     SilentWhileLogIsRead,
-    /// A leader that was removed steps down although writes behind its removal have not committed.
+    /// A removed leader steps down before the writes that follow its removal have committed.
     RemovedLeaderForgetsWrites,
-    /// A member that never got the first entry is not greeted once that entry is purged.
+    /// A member that never received the first entry is not welcomed once that entry is purged.
     PurgedFormationIsForgotten,
-    /// Conflicting terms are skipped one a round trip.
+    /// Each round trip skips only one conflicting term.
     OneTermPerRoundTrip,
-    /// Election timeouts that hardly differ stay as they are, however many elections fail.
+    /// A narrow range of election timeouts does not widen after failed elections.
     TimeoutsWithoutSpread,
     /// A leader hands over after a slow write even if no other voter's disk is faster.
     HandOverToEqualDisk,
@@ -149,7 +149,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// Every breach.
+    /// Every mutant.
     pub const ALL: &'static [Self] = &[
         Self::VoteReplyBeforePersist,
         Self::AcknowledgeBeforePersist,
@@ -224,13 +224,13 @@ impl Mutant {
 }
 
 impl crate::Config {
-    /// Whether this rule is to be broken.
+    /// Whether `mutant` is active.
     #[cfg(feature = "mutants")]
     pub(crate) fn breaks(&self, mutant: Mutant) -> bool {
         self.mutant == mutant
     }
 
-    /// Whether this rule is to be broken: never, in this build.
+    /// Whether `mutant` is active, which is never the case in this build.
     #[cfg(not(feature = "mutants"))]
     pub(crate) const fn breaks(&self, _mutant: Mutant) -> bool {
         false

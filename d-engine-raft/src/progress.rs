@@ -1,4 +1,4 @@
-//! What a leader knows of one follower: how far its log matches, and what is under way to it.
+//! A leader's view of one follower: its match index, and the messages in flight to it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,56 +6,56 @@ use std::time::Duration;
 /// How entries flow to a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// Looking for the place where the logs agree, one empty message at a time.
+    /// The leader searches for the point where the logs match, with one empty message at a time.
     Probe,
-    /// Needs entries that are purged: a snapshot is on its way.
+    /// The follower needs purged entries, so a snapshot is being sent.
     Snapshot,
-    /// The place is known: entries flow without waiting for answers, within the window.
+    /// The leader pipelines entries, up to the in-flight limit.
     Replicate,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
-    /// The follower's data directory.
+    /// The incarnation of the follower's data directory.
     pub(crate) incarnation: u128,
-    /// Highest index known to equal the leader's log, durably. Never goes back within a term.
+    /// The highest index known to be durably replicated on the follower. It never decreases within a term.
     pub(crate) matched: u64,
     /// Next index to send.
     pub(crate) next: u64,
     pub(crate) flow: Flow,
-    /// Number of the replication stream; acknowledgements of older ones do not move progress.
+    /// The replication session. Acknowledgements from older sessions do not advance progress.
     pub(crate) session: u64,
-    /// Messages under way: last index and bytes of each.
+    /// The last index and size in bytes of each message in flight.
     inflight: VecDeque<(u64, usize)>,
     inflight_bytes: usize,
-    /// When the follower last answered in this term.
+    /// When the follower last responded in this term.
     pub(crate) contact: Duration,
     pub(crate) has_answered: bool,
     /// Newest confirmation round that the follower has echoed.
     pub(crate) acked_round: u64,
-    /// Something must be sent even without entries: a heartbeat or a new round.
+    /// A message is due even if there are no entries, as a heartbeat or for a new confirmation round.
     pub(crate) must_send: bool,
-    /// While a snapshot is on its way: the log behind this index is kept for its receiver.
+    /// While a snapshot is in flight, the entries after this index are kept for its receiver.
     pub(crate) pinned: u64,
-    /// Entries in one message, at most: fewer after one that could not be read whole.
+    /// The maximum number of entries in a message. It is lowered when a message does not fit in one read.
     pub(crate) max_entries: u64,
     /// When the follower last acknowledged an entry that it had not acknowledged before.
     pub(crate) acknowledged_at: Option<Duration>,
     /// Since when the follower has lacked committed entries without acknowledging any, as of the latest heartbeat.
     pub(crate) behind_since: Option<Duration>,
-    /// While probing: the lowest index from which on the logs are known to differ, and how many probes were refused.
+    /// While probing: the lowest index at which the logs are known to differ, and the number of rejected probes.
     differs_from: Option<u64>,
     refusals: u32,
 }
 
-/// Entries that a follower may be sent although it holds them, because a probe went back too far. Where it would be more, another
-/// probe looks between.
+/// The maximum number of entries that are resent to a follower because a probe went back too far. If there could be
+/// more, another probe bisects the range.
 const MAX_SENT_AGAIN: u64 = 1 << 12;
-/// Refused probes after which the next ones skip more terms than the follower's hint says: 1, 3, 7 and so on.
+/// After this number of rejections, probes skip additional terms beyond the follower's hint: 1, 3, 7 and so on.
 const CAREFUL_PROBES: u32 = 3;
 
 impl Progress {
-    /// A follower about which nothing is known; probing begins at the end of the log.
+    /// Tracks a follower whose state is unknown. Probing starts at the end of the log.
     pub(crate) fn new(incarnation: u128, last: u64, session: u64, now: Duration) -> Self {
         Self {
             incarnation,
@@ -78,7 +78,7 @@ impl Progress {
         }
     }
 
-    /// Whether the follower's disk took an entry within `time`.
+    /// Whether the follower has acknowledged a new entry within the last `time`.
     pub(crate) fn has_acknowledged_within(&self, time: Duration, now: Duration) -> bool {
         self.acknowledged_at.is_some_and(|at| now <= at + time)
     }
@@ -87,17 +87,17 @@ impl Progress {
         self.inflight.len() >= max_messages || self.inflight_bytes >= max_bytes
     }
 
-    /// A message with entries up to `last` is under way.
+    /// Records a message in flight with entries up to `last`.
     pub(crate) fn sent(&mut self, last: u64, bytes: usize) {
         self.next = last + 1;
         self.inflight.push_back((last, bytes));
         self.inflight_bytes += bytes;
     }
 
-    /// The follower holds everything up to `matched`, durably.
+    /// Records that the follower has durably stored everything up to `matched`.
     pub(crate) fn accepted(&mut self, matched: u64, now: Duration) {
         if matched > self.matched {
-            // One large entry does not make all later messages small.
+            // Raise the limit again, so that one large entry does not keep all later messages small.
             self.max_entries = self.max_entries.saturating_mul(2);
             (self.acknowledged_at, self.behind_since) = (Some(now), None);
         }
@@ -121,21 +121,21 @@ impl Progress {
                     }
                 }
             }
-            // The snapshot's answer ends this; what has matched meanwhile is not sent again.
+            // Only the result of the snapshot transfer ends this state. Entries that matched meanwhile are not resent.
             Flow::Snapshot => self.next = self.next.max(self.matched + 1),
         }
     }
 
-    /// A probe was refused, and the logs differ behind `candidate`. Answers how many terms before that one the next probe skips:
-    /// without it, two logs with thousands of short terms would take a round trip for each.
+    /// Records a rejected probe, which shows that the logs differ after `candidate`. Returns how many earlier terms the
+    /// next probe skips. Otherwise, logs with thousands of short terms would need a round trip for each.
     pub(crate) fn refused(&mut self, candidate: u64) -> usize {
         self.differs_from = Some(candidate + 1);
         self.refusals += 1;
         (1 << self.refusals.saturating_sub(CAREFUL_PROBES).min(31)) - 1
     }
 
-    /// Forgets what is under way: of a window that is never full nothing depends on it; nor on the course of a search that
-    /// never takes more than a few probes.
+    /// Forgets the messages in flight and the probe history. Neither affects behaviour as long as the window never
+    /// fills and a search takes only a few probes.
     #[cfg(feature = "simulator")]
     pub(crate) fn forget_window(&mut self) {
         self.inflight.clear();
@@ -144,7 +144,7 @@ impl Progress {
         (self.differs_from, self.refusals) = (None, 0);
     }
 
-    /// Starts over at `next` with a new stream: what is under way may be lost, and its answers say nothing any more.
+    /// Starts a new session that probes at `next`. Messages in flight may be lost, and their responses no longer count.
     pub(crate) fn probe(&mut self, next: u64, session: u64) {
         self.flow = Flow::Probe;
         self.session = session;

@@ -1,7 +1,7 @@
 //! The consensus core: state, dispatch of inputs, terms. Each part of the protocol has its own file.
 //!
-//! Handlers filter, then assert what must now be true, then act. Nothing here reads a clock or performs anything: what is
-//! to be done is queued as an [`Action`].
+//! Handlers filter their input, assert their preconditions, and then act. Nothing here reads a clock or does I/O. Side
+//! effects are queued as [`Action`]s.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::{
     Action, Answer, BadMessages, Body, Boot, Config, Input, Message, NodeId, Rejection, Restored, Role, SnapshotTask,
 };
 
-/// One replica's consensus, sans-IO.
+/// The sans-IO consensus core of one replica.
 #[derive(Debug, Clone)]
 pub struct Raft {
     pub(crate) config: Config,
@@ -34,45 +34,47 @@ pub struct Raft {
     pub(crate) log: Log,
     pub(crate) writes: Writes,
     pub(crate) commit: u64,
-    /// Highest index that a leader has called committed; the entries may still be on their way. For the status alone.
+    /// The highest commit index that a leader has announced. The entries may not have arrived yet. Used only for the
+    /// status.
     pub(crate) announced_commit: u64,
     pub(crate) applied: u64,
-    /// Highest index handed out to be applied.
+    /// The highest index sent to the state machine.
     pub(crate) apply_sent: u64,
-    /// When this node last heard a leader, or started (§4.2.3).
+    /// When this node last heard from a leader, or started (§4.2.3).
     pub(crate) heard_at: Option<Duration>,
     pub(crate) election_at: Duration,
-    /// Elections that this node has begun since it last heard a leader or led.
+    /// Elections that this node has started since it last heard from a leader or was one.
     pub(crate) elections_begun: u32,
-    /// Terms in which this node has voted, for itself or for another, since it last heard a leader or led.
+    /// Terms in which this node has voted, for itself or another node, since it last heard from a leader or was one.
     pub(crate) votes_cast: u32,
-    /// Highest index known to equal the present leader's log.
+    /// The highest index known to match the current leader's log.
     pub(crate) verified: u64,
-    /// Replication stream of the present leader's newest message.
+    /// The replication session of the current leader's latest message.
     pub(crate) leader_session: u64,
-    /// What the data directories of peers understand, by their handshakes.
+    /// The incarnation and feature level of each peer, from its handshake.
     pub(crate) offered_levels: BTreeMap<NodeId, (u128, u32)>,
-    /// A snapshot on its way into the state machine: nothing is applied meanwhile.
+    /// The snapshot that is being installed. Nothing is applied meanwhile.
     pub(crate) installing: Option<Installing>,
     /// The first index that [`Input::Retain`] protects from purging.
     pub(crate) retain_from: Option<u64>,
     /// The last index of the newest snapshot, if the hold has kept entries that it covers.
     pub(crate) deferred_purge: Option<u64>,
-    /// Replication stream and end of the newest acknowledgement that waits for the disk, or has waited.
+    /// The session and index of the latest acknowledgement that had to wait for the disk.
     pub(crate) held_acknowledgement: Option<(u64, u64)>,
-    /// Newest confirmation round of the present leader that was answered.
+    /// The latest confirmation round of the current leader that this node has echoed.
     pub(crate) echoed_round: u64,
     pub(crate) forwarded: ForwardedReads,
     pub(crate) pre_vote_round: u64,
     pub(crate) rng: fastrand::Rng,
     pub(crate) now: Duration,
     pub(crate) actions: VecDeque<Action>,
-    /// Answers to requests; polled before actions. In a queue of their own because there are many, and actions are large.
+    /// Responses to requests, which are polled before actions. They have their own queue because they are many, and
+    /// actions are large.
     answers: VecDeque<Answer>,
     pub(crate) bad_messages: BadMessages,
-    /// Number of the newest replication stream to anybody. No two leaderships of one life share a number.
+    /// The latest replication session number. Numbers are not reused until a restart, even across terms.
     pub(crate) sessions: u64,
-    /// Why writes wait for space, while they do.
+    /// The reason, while writes are waiting for space.
     pub(crate) full: Option<String>,
     /// This node has failed because entries that it acknowledged are missing from its log.
     pub(crate) has_lost_entries: bool,
@@ -92,10 +94,10 @@ pub(crate) enum RoleState {
 }
 
 impl Raft {
-    /// A replica that begins with what survived the last run.
+    /// Creates a replica from the state that was restored from disk.
     ///
     /// # Errors
-    /// The directory's state contradicts itself or the configuration; nothing has been changed.
+    /// The restored state is inconsistent, or does not match the configuration. Nothing has been changed.
     pub fn new(config: Config, restored: Restored, boot: Boot, now: Duration) -> Result<Self, StartError> {
         restored.check(&config)?;
         let hard_state = restored.hard_state.unwrap_or_default();
@@ -114,7 +116,7 @@ impl Raft {
             announced_commit: 0,
             applied,
             apply_sent: applied,
-            // A directory that never had an identity is one that no leader counts.
+            // No leader's lease can rely on a directory that has never had an identity.
             heard_at: Some(now)
                 .filter(|_| hard_state.identity.is_some() && !config.breaks(crate::Mutant::VoteAtStartInsideLease)),
             election_at: now,
@@ -129,7 +131,7 @@ impl Raft {
             held_acknowledgement: None,
             echoed_round: 0,
             forwarded: ForwardedReads::new(boot.seed),
-            // Grants of an earlier life are not ours.
+            // Start at a random round, so that pre-votes granted before a restart do not count.
             pre_vote_round: boot.seed,
             rng: fastrand::Rng::with_seed(boot.seed),
             now,
@@ -152,8 +154,8 @@ impl Raft {
         }
         if self.identity.formed {
             self.reset_election_timer();
-            // Of a configuration that may not have committed it is not the only voter yet: a leader of the one before may
-            // have a lease.
+            // A sole voter must still wait if its configuration may be uncommitted, because a leader of the previous
+            // one may hold a lease.
             let is_settled = self.log.possible_memberships(self.commit).count() == 1;
             if is_settled && self.is_only_voter() {
                 self.heard_at = None;
@@ -164,8 +166,8 @@ impl Raft {
         }
     }
 
-    /// Takes one input. What follows from it waits in [`Raft::poll_action`]; handle everything that has arrived before
-    /// polling, so that it shares writes and messages.
+    /// Handles one input. [`Raft::poll_action`] returns the resulting actions. Handle all pending inputs before
+    /// polling, so that they share writes and messages.
     pub fn handle(&mut self, now: Duration, input: Input) {
         self.now = self.now.max(now);
         if let RoleState::Failed(why) = &self.role {
@@ -213,7 +215,7 @@ impl Raft {
         }
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next action, if any.
     pub fn poll_action(&mut self) -> Option<Action> {
         if self.actions.is_empty() && self.answers.is_empty() {
             self.flush();
@@ -221,12 +223,12 @@ impl Raft {
         self.poll_answer().map(Action::Answer).or_else(|| self.actions.pop_front())
     }
 
-    /// The next answer alone.
+    /// Returns the next response, without polling other actions.
     pub(crate) fn poll_answer(&mut self) -> Option<Answer> {
         self.answers.pop_front()
     }
 
-    /// Turns what the handled inputs left behind into one write and one round of messages.
+    /// Turns the work staged by the handled inputs into one write and one round of messages.
     fn flush(&mut self) {
         self.flush_writes();
         self.replicate();
@@ -259,7 +261,7 @@ impl Raft {
                 if self.may_campaign() {
                     self.on_election_timeout();
                 } else if self.leader.is_some() {
-                    // The leader is silent; this node cannot campaign, and waits for the next one.
+                    // The leader is silent, but this node cannot campaign, so it waits for the next leader.
                     self.follow(None);
                 }
             }
@@ -267,7 +269,7 @@ impl Raft {
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
-        // No honest sender counts so far; what is added to these numbers must not overflow.
+        // No correct sender reaches such values. Rejecting them keeps later additions from overflowing.
         let is_absurd = message.term > u64::MAX / 2
             || matches!(&message.body, Body::Append(append) if append.prev.index > u64::MAX / 2);
         if message.group != 0 {
@@ -277,7 +279,8 @@ impl Raft {
             return self.bad_message(Bad::Impossible);
         }
         let Message { term, incarnation, body, .. } = message;
-        // A member whose log is still empty takes entries, and votes: its candidates may need it for a majority (§3.4).
+        // A member whose log is still empty accepts entries and votes, because a candidate may need it for a majority
+        // (§3.4).
         let is_for_members = match &body {
             Body::Append(_) => true,
             Body::PreVote { .. } | Body::RequestVote(_) => !self.config.breaks(crate::Mutant::EmptyMemberNeverVotes),
@@ -293,7 +296,8 @@ impl Raft {
             _ if !(self.identity.formed || self.identity.cluster != 0 && is_for_members) => {
                 return self.bad_message(Bad::Unformed);
             }
-            // Pre-votes and their grants never change a term (§9.6); a challenger of a live leader does not either (§4.2.3).
+            // Pre-votes and their grants never change the term (§9.6). Nor does a vote request while the leader is
+            // alive (§4.2.3).
             Body::PreVote { next_term, round, last } => return self.on_pre_vote(from, next_term, round, last),
             Body::PreVoteReply { granted: true, .. } => {}
             Body::RequestVote(request) if self.is_protecting_leader() && !request.transfer => {
@@ -308,7 +312,7 @@ impl Raft {
             Body::Append(append) => self.on_append(from, term, append),
             Body::ReadIndex { nonce, counter } => self.on_read_index(from, nonce, counter, counts && term == self.term),
             Body::TimeoutNow { session } => self.on_timeout_now(from, term, session),
-            // The asker's configuration decides which answers count (raft §4.1).
+            // The requester's configuration decides which responses count (§4.1).
             _ if !counts && !self.config.breaks(crate::Mutant::CountStrangerIncarnation) => {
                 self.bad_message(Bad::Stranger);
             }
@@ -335,7 +339,7 @@ impl Raft {
         self.maybe_apply();
     }
 
-    /// Sends the replies whose writes are durable, and does what else waited for them.
+    /// Sends the replies and runs the other steps whose writes have become durable.
     fn release_held(&mut self) {
         let any_term = self.config.breaks(crate::Mutant::ReleaseHeldAcrossTerms);
         while let Some(held) = self.writes.release(self.term, any_term) {
@@ -376,9 +380,9 @@ impl Raft {
         self.maybe_apply();
     }
 
-    /// Hands out what is committed and durable here. `Apply` never passes the node's own persisted index, so a
-    /// `last_applied` beyond the log at start proves a lost log; nor the hard state, so that a directory which has applied
-    /// anything knows that it belongs to a cluster.
+    /// Applies the entries that are committed and locally durable. `Apply` never passes the persisted index, so a
+    /// `last_applied` beyond the log at startup proves that the log was lost. It also waits for the hard state, so that
+    /// a node that has applied anything knows which cluster it belongs to.
     pub(crate) fn maybe_apply(&mut self) {
         let unpersisted = self.config.breaks(crate::Mutant::ApplyBeforePersisted);
         let durable = if unpersisted { self.log.last().index } else { self.writes.persisted_index() };
@@ -390,7 +394,7 @@ impl Raft {
         }
     }
 
-    /// Stops until restarted: the storage cannot be trusted.
+    /// Stops participating until a restart, because the stored data cannot be trusted.
     pub(crate) fn fail(&mut self, why: String) {
         self.reject_waiting_reads(None);
         self.abandon_leadership_work(Some("its storage failed"));
@@ -399,7 +403,7 @@ impl Raft {
         self.role = RoleState::Failed(why);
     }
 
-    /// A newer term exists: follow in it (§3.3). Clears the vote.
+    /// Moves to a newer term as a follower, and clears the vote (§3.3).
     pub(crate) fn adopt_term(&mut self, term: u64) {
         assert!(term > self.term, "the new term must be greater than the current term");
         self.term = term;
@@ -408,15 +412,15 @@ impl Raft {
         self.follow(None);
     }
 
-    /// Becomes a follower in the present term, of `leader` if one is known.
+    /// Becomes a follower in the current term, of `leader` if one is known.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
         if self.leader != leader {
             self.reject_waiting_reads(leader);
             self.verified = 0;
             self.echoed_round = 0;
             self.held_acknowledgement = None;
-            // If this leader comes back, its next message is acknowledged again: while a disk hangs, acknowledgements of leaders
-            // that are lost and found must not pile up.
+            // Drop held acknowledgements, so that they do not pile up when leaders come and go while the disk is
+            // stalled. If this leader returns, its next message is acknowledged again.
             if !self.config.breaks(crate::Mutant::ReleaseHeldAcrossTerms) {
                 self.writes.forget_acknowledgements(None);
             }
@@ -435,7 +439,7 @@ impl Raft {
         self.actions.extend(earlier.map(Action::Write));
     }
 
-    /// Puts an entry behind the log and stages it.
+    /// Appends an entry to the log, and stages it for writing.
     pub(crate) fn append_entry(&mut self, entry: Entry) -> Result<(), d_engine_core::Error> {
         let membership = match entry.kind {
             EntryKind::Membership => Some(Membership::decode(&entry.data)?),
@@ -485,7 +489,7 @@ impl Raft {
         self.log.newest_membership()
     }
 
-    /// Everybody else in the newest configuration.
+    /// The other members of the newest configuration.
     pub(crate) fn others(&self) -> Vec<NodeId> {
         let members = self.membership().map_or(&[][..], |membership| &membership.members);
         members.iter().map(|member| member.node).filter(|node| *node != self.config.node).collect()

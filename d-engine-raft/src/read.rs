@@ -14,7 +14,7 @@ use crate::rounds::Rounds;
 use crate::status::Bad;
 use crate::{Answer, Body, Mutant, NodeId, Rejection};
 
-/// Who waits for a read index.
+/// The origin of a read that waits for a read index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asker {
     Local { id: u64 },
@@ -93,7 +93,7 @@ impl Raft {
         (self.now < until).then_some(self.commit)
     }
 
-    /// Until when this leader may answer reads by itself.
+    /// When this leader's lease expires, if it has one.
     pub(crate) fn lease_until(&self) -> Option<Duration> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if !self.config.lease || !self.own_term_has_committed() {
@@ -138,7 +138,7 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if self.commit >= leader.noop)
     }
 
-    /// Commit has moved: reads that waited for the no-op may join the next round.
+    /// Once the no-op has committed, moves the reads that waited for it to the next round.
     pub(crate) fn release_held_reads(&mut self) {
         if !self.own_term_has_committed() {
             return;
@@ -155,7 +155,7 @@ impl Raft {
             return;
         }
         let Some(membership) = self.log.membership() else { return };
-        // The newest round that a quorum of those that hold the log up to `since` has echoed.
+        // The newest round that a quorum has echoed, counting only followers whose match index is at least `since`.
         let confirmed_by = |leader: &Leader, since: u64| {
             quorum_value(membership, |node| match leader.peers.get(&node) {
                 _ if node == self.config.node => leader.round,
@@ -226,8 +226,9 @@ impl Raft {
         self.ask_read_index(leader);
     }
 
-    /// Repeats the latest request, whose response also serves the earlier ones, and rejects the reads that have waited too long. A
-    /// leader that this node still hears may never respond validly: it may be missing from this node's membership.
+    /// Resends the latest request, whose response also serves the earlier ones, and rejects the reads that have waited
+    /// too long. Even a reachable leader may never respond validly, because it may be missing from this node's
+    /// membership.
     pub(crate) fn resend_forwarded_reads(&mut self) {
         if self.forwarded.resend_at().is_none_or(|at| self.now < at) {
             return;

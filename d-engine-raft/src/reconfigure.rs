@@ -11,15 +11,15 @@ use crate::raft::{Raft, RoleState};
 use crate::status::Bad;
 use crate::{Answer, Body, Change, Mutant, NodeId, Rejection};
 
-/// Entries that a learner may lack when it is promoted, unless all of them are on their way to it: so few that commit
-/// hardly waits for it.
+/// How many entries a learner may lag when it is promoted, unless all of them are already in flight. It is small enough
+/// that the new voter barely delays commits.
 const CATCH_UP_ENTRIES: u64 = 1 << 12;
 
-/// A membership change whose end has not committed.
+/// A membership change whose final configuration has not committed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingChange {
     id: u64,
-    /// Index of its last configuration so far.
+    /// The index of its latest configuration.
     index: u64,
 }
 
@@ -33,10 +33,10 @@ pub(crate) struct HeldChange {
     until: Duration,
 }
 
-/// A transfer of leadership under way.
+/// A leadership transfer in progress.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Transfer {
-    /// The request; `None`: this leader itself, which cannot write.
+    /// The request id, or `None` if the leader started the transfer because its disk is full or slow.
     id: Option<u64>,
     to: NodeId,
     until: Duration,
@@ -85,8 +85,8 @@ impl Raft {
         }
     }
 
-    /// The new voter has the log, but nothing shows that its disk still takes entries. If no entry is under way to it, it gets a
-    /// no-op to acknowledge.
+    /// Holds a change until the new voter shows that its disk still accepts entries. If no entry is in flight to it,
+    /// appends a no-op for it to acknowledge.
     fn hold_change(&mut self, id: u64, base: Option<u64>, change: &Change, is_idle: bool) {
         if is_idle {
             self.append_own(EntryKind::Noop, Bytes::new());
@@ -107,7 +107,7 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if leader.held_change.is_some())
     }
 
-    /// Makes the change that waits for an acknowledgement, or refuses it when none has come in time.
+    /// Starts the held change once the acknowledgement has arrived, or rejects it after the deadline.
     pub(crate) fn maybe_resume_change(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(HeldChange { id, base, change, until }) = leader.held_change.clone() else { return };
@@ -126,8 +126,9 @@ impl Raft {
         }
     }
 
-    /// One change at a time, from a committed configuration, in a term that has committed: the 2015 single-server bug
-    /// needs one of these to be missing.
+    /// Validates a change, and returns its first step. Only one change runs at a time, from a committed configuration,
+    /// and only after the leader has committed in its term. Together, these rules prevent the 2015 single-server change
+    /// bug.
     pub(crate) fn plan_change(&self, base: Option<u64>, change: &Change) -> Result<Membership, ChangeError> {
         let (index, current) = self.log.newest_membership().ok_or(ChangeError::LeaderIsNew)?;
         if !self.own_term_has_committed() && !self.config.breaks(Mutant::ChangeBeforeOwnTermCommit) {
@@ -152,7 +153,8 @@ impl Raft {
         Ok(first_step(current, &target))
     }
 
-    /// No member is asked for more than it offered. One that has not been met yet may join, but holds up a raise.
+    /// Checks that every member supports the target's feature level. A member whose level is still unknown may join,
+    /// but prevents the level from being raised.
     fn check_understands(&self, target: &Membership, is_raised: bool) -> Result<(), ChangeError> {
         let needs = target.settings.feature_level;
         for member in &target.members {
@@ -165,7 +167,7 @@ impl Raft {
         Ok(())
     }
 
-    /// What this node, or a member's handshake, offers.
+    /// The feature level that a member supports, from its handshake or this node's settings.
     pub(crate) fn offered_level(&self, member: &Member) -> Option<u32> {
         if member.node == self.config.node {
             return Some(self.config.feature_level);
@@ -179,8 +181,8 @@ impl Raft {
         let progress = leader.peers.get(&node);
         let matched = progress.map_or(0, |progress| progress.matched);
         let has_caught_up = progress.is_some_and(|progress| {
-            // What is under way is not there yet, and a heartbeat says nothing of the disk: only the acknowledgement of an entry
-            // of this term, a moment ago, shows that the new voter's disk takes entries.
+            // Entries in flight are not durable yet, and a heartbeat says nothing about the disk. Only a recent
+            // acknowledgement of an entry from this term shows that the new voter's disk works.
             let is_recent = progress.has_acknowledged_within(self.config.election_timeout_min, self.now);
             let takes_entries = matched >= leader.noop && is_recent || self.config.breaks(Mutant::LearnerPromotedEmpty);
             progress.flow == Flow::Replicate && takes_entries && (progress.next > last || is_near(matched, last))
@@ -188,8 +190,8 @@ impl Raft {
         if has_caught_up { Ok(()) } else { Err(ChangeError::NotCaughtUp { node, matched, last }) }
     }
 
-    /// Commit has moved: a joint configuration that committed is left, a change whose end committed is answered, and a
-    /// leader that is no voter any more steps down. Inherited configurations are treated the same.
+    /// Acts on a committed configuration: leaves joint consensus, responds to a completed change, and steps down if
+    /// this leader is no longer a voter. This also covers configurations from earlier leaders.
     pub(crate) fn follow_configuration(&mut self) {
         let Some((index, membership)) = self.log.newest_membership() else { return };
         if index > self.commit || !self.own_term_has_committed() {
@@ -216,8 +218,8 @@ impl Raft {
         }
     }
 
-    /// Being no voter any more, a leader steps down (§4.2.2), but not before it has committed what it took behind its removal:
-    /// nobody else could answer those callers.
+    /// A leader that is no longer a voter steps down (§4.2.2), but first commits the writes that it accepted after its
+    /// removal, because no other node could respond to those callers.
     fn maybe_retire(&mut self) {
         let is_done = self.commit == self.log.last().index || self.config.breaks(Mutant::RemovedLeaderForgetsWrites);
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -227,7 +229,8 @@ impl Raft {
         if !is_done {
             return;
         }
-        // The followers learn first what has committed. One that holds all of it need not wait for its election timeout.
+        // Send the commit index to the followers first. An up-to-date follower then need not wait for its election
+        // timeout.
         leader.peers.values_mut().for_each(|progress| progress.must_send = true);
         self.flush_writes();
         self.replicate();
@@ -239,13 +242,13 @@ impl Raft {
         self.follow(None);
     }
 
-    /// The replication stream to a follower.
+    /// The replication session of a follower.
     fn session_to(&self, node: NodeId) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         leader.peers.get(&node).map(|progress| progress.session)
     }
 
-    /// Answers a change or transfer under way: this node is no longer the leader.
+    /// Responds to any change or transfer in progress, because this node is no longer the leader.
     pub(crate) fn abandon_leadership_work(&mut self, failure: Option<&str>) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let held = leader.held_change.take().map(|held| held.id);
@@ -281,14 +284,14 @@ impl Raft {
         self.begin_transfer(Some(id), to);
     }
 
-    /// Whether this leader takes nothing new because another one is to lead.
+    /// Whether this leader rejects new writes because it is transferring leadership or retiring.
     pub(crate) fn is_handing_over(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some() || leader.is_retiring)
     }
 
-    /// Takes no proposals until the target leads or an election timeout has passed.
+    /// Starts a transfer. Proposals are rejected until the target takes over or the transfer times out.
     pub(crate) fn begin_transfer(&mut self, id: Option<u64>, to: NodeId) {
-        // A leader that hands over because of its disk must not take that disk as a measure of the target's.
+        // A leader that hands over because of its own disk must not assume that the target's disk is as slow.
         let disk_wait = if id.is_some() { self.request_disk_wait() } else { Duration::ZERO };
         let until = self.now + self.config.election_timeout_max + disk_wait;
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -297,8 +300,8 @@ impl Raft {
         self.maybe_hand_over();
     }
 
-    /// Tells the target to campaign once it has the whole log (§3.10). It cannot be recalled: for the rest of this term
-    /// the lease is gone.
+    /// Tells the target to campaign once it has the whole log (§3.10). That cannot be revoked, so the lease ends for
+    /// the rest of this term.
     pub(crate) fn maybe_hand_over(&mut self) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -312,7 +315,7 @@ impl Raft {
         self.send(to, Body::TimeoutNow { session });
     }
 
-    /// The target did not take over in time: go on leading.
+    /// Abandons the transfer and remains the leader if the target has not taken over in time.
     pub(crate) fn maybe_abandon_transfer(&mut self) {
         let now = self.now;
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -338,7 +341,7 @@ impl Raft {
     }
 }
 
-/// Whether so little is missing that commit would hardly wait for it.
+/// Whether the lag is small enough that it would barely delay commits.
 fn is_near(matched: u64, last: u64) -> bool {
     matched + CATCH_UP_ENTRIES >= last
 }

@@ -1,21 +1,21 @@
-//! Why requests are refused.
+//! Reasons for rejecting a request.
 
 use crate::{ChangeError, NodeId};
 
-/// Why a request is refused. It has had and will have no effect.
+/// The reason why a request was rejected. The request will never take effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too much is under way.
+    /// Too many requests are in flight.
     #[error("too many requests are in flight; try again")]
     Busy,
-    /// The leader has stopped taking requests that change anything, so that its successor can catch up (§3.10).
+    /// The leader has stopped accepting writes, so that its successor can catch up (§3.10).
     #[error("leadership is being transferred to another node; try again")]
     HandingOver,
     /// The command is too large.
@@ -29,27 +29,27 @@ pub enum Rejection {
     /// The membership change cannot be made.
     #[error("{0}")]
     Change(ChangeError),
-    /// Leadership stays.
+    /// Leadership was not transferred.
     #[error("leadership was not transferred to node {to}: {why}")]
     NoTransfer {
         /// The target.
         to: NodeId,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// The disk is full, or the system lacks something else that a write takes.
+    /// The disk is full, or the system lacks another resource that a write requires.
     #[error(
         "the leader cannot write to its storage: {why}. Reads are still served, and writes will resume automatically \
          once the problem is resolved"
     )]
     StorageFull {
-        /// What the storage said.
+        /// The storage engine's error message.
         why: String,
     },
-    /// The node does not take part.
+    /// The node is not participating in the cluster.
     #[error("this node is not participating in the cluster: {why}")]
     Unavailable {
-        /// Why not.
+        /// The reason.
         why: String,
     },
 }

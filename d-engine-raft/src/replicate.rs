@@ -1,4 +1,4 @@
-//! What a leader sends (§3.5): to each follower what its window takes, else a heartbeat if one is due.
+//! Replication (§3.5): sends each follower the entries that fit in its window, or a heartbeat if one is due.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::raft::{Raft, RoleState};
 use crate::{Action, Append, Body, Config, Message, NodeId, SnapshotTask};
 
 impl Raft {
-    /// One round of messages.
+    /// Sends one round of messages.
     pub(crate) fn replicate(&mut self) {
         let header = self.message(Body::FormationProbe);
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -40,7 +40,7 @@ impl Raft {
 struct Feed<'a> {
     config: &'a Config,
     log: &'a Log,
-    /// A message of this leader; only its body differs.
+    /// A template for this leader's messages, which differ only in their body.
     header: Message,
     cluster: u128,
     commit: u64,
@@ -59,7 +59,7 @@ impl Feed<'_> {
             actions.push_back(Action::Snapshot(SnapshotTask::Send { to, session, term }));
         }
         if std::mem::take(&mut progress.must_send) {
-            // It may have answered and forgotten the welcome in a crash; what it acknowledged it does not forget.
+            // Repeat the welcome until the follower acknowledges an entry, because a crash may lose it before then.
             if progress.matched == 0 {
                 let receiver = progress.incarnation;
                 actions.push_back(self.say(to, Body::Welcome { cluster: self.cluster, receiver }));
@@ -69,7 +69,7 @@ impl Feed<'_> {
         }
     }
 
-    /// The next message with entries, if the follower's window takes one.
+    /// The next message with entries, if the follower's window has room for one.
     fn next_entries(&self, to: NodeId, progress: &mut Progress) -> Option<Action> {
         let Config { max_inflight_messages, max_inflight_bytes, max_message_bytes, cold_read_bytes, .. } = *self.config;
         let is_flowing =

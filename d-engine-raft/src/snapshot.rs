@@ -1,7 +1,8 @@
-//! Snapshots as consensus sees them (§5): when a follower needs one, when a received one is installed, what may be purged.
+//! Snapshots (§5): when a follower needs one, when a received one is installed, and which entries may be purged.
 //!
-//! The bytes travel and are verified elsewhere. A received snapshot is installed in a crash-safe order: the file is
-//! verified, marked and synced (runtime); the state machine installs it; only then the log is purged; the mark is cleared.
+//! The runtime transfers and verifies the data. A received snapshot is installed in a crash-safe order: the runtime
+//! verifies, marks and syncs the file, the state machine installs it, the log is purged, and finally the marker is
+//! cleared.
 
 use d_engine_core::{LogId, Membership};
 
@@ -11,7 +12,7 @@ use crate::status::Bad;
 use crate::writes::OnceDurable;
 use crate::{Action, Mutant, NodeId, SnapshotTask};
 
-/// A received snapshot on its way into the state machine.
+/// A received snapshot that is being installed.
 #[derive(Debug, Clone)]
 pub(crate) struct Installing {
     last_included: LogId,
@@ -19,7 +20,7 @@ pub(crate) struct Installing {
 }
 
 impl Raft {
-    /// A complete, verified snapshot of `from`, the leader of `term`, is durable here.
+    /// Handles a verified, locally durable snapshot from `from`, the leader of `term`.
     pub(crate) fn on_snapshot_received(
         &mut self,
         from: NodeId,
@@ -45,7 +46,7 @@ impl Raft {
         }
         self.hear_leader(from);
         if self.installing.as_ref().is_some_and(|installing| installing.last_included == last_included) {
-            // It came twice; the first is being read.
+            // This is a duplicate of the snapshot that is being installed.
             return;
         }
         if self.installing.is_some() || last_included.index <= self.commit {
@@ -53,7 +54,7 @@ impl Raft {
             return;
         }
         if self.log.id_at(last_included.index) == Some(last_included) {
-            // The entries are all here: what the snapshot proves is that they are committed.
+            // The log already has these entries, so the snapshot only proves that they are committed.
             self.actions.push_back(Action::Snapshot(SnapshotTask::Discard { last_included }));
             return self.follow_commit(last_included.index);
         }
@@ -68,7 +69,8 @@ impl Raft {
         self.once_durable(OnceDurable::Install(last_included));
     }
 
-    /// The state machine holds the snapshot, durably; or the file was bad and the old state stands.
+    /// If `ok`, the state machine has durably installed the snapshot. Otherwise the file was invalid, and the state is
+    /// unchanged.
     pub(crate) fn on_snapshot_installed(&mut self, last_included: LogId, ok: bool) {
         let Some(Installing { membership, .. }) = self.installing.take_if(|it| it.last_included == last_included)
         else {
@@ -80,7 +82,7 @@ impl Raft {
             self.commit = self.commit.max(at);
             self.apply_sent = at;
             self.applied = at;
-            // While the log still knows the sizes of what it is about to purge.
+            // Do this before the purge, while the log still knows the sizes of the entries.
             self.log.applied(at);
             let old = self.membership().filter(|_| self.config.breaks(Mutant::SnapshotKeepsOldMembership));
             let membership = old.cloned().unwrap_or(membership);
@@ -159,7 +161,7 @@ impl Raft {
         receiving.filter(|p| healthy(p.contact)).map(|p| p.pinned).min()
     }
 
-    /// Drops the log up to `up_to`; all of it if it does not hold that entry.
+    /// Purges the log up to `up_to`, or all of it if it does not contain that entry.
     fn purge(&mut self, up_to: LogId, membership: Option<Membership>) {
         let holds = self.log.id_at(up_to.index) == Some(up_to);
         let earlier = self.writes.stage_purge(up_to, holds, self.now, self.log.last().index);
@@ -168,7 +170,7 @@ impl Raft {
         self.on_membership_changed();
     }
 
-    /// The transfer of a snapshot to a follower ended; with its id if the follower now holds it.
+    /// Handles the end of a snapshot transfer. `installed` is the snapshot's last entry if the follower now has it.
     pub(crate) fn on_snapshot_sent(&mut self, to: NodeId, session: u64, installed: Option<LogId>) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&to) else { return };
@@ -181,7 +183,7 @@ impl Raft {
                 progress.probe(at.index + 1, self.sessions);
                 progress.must_send = true;
             }
-            // The next heartbeat tries again.
+            // Retry at the next heartbeat.
             None => progress.probe(progress.next, self.sessions),
         }
     }

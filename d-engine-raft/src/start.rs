@@ -1,15 +1,15 @@
-//! What a replica begins with, and the states of a directory that it refuses.
+//! The state that a replica starts from, and the checks that reject an inconsistent data directory.
 
 use d_engine_core::{HardState, LogId, LogSummary, Membership};
 
 use crate::Config;
 
-/// What survived the last run.
+/// The state restored from disk.
 #[derive(Debug, Clone, Default)]
 pub struct Restored {
     /// The saved hard state; `None` on a new directory.
     pub hard_state: Option<HardState>,
-    /// The shape of the log.
+    /// A summary of the log.
     pub log: LogSummary,
     /// The newest durable snapshot: its last entry, and the configuration as of it.
     pub snapshot: Option<(LogId, Membership)>,
@@ -18,8 +18,8 @@ pub struct Restored {
 }
 
 impl Restored {
-    /// Says which entry the snapshot's configuration is. A purge takes that entry from the log, and its index with it: without
-    /// this the configuration counts as if it were of the snapshot's last entry, and a change that was made for it is refused.
+    /// Sets the log index of the snapshot's configuration, which is lost when its entry is purged. Without this, the
+    /// configuration takes the index of the snapshot's last entry, and a change based on its real index is rejected.
     #[must_use]
     pub fn configured_at(mut self, index: u64) -> Self {
         let memberships = &mut self.log.memberships;
@@ -32,7 +32,7 @@ impl Restored {
         self
     }
 
-    /// Refuses states that no sequence of writes and crashes can leave: something was lost or replaced from outside.
+    /// Rejects states that no sequence of writes and crashes can produce. They mean that files were lost or replaced.
     pub(crate) fn check(&self, config: &Config) -> Result<(), StartError> {
         if let Some(error) = config.errors().into_iter().next() {
             return Err(StartError::Config(error.to_string()));
@@ -68,8 +68,8 @@ impl Restored {
         self.check_state_machine()
     }
 
-    /// What a start has to do first about a received snapshot that is marked as being installed, `marked` being its last
-    /// entry. The core has decided to install it only if hard state and term that it was received in are durable.
+    /// Decides how to resume the interrupted installation of the snapshot whose last entry is `marked`. The core can
+    /// only have decided to install it if the cluster id and the term in which it arrived are durable.
     pub fn resume(&self, marked: LogId) -> Resume {
         let term = self.hard_state.map_or(0, |state| state.term);
         let cluster = self.hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
@@ -82,18 +82,18 @@ impl Restored {
         }
     }
 
-    /// Whether the log is what a crash in the middle of a formation leaves: the first entry, which lists this directory.
+    /// Whether the log holds only a first entry that lists this incarnation, as after a crash during formation.
     fn is_interrupted_formation(&self, node: u64, incarnation: u128) -> bool {
         let [(1, membership)] = &self.log.memberships[..] else { return false };
         self.log.last == LogId::new(1, 1) && membership.member(node).is_some_and(|m| m.incarnation == incarnation)
     }
 
-    /// Another cluster that a membership in the log belongs to.
+    /// The id of a different cluster, if a membership in the log belongs to one.
     fn foreign_cluster(&self, cluster: u128) -> Option<u128> {
         self.log.memberships.iter().map(|(_, membership)| membership.cluster).find(|other| *other != cluster)
     }
 
-    /// Apply never passes the durable log, so a state machine ahead of it proves a lost log.
+    /// Only durable entries are applied, so a state machine that is ahead of the log proves that the log was lost.
     fn check_state_machine(&self) -> Result<(), StartError> {
         let (applied, log) = (self.last_applied, &self.log);
         if applied.index > log.last.index {
@@ -117,21 +117,21 @@ impl Restored {
     }
 }
 
-/// The first step that was not done of an installation that was interrupted. The steps after it follow.
+/// The step at which an interrupted snapshot installation resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Nothing depends on the snapshot yet: delete it; the leader sends another.
+    /// Delete the snapshot. Nothing depends on it yet, and the leader will send another.
     Discard,
-    /// Let the state machine install it, purge the log up to it, clear the mark.
+    /// Install the snapshot, purge the log up to it, and clear the marker.
     Install,
-    /// The state machine has it or newer: purge the log up to it, clear the mark.
+    /// The state machine already has this state or a newer one. Purge the log up to the snapshot, and clear the marker.
     Purge,
 }
 
-/// Random numbers of one start, from the operating system.
+/// Random numbers from the operating system, drawn at each startup.
 #[derive(Debug, Clone, Copy)]
 pub struct Boot {
-    /// Seed of election timeouts; also tells this start from earlier ones.
+    /// Seeds the election timeouts, and distinguishes this run from earlier ones.
     pub seed: u64,
     /// Incarnation of the directory, if it is new.
     pub incarnation: u128,
@@ -139,7 +139,7 @@ pub struct Boot {
     pub cluster: u128,
 }
 
-/// What to do about a directory that is not whole.
+/// Advice for an incomplete or inconsistent data directory.
 const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the directory: it may be missing votes or \
     acknowledged entries. \
     The cluster remains available without this node as long as a majority of the voters is running";
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use d_engine_core::{ClusterSettings, Entry, EntryKind, Identity, Member, MemberKind, Membership};
 
-    /// A directory of node 1 with incarnation 10 whose log has entries of these terms behind the formation entry.
+    /// A directory of node 1, incarnation 10, whose log has the formation entry followed by entries with these terms.
     fn directory(hard_state: Option<HardState>, terms: &[u64]) -> Restored {
         let members = vec![Member::new(1, 10, "a:1", MemberKind::Voter)];
         let membership = Membership::new(7, members, ClusterSettings::new(500, 500, 1));

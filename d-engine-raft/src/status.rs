@@ -1,4 +1,4 @@
-//! What a replica can tell about itself.
+//! The status of a replica.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use crate::NodeId;
 use crate::progress::Flow;
 use crate::raft::{Raft, RoleState};
 
-/// A replica's role at the moment.
+/// A replica's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Belongs to no cluster yet.
     Unformed,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win, without a new term (§9.6).
+    /// Runs a pre-vote to learn whether it could win, without incrementing its term (§9.6).
     PreCandidate,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// Is the leader.
     Leader,
-    /// Its storage failed; takes part again after a restart.
+    /// Has stopped participating until a restart, because its storage failed or its log cannot be trusted.
     Failed,
 }
 
@@ -39,13 +39,13 @@ pub struct Status {
     pub term: u64,
     /// The leader it knows of.
     pub leader: Option<NodeId>,
-    /// Highest index known committed.
+    /// The highest index known to be committed.
     pub commit: u64,
     /// Highest index that is committed in the cluster, as far as this replica has heard. It may lack the entries.
     pub cluster_commit: u64,
     /// Highest index applied.
     pub applied: u64,
-    /// Highest index durable here.
+    /// The highest index that is locally durable.
     pub persisted: u64,
     /// Last entry of the log.
     pub last: LogId,
@@ -53,42 +53,43 @@ pub struct Status {
     pub purged: LogId,
     /// The newest configuration in the log.
     pub membership: Membership,
-    /// Index of its entry; 0: there is none.
+    /// The index of that configuration, or 0 if there is none.
     pub membership_index: u64,
-    /// The followers, if this node leads.
+    /// The followers, if this node is the leader.
     pub peers: Vec<PeerStatus>,
-    /// Until when this leader may answer reads by itself (on this node's clock); `None`: no lease.
+    /// When this leader's lease expires, on this node's clock. `None` if there is no lease.
     pub lease_until: Option<Duration>,
-    /// Why the node does not take part, if it does not.
+    /// The reason, if the node is not participating.
     pub failure: Option<String>,
-    /// Why writes wait for space, while they do.
+    /// The reason, while writes are waiting for space.
     pub full: Option<String>,
     /// Since when the disk has had writes to perform without completing one, on this node's clock; `None` if it is idle.
     pub disk_busy_since: Option<Duration>,
     /// Messages that were dropped, by kind.
     pub bad_messages: BadMessages,
-    /// While unformed: founders that have not answered yet.
+    /// The founders that have not yet reported that they are empty, while this node is unformed.
     pub waiting_for: Vec<NodeId>,
 }
 
-/// Counts of messages that were dropped, by kind, since the start. A few are normal (old answers, members that the own
-/// configuration does not hold yet); the others show a fault of a peer or of the network.
+/// Counts of dropped messages since startup, by reason. Some are normal, such as stale responses and messages from
+/// members that this node's configuration does not include yet. The others indicate a faulty peer or network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct BadMessages {
-    /// For another Raft group.
+    /// Messages for another Raft group.
     pub other_group: u64,
-    /// Numbers that no honest sender counts to, answers to what was never asked, a message from this node itself.
+    /// Messages with values that no correct sender reaches, responses to requests never sent, and messages from this
+    /// node.
     pub impossible: u64,
-    /// Entries that do not follow each other, have terms of the future, or cannot be read.
+    /// Messages whose entries are not contiguous, have future terms, or cannot be decoded.
     pub malformed: u64,
-    /// Answers of data directories that the configuration does not hold.
+    /// Messages from incarnations that are not in the configuration.
     pub stranger: u64,
-    /// Entries of a second leader of the same term: an election was not safe, or somebody lies.
+    /// Entries from a second leader in the same term. Either election safety was violated, or a peer is faulty.
     pub rival_leader: u64,
-    /// Answers of another term, round, replication stream or life; hand-overs that the leader no longer stands for.
+    /// Responses from another term, round, replication session or run, and outdated leadership transfers.
     pub stale: u64,
-    /// What only a member of a cluster could act on; this node is none yet.
+    /// Messages for cluster members that arrived while this node was unformed.
     pub unformed: u64,
 }
 
@@ -119,17 +120,17 @@ pub(crate) enum Bad {
     Unformed,
 }
 
-/// What a leader knows of one follower.
+/// A leader's view of one follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
     /// The follower.
     pub node: NodeId,
-    /// Highest index known to equal the leader's log, durably.
+    /// The highest index known to be durably replicated on the follower.
     pub matched: u64,
-    /// Whether entries flow without waiting for answers.
+    /// Whether the leader pipelines entries to it, instead of probing or sending a snapshot.
     pub replicating: bool,
-    /// Time since its last answer; `None`: none in this term.
+    /// The time since its last response, or `None` if it has not responded in this term.
     pub silent_for: Option<Duration>,
     /// How long it has lacked committed entries without storing any of them; zero while it keeps up.
     pub stalled_for: Duration,
@@ -147,7 +148,7 @@ fn nodes(nodes: &[NodeId]) -> String {
 }
 
 impl Raft {
-    /// What the replica can tell about itself.
+    /// The replica's current status.
     pub fn status(&self, now: Duration) -> Status {
         let membership = self.newest_membership();
         Status {
@@ -179,7 +180,7 @@ impl Raft {
         self.identity.incarnation
     }
 
-    /// Term, role and leader: when one of them changes, it is reported at once.
+    /// The term, role and leader. A change to any of them is reported immediately.
     pub(crate) fn leadership(&self) -> (u64, Role, Option<NodeId>) {
         (self.term, self.role(), self.leader)
     }

@@ -1,5 +1,5 @@
-//! The newest entries in memory: what followers and apply mostly ask for, and what only memory holds yet. The same bytes
-//! as on disk; bounded in bytes as far as they are durable.
+//! An in-memory cache of the newest entries, which serves most replication and apply reads. Its size is bounded in
+//! bytes, except that entries are never evicted before they are durable.
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ impl Tail {
         Self { entries: VecDeque::new(), bytes: 0, max_bytes, durable: 0 }
     }
 
-    /// Follows a write to the log.
+    /// Mirrors a write to the log.
     pub(crate) fn write(&mut self, write: &Write) {
         if let Some(up_to) = write.purge {
             self.forget(up_to.index);
@@ -33,7 +33,7 @@ impl Tail {
         }
         let continues = self.entries.back().zip(write.entries.first()).is_none_or(|(a, b)| a.index + 1 == b.index);
         if !continues {
-            // The whole log before them was purged.
+            // The whole log before these entries was purged.
             self.entries.clear();
             self.bytes = 0;
         }
@@ -44,7 +44,7 @@ impl Tail {
         self.trim();
     }
 
-    /// The log holds everything up to `index`.
+    /// Records that the log is durable up to `index`.
     pub(crate) fn persisted(&mut self, index: u64) {
         self.durable = index;
         self.trim();
@@ -58,14 +58,14 @@ impl Tail {
         }
     }
 
-    /// The log has dropped everything up to `index`.
+    /// Drops the entries up to `index`, which the log has purged.
     fn forget(&mut self, index: u64) {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.encoded_len();
         }
     }
 
-    /// Entries `first..=last`, if all of them are here.
+    /// Entries `first..=last`, if all of them are cached.
     pub(crate) fn range(&self, first: u64, last: u64) -> Option<Vec<Entry>> {
         let begin = self.entries.front()?.index;
         let from = first.checked_sub(begin)? as usize;

@@ -7,8 +7,8 @@ use d_engine_core::{Entry, HardState, LogId};
 
 use crate::{Body, Message, NodeId, Write};
 
-/// What happens once every write that was staged before it is durable, and only in the term it was made in: what was true in
-/// an older term (these entries are here) may be false by now.
+/// A step that runs once all writes staged before it are durable. Except for `Install`, it is dropped if the term has
+/// changed, because a statement from an older term, such as an acknowledgement, may no longer be true.
 #[derive(Debug, Clone)]
 pub(crate) enum OnceDurable {
     Send {
@@ -17,14 +17,15 @@ pub(crate) enum OnceDurable {
     },
     OwnVote,
     Formed,
-    /// To let the state machine install a snapshot, whose mark a restart follows only in a term it remembers.
+    /// Installs a snapshot. This waits because a restart resumes the installation only if the snapshot's term is
+    /// durable.
     Install(LogId),
 }
 
 #[derive(Debug, Clone)]
 struct Pending {
     seq: u64,
-    /// Last index of the log once this write is durable, as far as it still equals the present log.
+    /// The last log index that this write makes durable, lowered if those entries are truncated meanwhile.
     last: u64,
     since: Duration,
 }
@@ -37,12 +38,12 @@ pub(crate) struct Writes {
     pending: VecDeque<Pending>,
     persisted_seq: u64,
     persisted_index: u64,
-    /// The sequence number that holds the newest hard state.
+    /// The sequence number of the write with the newest hard state.
     hard_state_seq: u64,
     held: VecDeque<(u64, u64, OnceDurable)>,
     /// When the disk last completed a write.
     completed_at: Duration,
-    /// How long the oldest write that it completed then had taken.
+    /// The latency of the oldest write that completed at that time.
     latest_write_time: Duration,
 }
 
@@ -51,18 +52,18 @@ impl Writes {
         Self { persisted_index, ..Self::default() }
     }
 
-    /// Highest index that is durable here and equals the present log.
+    /// The highest index up to which the current log is locally durable.
     pub(crate) fn persisted_index(&self) -> u64 {
         self.persisted_index
     }
 
-    /// Number of the write that holds everything staged so far.
+    /// The sequence number of the write that covers everything staged so far.
     fn covering_seq(&self) -> u64 {
         self.last_seq + u64::from(self.is_staged)
     }
 
-    /// Stages a hard state. Within one write it comes first, so entries that were staged before make a write of their
-    /// own, which is returned.
+    /// Stages a hard state. A write saves its hard state first, so any entries or truncation staged earlier become a
+    /// separate write, which is returned.
     pub(crate) fn stage_hard_state(&mut self, state: HardState, now: Duration, last: u64) -> Option<Write> {
         let earlier = if self.staged.entries.is_empty() && self.staged.replace_from.is_none() {
             None
@@ -75,14 +76,14 @@ impl Writes {
         earlier
     }
 
-    /// Stages one entry behind the others.
+    /// Stages an entry after those already staged.
     pub(crate) fn stage_entry(&mut self, entry: Entry) {
         self.staged.entries.push(entry);
         self.is_staged = true;
     }
 
-    /// Stages the removal of everything from `from` on, before `last`, the log's last index, has changed. What was staged
-    /// before makes a write of its own, which is returned.
+    /// Stages a truncation at `from`. `last` is the log's last index before the truncation. Any entries staged earlier
+    /// become a separate write, which is returned.
     pub(crate) fn stage_truncate(&mut self, from: u64, now: Duration, last: u64, by_index: bool) -> Option<Write> {
         let earlier = if self.staged.entries.is_empty() { None } else { self.take_staged(now, last) };
         self.staged.replace_from = Some(self.staged.replace_from.map_or(from, |other| other.min(from)));
@@ -93,21 +94,21 @@ impl Writes {
         earlier
     }
 
-    /// Stages a purge of the log up to `up_to`; `holds`: the log holds that entry, so what follows it stays. What was
-    /// staged before makes a write of its own, which is returned. `last` is the log's last index before the purge.
+    /// Stages a purge up to `up_to`. If the log `holds` that entry, later entries are kept. `last` is the log's last
+    /// index before the purge. Anything staged earlier becomes a separate write, which is returned.
     pub(crate) fn stage_purge(&mut self, up_to: LogId, holds: bool, now: Duration, last: u64) -> Option<Write> {
         let earlier = self.take_staged(now, last);
         self.staged.purge = Some(up_to);
         self.is_staged = true;
         if !holds {
-            // The snapshot that replaces the whole log is durable; nothing of the log itself is left.
+            // A durable snapshot replaces the whole log.
             self.persisted_index = up_to.index;
             self.pending.iter_mut().for_each(|write| write.last = up_to.index);
         }
         earlier
     }
 
-    /// Completions that are still to come no longer count for indexes from `from` on: other entries will be there.
+    /// Stops counting pending writes for indexes from `from` on, because other entries will replace those.
     fn forget_from(&mut self, from: u64) {
         self.persisted_index = self.persisted_index.min(from - 1);
         for write in &mut self.pending {
@@ -115,7 +116,7 @@ impl Writes {
         }
     }
 
-    /// The staged write, numbered; `last` is the log's last index.
+    /// Takes the staged write and assigns its sequence number. `last` is the log's last index.
     pub(crate) fn take_staged(&mut self, now: Duration, last: u64) -> Option<Write> {
         if !self.is_staged {
             return None;
@@ -139,12 +140,12 @@ impl Writes {
         }
     }
 
-    /// Holds `then`, made in `term`, until everything staged so far is durable.
+    /// Holds `then`, which was created in `term`, until everything staged so far is durable.
     pub(crate) fn hold(&mut self, term: u64, then: OnceDurable) {
         self.held.push_back((self.covering_seq(), term, then));
     }
 
-    /// Drops the acknowledgements of replication streams other than `kept`: nobody waits for them.
+    /// Drops held acknowledgements from sessions other than `kept`, because no leader is waiting for them.
     pub(crate) fn forget_acknowledgements(&mut self, kept: Option<u64>) {
         self.held.retain(|(_, _, held)| match held {
             OnceDurable::Send { message: Message { body: Body::AppendReply(reply), .. }, .. } => {
@@ -164,7 +165,8 @@ impl Writes {
         self.persisted_seq >= self.hard_state_seq
     }
 
-    /// The next held reply whose writes are durable. Those of other terms than `term` are dropped unless `any_term`.
+    /// Returns the next held step whose writes are durable. Steps from terms other than `term` are dropped, except for
+    /// `Install` or if `any_term` is set.
     pub(crate) fn release(&mut self, term: u64, any_term: bool) -> Option<OnceDurable> {
         let persisted = self.persisted_seq;
         while let Some((_, made_in, held)) = self.held.pop_front_if(|(seq, _, _)| *seq <= persisted) {
@@ -175,13 +177,13 @@ impl Writes {
         None
     }
 
-    /// The disk takes writes again: how long it takes counts from `now`.
+    /// Restarts the latency measurement of pending writes, because the disk accepts writes again.
     pub(crate) fn restart_clock(&mut self, now: Duration) {
         self.pending.iter_mut().for_each(|write| write.since = now);
     }
 
-    /// Numbers everything that waits as if nothing had been written before, and forgets since when it waits. Answers what
-    /// was taken off each number.
+    /// Renumbers the pending writes as if none had come before, and clears their timestamps. Returns the offset that
+    /// was subtracted from each number.
     #[cfg(feature = "simulator")]
     pub(crate) fn number_from_zero(&mut self) -> u64 {
         let base = std::mem::take(&mut self.persisted_seq);
@@ -200,7 +202,7 @@ impl Writes {
         self.held.iter_mut().for_each(|(_, _, held)| change(held));
     }
 
-    /// Orders replies that leave together by their receivers.
+    /// Sorts replies that are released together by receiver.
     #[cfg(feature = "simulator")]
     pub(crate) fn sort_held(&mut self) {
         self.held.make_contiguous().sort_by_key(|(seq, _, held)| match held {

@@ -1,12 +1,12 @@
-//! The segment that is being written.
+//! The active segment, which receives appends.
 
 use std::sync::Arc;
 
 use crate::format::segment::{Position, Seed, SegmentHeader, page_up};
 use crate::vfs::VfsFile;
 
-/// Bytes at the end of a segment that commands leave free, so that on a full disk a new leader's no-op or a change of
-/// members still finds room; a sixteenth in a short segment.
+/// Space at the end of a segment that commands may not use, so that a new leader's no-op or a membership change still
+/// fits when the disk is full. A short segment reserves a sixteenth of its length.
 const RESERVE_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Debug)]
@@ -15,9 +15,9 @@ pub(crate) struct Active {
     pub(crate) file: Arc<dyn VfsFile>,
     /// Length of the file.
     pub(crate) length: u64,
-    /// Where its first group begins.
+    /// The offset of the first group of batches.
     pub(crate) start: u64,
-    /// Where the last batch ends.
+    /// The end offset of the last batch.
     pub(crate) end: u64,
     pub(crate) seed: Seed,
 }
@@ -32,7 +32,7 @@ impl Active {
         Position::new(self.sequence, self.end)
     }
 
-    /// Where a batch with or without commands has to end at the latest.
+    /// The maximum end offset of a batch. `commands` is whether the batch contains commands.
     pub(crate) fn room(&self, commands: bool) -> u64 {
         let reserve = if commands { RESERVE_BYTES_MAX.min(self.length / 16) } else { 0 };
         self.length - reserve

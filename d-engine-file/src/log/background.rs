@@ -1,9 +1,10 @@
 //! The background thread of the log.
 //!
-//! * It prepares the next segment before it is needed: a purged one, or a new file of zeros in steps paced by the appends.
+//! * It prepares the next segment in advance: it recycles a purged one, or zero-fills a new file in step with the
+//!   appends.
 //! * It saves the synced position in the state file 50 to 100 ms after the last flush.
-//! * It checks whether the active segment's file still has a name.
-//! * It frees entries that the cache has dropped, and closes the files of removed segments.
+//! * It checks that the active segment's file has not been deleted.
+//! * It frees entries evicted from the cache, and closes the files of removed segments.
 //! * It removes the spare files of an idle log.
 //!
 //! The log store owns and joins it. It never writes to a file that has the name of a segment.
@@ -26,8 +27,9 @@ use crate::vfs::VfsFile;
 /// The synced position is checked at this interval, and saved in the state file once it has not changed between two checks.
 const REST: Duration = Duration::from_millis(50);
 
-/// From this many bytes per append on, the next segment is allocated and not filled with zeros: the zeros would double what
-/// the disk writes, while the journal commit at the first use of an allocated extent costs little next to so large a write.
+/// When appends are at least this large, the next segment is allocated instead of zero-filled. Zero-filling would
+/// double the bytes written, while the journal commit on first use of an allocated extent is cheap compared with such a
+/// large write.
 const LARGE: u64 = 512 << 10;
 
 /// The handle to the thread.
@@ -51,18 +53,18 @@ struct State {
     stop: bool,
     /// Length of the segment to prepare.
     wanted: Option<u64>,
-    /// It may be prepared up to this length.
+    /// How much of that length may be prepared so far.
     allowed: u64,
-    /// An append waits for it.
+    /// An append is waiting for the segment.
     urgent: bool,
-    /// Appends are large: what it lacks is allocated, all at once, instead of written.
+    /// Appends are large, so the rest of the segment is allocated in one step instead of zero-filled.
     large_appends: bool,
-    /// Preparing it has failed; it is tried again when an append waits for it.
+    /// Preparation failed, and is retried only when an append is waiting.
     stalled: bool,
     ready: Option<Result<Prepared>>,
-    /// Files of purged segments, which are used again before a new one is made.
+    /// Files of purged segments, which are recycled before a new file is created.
     spares: Vec<Prepared>,
-    /// The last attempt found no space: files of purged segments are removed, not kept.
+    /// The last attempt ran out of space, so purged segments are removed instead of recycled.
     is_full: bool,
     /// The state file lacks the position of the last flush.
     unsaved: bool,
@@ -72,8 +74,8 @@ struct State {
     discarded: Vec<Cached>,
     /// Removed segments whose files are to be closed.
     removed: VecDeque<Segment>,
-    /// The active segment's number and file. Only the active one is held here: a purged file can be used again once nobody else
-    /// holds it.
+    /// The sequence number and file of the active segment. No other segment is held here, because a purged file can be
+    /// recycled only when it has no other references.
     active: Option<(u64, Arc<dyn VfsFile>)>,
 }
 
@@ -94,7 +96,7 @@ impl Background {
         Ok(Self { requests, wal, thread: Some(thread) })
     }
 
-    /// Asks for a segment of `length` bytes, to be prepared as [`Background::allow`] says.
+    /// Requests a segment of `length` bytes. [`Background::allow`] paces its preparation.
     pub(crate) fn request(&self, length: u64) {
         let mut state = lock(&self.requests.state);
         if state.wanted.is_none() && state.ready.is_none() {
@@ -104,7 +106,7 @@ impl Background {
         }
     }
 
-    /// Allows the preparation to go on up to `length` bytes, after an append of `appended` bytes.
+    /// Allows preparation to continue up to `length` bytes, after an append of `appended` bytes.
     pub(crate) fn allow(&self, length: u64, appended: u64) {
         let mut state = lock(&self.requests.state);
         state.large_appends = appended >= LARGE;
@@ -114,18 +116,19 @@ impl Background {
         }
     }
 
-    /// The prepared segment, as long as it was requested and at least `length` bytes; waits until it is ready.
+    /// Waits for the prepared segment, which has the requested length or `length` bytes, whichever is larger.
     ///
     /// # Errors
-    /// `NoSpace` or `Io`; nothing has changed, and the next call tries anew.
+    /// `NoSpace` or `Io`. Nothing has changed, and the next call retries.
     pub(crate) fn take(&self, length: u64) -> Result<Prepared> {
         self.wait_for(|requested| requested.max(length))
     }
 
-    /// [`Background::take`] of what is ready by now, at least `length` bytes: filling a whole segment would take too long.
+    /// Like [`Background::take`], but accepts a shorter segment of at least `length` bytes, because zero-filling a
+    /// whole segment would take too long.
     ///
     /// # Errors
-    /// As [`Background::take`].
+    /// The same as [`Background::take`].
     pub(crate) fn take_short(&self, length: u64) -> Result<Prepared> {
         self.wait_for(|requested| requested.min(STEP).max(length))
     }
@@ -152,7 +155,7 @@ impl Background {
         lock(&self.requests.state).ready = Some(Ok(prepared));
     }
 
-    /// Removes all prepared files to free their space; false if there was none.
+    /// Removes all prepared files to free their space. Returns false if there were none.
     pub(crate) fn give_up_prepared(&self) -> bool {
         let mut state = lock(&self.requests.state);
         let ready = state.ready.take_if(|ready| ready.is_ok()).and_then(Result::ok);
@@ -163,7 +166,7 @@ impl Background {
         !prepared.is_empty()
     }
 
-    /// Tells the thread which segment is active now.
+    /// Records the new active segment.
     pub(crate) fn began(&self, sequence: u64, file: &Arc<dyn VfsFile>) {
         lock(&self.requests.state).active = Some((sequence, Arc::clone(file)));
     }
@@ -179,8 +182,8 @@ impl Background {
         self.requests.changed.notify_all();
     }
 
-    /// Frees entries on the background thread. If the last ones are still queued (the thread may be stuck in a sync), the caller
-    /// frees these itself, so that the queue stays bounded.
+    /// Frees entries on the background thread. If the previous ones are still queued (the thread may be stuck in an
+    /// fsync), the caller frees these itself, so that the queue stays bounded.
     pub(crate) fn discard(&self, entries: Vec<Cached>) {
         if entries.is_empty() {
             return;
@@ -192,8 +195,8 @@ impl Background {
         }
     }
 
-    /// Closes the files of removed segments on the background thread: closing frees their space, which takes tens of
-    /// milliseconds for a long one.
+    /// Closes the files of removed segments on the background thread. Closing frees their space, which takes tens of
+    /// milliseconds for a large file.
     pub(crate) fn close(&self, segments: Vec<Segment>) {
         let mut state = lock(&self.requests.state);
         if !segments.is_empty() && !state.stop {
@@ -202,7 +205,7 @@ impl Background {
         }
     }
 
-    /// Tells the thread of a flush.
+    /// Notifies the thread of a flush.
     pub(crate) fn flushed(&self) {
         let mut state = lock(&self.requests.state);
         if !state.unsaved {
@@ -211,7 +214,7 @@ impl Background {
         }
     }
 
-    /// Tells the thread that a segment is complete: the synced position is saved at once.
+    /// Notifies the thread that a segment is complete, so that it saves the synced position immediately.
     pub(crate) fn rotated(&self) {
         let mut state = lock(&self.requests.state);
         state.unsaved = true;
@@ -219,7 +222,7 @@ impl Background {
         self.requests.changed.notify_all();
     }
 
-    /// Ends the thread and waits for it.
+    /// Stops the thread and joins it.
     pub(crate) fn stop(&mut self) {
         lock(&self.requests.state).stop = true;
         self.requests.changed.notify_all();
@@ -242,7 +245,7 @@ fn run(files: &LogFiles, requests: &Requests) {
     let mut state = lock(&requests.state);
     while !state.stop {
         let can_help = state.urgent && state.wanted.is_some() && !state.spares.is_empty();
-        // Before a new segment is made: it may need the space.
+        // Release these first, because a new segment may need their space.
         let has_unused = !state.discarded.is_empty() || !state.removed.is_empty();
         if has_unused && !can_help {
             let unused = (std::mem::take(&mut state.discarded), state.removed.pop_front());
@@ -252,7 +255,7 @@ fn run(files: &LogFiles, requests: &Requests) {
             continue;
         }
         let length = partial.as_ref().map_or(0, |prepared| prepared.length);
-        // A purged file is ready at once: it need not be paced by the appends.
+        // A recycled file is ready immediately, so it needs no pacing.
         let spare = partial.is_none() && !state.spares.is_empty();
         match state.wanted {
             Some(wanted) if state.urgent || spare || (!state.stalled && length < state.allowed) => {
@@ -288,7 +291,7 @@ fn run(files: &LogFiles, requests: &Requests) {
                     state.unsaved = false;
                     state.save_now = false;
                     drop(state);
-                    // A failure has poisoned the store, and the next write says so.
+                    // A failure poisons the store, so the next write reports it.
                     let _ = files.save_state(|_| {});
                     state = lock(&requests.state);
                 }
@@ -312,7 +315,7 @@ fn run(files: &LogFiles, requests: &Requests) {
     }
 }
 
-/// Wakes the waiting callers when the thread ends, also by a panic.
+/// Wakes the waiting callers when the thread exits, even if it panics.
 struct Ended<'a>(&'a Requests);
 
 impl Drop for Ended<'_> {
@@ -344,7 +347,7 @@ fn file_result(state: &mut State, partial: &mut Option<Prepared>, result: Result
             state.ready = Some(Ok(prepared));
         }
         Ok(prepared) => *partial = Some(prepared),
-        // The waiting append gets the error. If none waits, the next one that does starts over.
+        // The waiting append gets the error. If none is waiting, the next one that has to wait starts over.
         Err(error) if urgent => {
             state.wanted = None;
             state.ready = Some(Err(error));

@@ -1,14 +1,14 @@
 //! The cache of the log's newest entries, bounded in bytes. Never does I/O.
 //!
-//! They are kept as they came, one vector per write call: keeping one costs the same for any number of entries, and no entry
-//! is touched before it is dropped. Freeing thousands of entries that are in no processor cache takes longer than writing
-//! them, so the callers do not free dropped entries but pass them to the background thread (`Background::discard`).
+//! Entries stay in the vector they arrived in, one per write call, so caching does not move or copy them. Freeing
+//! thousands of entries that are no longer in the CPU cache takes longer than writing them, so callers pass evicted
+//! entries to the background thread (`Background::discard`).
 
 use std::collections::VecDeque;
 
 use d_engine_core::Entry;
 
-/// Memory that an entry's two allocations take besides its bytes: the buffer and its reference count.
+/// The memory overhead of an entry's two allocations: the buffer and its reference count.
 const ALLOCATIONS_BYTES: usize = 72;
 
 /// The entries of one write call.
@@ -16,7 +16,7 @@ const ALLOCATIONS_BYTES: usize = 72;
 pub(crate) struct Cached {
     /// Contiguous, never empty.
     entries: Vec<Entry>,
-    /// What they take up in memory.
+    /// Their memory usage.
     bytes: usize,
 }
 
@@ -49,13 +49,13 @@ impl EntryCache {
         Self { calls: VecDeque::new(), bytes: 0, bytes_max, removed: Vec::new() }
     }
 
-    /// An empty one with the same bound; what this one held is its [`EntryCache::take_removed`].
+    /// Returns an empty cache with the same limit, whose [`EntryCache::take_removed`] yields this cache's entries.
     pub(crate) fn emptied(&mut self) -> Self {
         self.clear();
         Self { removed: self.take_removed(), ..Self::new(self.bytes_max) }
     }
 
-    /// Keeps the entries of one write call, which follow each other.
+    /// Caches the entries of one write call, which must be contiguous.
     pub(crate) fn push(&mut self, entries: Vec<Entry>) {
         let cached = Cached::new(entries);
         if cached.entries.is_empty() {
@@ -67,17 +67,17 @@ impl EntryCache {
         self.bytes += cached.bytes;
         self.calls.push_back(cached);
         if self.bytes > self.bytes_max {
-            // A sixteenth more than needed, so that not every call drops something.
+            // Evict an extra sixteenth, so that not every call has to evict.
             self.shrink_to(self.bytes_max - self.bytes_max / 16);
         }
     }
 
-    /// The first index that memory has; then it has all behind it.
+    /// The first cached index. All later entries are cached too.
     pub(crate) fn first_index(&self) -> Option<u64> {
         self.calls.front().map(Cached::first)
     }
 
-    /// The entries from `index` on, if memory has it.
+    /// The entries from `index` on, or none if `index` is not cached.
     pub(crate) fn from(&self, index: u64) -> impl Iterator<Item = &Entry> {
         let at = self.calls.partition_point(|call| call.first() <= index).checked_sub(1);
         let calls = self.calls.range(at.unwrap_or(self.calls.len())..);
@@ -100,14 +100,14 @@ impl EntryCache {
         }
     }
 
-    /// Removes entries up to `up_to`, but for those that came in one call with a later one.
+    /// Removes entries up to `up_to`, except those that share a write call with a later entry.
     pub(crate) fn purge(&mut self, up_to: u64) {
         while let Some(call) = self.calls.pop_front_if(|call| call.last() <= up_to) {
             self.remove(call);
         }
     }
 
-    /// What was removed since the last time.
+    /// Takes the entries removed since the previous call.
     pub(crate) fn take_removed(&mut self) -> Vec<Cached> {
         std::mem::take(&mut self.removed)
     }

@@ -1,4 +1,5 @@
-//! The part of the log that its callers and its background thread use: the state file, the synced position, the first failure.
+//! State shared by the log's callers and its background thread: the state file, the synced position and the first
+//! failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -18,7 +19,8 @@ pub(crate) struct LogFiles {
     state: Mutex<(LogState, SlotFile)>,
     /// [`SlotFile::is_in_doubt`] of the state file, readable while it is being saved.
     is_in_doubt: AtomicBool,
-    /// Held during a sync: the system reports an error once, and every caller that waits for the sync must get it.
+    /// Held during an fsync. The kernel reports an error only once, but every caller that waits for the fsync must see
+    /// it.
     syncing: Mutex<()>,
     /// Everything before it is durable.
     synced: Mutex<Position>,
@@ -37,7 +39,7 @@ impl LogFiles {
         }
     }
 
-    /// An error if an earlier write or sync has failed.
+    /// Fails if an earlier write or fsync has failed.
     pub(crate) fn check(&self) -> Result<()> {
         match self.failure.get() {
             None => Ok(()),
@@ -45,13 +47,13 @@ impl LogFiles {
         }
     }
 
-    /// From now on every write fails: it is no longer known what the disk holds.
+    /// Makes every later write fail, because the contents of the disk are now unknown.
     pub(crate) fn poison(&self, error: Error) -> Error {
         let _ = self.failure.set(error.to_string());
         error
     }
 
-    /// [`LogFiles::poison`], unless the operation was refused before it has changed anything.
+    /// Calls [`LogFiles::poison`], unless the operation was refused before it changed anything.
     pub(crate) fn fail(&self, error: Error) -> Error {
         if error.severity() == Severity::Retryable { error } else { self.poison(error) }
     }
@@ -60,7 +62,8 @@ impl LogFiles {
         *lock(&self.synced)
     }
 
-    /// Makes `file`, the segment of `target`, durable up to there; one sync for all who wait for it.
+    /// Makes `file`, the segment of `target`, durable up to `target`. Callers whose target is already durable skip the
+    /// fsync.
     pub(crate) fn sync(&self, file: &dyn VfsFile, target: Position) -> Result<()> {
         let _one_at_a_time = lock(&self.syncing);
         self.check()?;
@@ -75,27 +78,28 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Never goes back: a sync of an older segment may end after a newer one was made.
+    /// Advances the synced position. It never decreases: an fsync of an older segment may finish after a newer one is
+    /// created.
     pub(crate) fn set_synced(&self, position: Position) {
         let mut synced = lock(&self.synced);
         *synced = synced.max(position);
     }
 
-    /// Saves a state again whose save was refused half way, for it may say that the log begins elsewhere. To be called before
-    /// anything is written that a crash must not lose.
+    /// Saves the state again if an earlier save was refused halfway, because the file may then record a different start
+    /// of the log. Call this before any write that must survive a crash.
     pub(crate) fn settle_state(&self) -> Result<()> {
         if self.is_in_doubt.load(Ordering::Acquire) { self.save_state(|_| {}) } else { Ok(()) }
     }
 
-    /// Poisons the store if `file`, the active segment, was removed.
+    /// Poisons the store if `file`, the active segment, has been deleted.
     pub(crate) fn check_there(&self, segment: u64, file: &dyn VfsFile) {
         if file.is_removed().unwrap_or(false) {
             self.poison(crate::removed(&self.wal.segment_path(segment)));
         }
     }
 
-    /// Changes the state file, durably; always with the synced position of this moment, which never goes back. After a
-    /// `NoSpace` nothing has changed.
+    /// Durably updates the state file, always including the current synced position. After a `NoSpace` error, nothing
+    /// has changed.
     pub(crate) fn save_state(&self, change: impl FnOnce(&mut LogState)) -> Result<()> {
         let mut guard = lock(&self.state);
         self.check()?;
@@ -122,7 +126,7 @@ impl LogFiles {
         Ok(())
     }
 
-    /// What the state file says.
+    /// The contents of the state file.
     pub(crate) fn state(&self) -> LogState {
         lock(&self.state).0
     }

@@ -1,8 +1,8 @@
-//! The index of the log in memory: where each entry lies, runs of terms, memberships, and the newest entries themselves.
+//! The in-memory index of the log: entry locations, term runs, memberships and the cache of the newest entries.
 //!
-//! Never does I/O. It takes eight bytes per entry, plus the cache of the newest entries, which is bounded in bytes. A purged
-//! segment leaves this index before its file is removed or used again; a reader that got the file before that keeps a
-//! reference, and a file with references is never used again.
+//! Never does I/O. It uses eight bytes per entry, plus the cache, which is bounded in bytes. A purged segment leaves
+//! the index before its file is removed or recycled. A reader that obtained the file earlier holds a reference to it,
+//! and a referenced file is never recycled.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -15,12 +15,12 @@ use crate::format::seal::{Pack, Seal, Span};
 use crate::log::cache::{Cached, EntryCache};
 use crate::vfs::VfsFile;
 
-/// A segment and the entries that live in it.
+/// A segment and the locations of its entries.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) sequence: u64,
     pub(crate) file: Arc<dyn VfsFile>,
-    /// Where what counts in the file ends; 0 while the segment is the last one.
+    /// The end offset of the valid data, or 0 while this is the last segment.
     pub(crate) end: u64,
     /// A read has found damage in it, so its file is set aside instead of being removed.
     pub(crate) is_damaged: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Whether its file has at most `max` bytes, as one that is not longer than its kind has.
+    /// Whether the file is at most `max` bytes long. A segment that was enlarged for an oversized batch may not be.
     pub(crate) fn is_short(&self, max: u64) -> bool {
         self.file.len().is_ok_and(|len| len <= max)
     }
@@ -41,20 +41,20 @@ impl Segment {
     }
 }
 
-/// Where entries that follow each other in one segment lie.
+/// The location of consecutive entries in one segment.
 #[derive(Debug)]
 pub(crate) struct Stored<'a> {
     pub(crate) sequence: u64,
     pub(crate) file: &'a Arc<dyn VfsFile>,
     pub(crate) packs: &'a [Pack],
-    /// Of the entry asked for, and all behind it in its segment.
+    /// The spans of the requested entry and all later ones in the segment.
     pub(crate) spans: &'a [Span],
 }
 
-/// The index of the log. The segments hold contiguous indexes, some of the first possibly at or below the boundary.
+/// The index of the log. The segments hold contiguous indexes, and the first few may be at or below the purge boundary.
 #[derive(Debug)]
 pub(crate) struct LogIndex {
-    /// The purge boundary; while the log is being read, the id before its first segment.
+    /// The purge boundary. During replay, this is the id that precedes the first segment.
     floor: LogId,
     segments: VecDeque<Segment>,
     runs: Vec<LogId>,
@@ -85,7 +85,8 @@ impl LogIndex {
         self.next_index() - 1
     }
 
-    /// The last entry, or the boundary; the term is `None` where the entry went with a purged segment.
+    /// The index and term of the last entry, or of the purge boundary. The term is `None` if the entry's segment was
+    /// purged.
     pub(crate) fn last(&self) -> (u64, Option<u64>) {
         let index = self.last_index();
         (index, self.term(index))
@@ -102,10 +103,10 @@ impl LogIndex {
         }
     }
 
-    /// The shape of the log.
+    /// Summarises the log.
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported` for a membership that cannot be read.
+    /// `Corrupt` or `Unsupported` if a membership cannot be decoded.
     pub(crate) fn summary(&self) -> Result<LogSummary> {
         let mut summary = LogSummary::new(self.floor);
         let (last, term) = self.last();
@@ -117,12 +118,12 @@ impl LogIndex {
         Ok(summary)
     }
 
-    /// The first index that the segments hold, dead entries included.
+    /// The first index stored in the segments, including purged entries.
     pub(crate) fn first_stored(&self) -> u64 {
         self.segments.front().map_or(self.next_index(), |segment| segment.first)
     }
 
-    /// Begins a segment behind all others; the last one so far ends at `previous_end`.
+    /// Adds a new last segment. The previous one ends at `previous_end`.
     pub(crate) fn push_segment(&mut self, sequence: u64, file: Arc<dyn VfsFile>, previous_end: u64) {
         let first = self.next_index();
         if let Some(last) = self.segments.back_mut() {
@@ -145,13 +146,14 @@ impl LogIndex {
         Some(segment.first.max(self.floor.index + 1)..=segment.next() - 1)
     }
 
-    /// What the last segment adds up to, which ends at `end`. Of entries before the boundary `purged`, only the places.
+    /// Builds the seal of the last segment, which ends at `end`. For entries before `purged`, it records only their
+    /// locations.
     pub(crate) fn seal(&self, end: u64, purged: LogId) -> Option<Seal> {
         let segment = self.segments.back()?;
         let first = segment.first;
         let mut runs: Vec<LogId> = Vec::new();
         if !segment.spans.is_empty() {
-            // The boundary may lie in here: recovery compares its term with the seal's.
+            // The purge boundary may be in this segment, and recovery compares its term with the seal's.
             runs.extend((purged.index >= first).then_some(purged));
             for run in self.runs_of(first, u64::MAX) {
                 if runs.last().is_none_or(|last| last.term != run.term) {
@@ -171,7 +173,7 @@ impl LogIndex {
         })
     }
 
-    /// Carries out what the last segment adds up to, which is empty so far; its membership entries come by
+    /// Fills the last segment, which must be empty, from its seal. Its membership entries are added separately with
     /// [`LogIndex::push_membership`].
     pub(crate) fn apply_seal(&mut self, seal: Seal) {
         self.truncate(seal.first);
@@ -194,7 +196,7 @@ impl LogIndex {
         self.memberships.push(copy(entry));
     }
 
-    /// Carries out a change whose data lies at `body` in the last segment. Keeps the entries if `keep`.
+    /// Applies a change whose data is at `body` in the last segment. Caches the entries if `keep` is set.
     pub(crate) fn apply(&mut self, change: Change, body: Body, keep: bool) {
         if let Some(from) = change.truncate_from {
             self.truncate(from);
@@ -240,7 +242,7 @@ impl LogIndex {
             } else {
                 segment.spans.truncate((from - segment.first) as usize);
                 if let Some(pack) = segment.packs.last_mut() {
-                    // It may hold more than what is left of it.
+                    // The compressed batch may include truncated entries.
                     pack.entries = pack.entries.min((from - pack.first).try_into().unwrap_or(u32::MAX));
                 }
                 break;
@@ -251,18 +253,18 @@ impl LogIndex {
         self.cache.truncate(from);
     }
 
-    /// How many segments at the front hold nothing behind `boundary`. The last one is never among them.
+    /// The number of leading segments that have no entries after `boundary`. The last segment is never counted.
     pub(crate) fn dead_segments(&self, boundary: u64) -> usize {
         let followers = self.segments.iter().skip(1);
         followers.take_while(|segment| segment.first <= boundary.saturating_add(1)).count()
     }
 
-    /// The sequence of the first segment that holds something behind `boundary`.
+    /// The sequence number of the first segment that a purge up to `boundary` keeps.
     pub(crate) fn first_live_sequence(&self, boundary: u64) -> Option<u64> {
         self.segments.get(self.dead_segments(boundary)).map(|segment| segment.sequence)
     }
 
-    /// Moves the boundary up and forgets the segments before it; returns them, oldest first.
+    /// Advances the purge boundary, and removes the segments before it. Returns them, oldest first.
     pub(crate) fn purge(&mut self, up_to: LogId) -> Vec<Segment> {
         let dead = self.dead_segments(up_to.index);
         let removed = self.segments.drain(..dead).collect();
@@ -280,44 +282,44 @@ impl LogIndex {
         removed
     }
 
-    /// Forgets everything; the log begins after `floor`. Returns its segments, oldest first.
+    /// Clears the index, so that the log starts after `floor`. Returns the old segments, oldest first.
     pub(crate) fn restart(&mut self, floor: LogId) -> Vec<Segment> {
         let fresh = Self { cache: self.cache.emptied(), ..Self::new(floor, 0) };
         std::mem::replace(self, fresh).segments.into()
     }
 
-    /// The entries that memory has.
+    /// The cache of the newest entries.
     pub(crate) fn cache(&self) -> &EntryCache {
         &self.cache
     }
 
-    /// Entries that the cache has dropped, to be freed on the background thread.
+    /// Takes the entries evicted from the cache, to be freed on the background thread.
     pub(crate) fn take_removed(&mut self) -> Vec<Cached> {
         self.cache.take_removed()
     }
 
-    /// Where the entry at `index` lies on disk, and those behind it.
+    /// The location on disk of the entry at `index`, and of the later entries in its segment.
     pub(crate) fn locate(&self, index: u64) -> Option<Stored<'_>> {
         let segment = self.segments.partition_point(|segment| segment.first <= index).checked_sub(1)?;
-        // Empty segments share their first index with the one behind them; the one that holds entries comes last.
+        // An empty segment has the same first index as its successor, so the last match is the one with the entries.
         let Segment { sequence, file, first, spans, packs, .. } = &self.segments[segment];
         let spans = spans.get((index - first) as usize..).filter(|spans| !spans.is_empty())?;
         Some(Stored { sequence: *sequence, file, packs, spans })
     }
 
-    /// The runs of terms from the one of `first` to the one of `last`.
+    /// The term runs that cover indexes `first..=last`.
     pub(crate) fn runs_of(&self, first: u64, last: u64) -> &[LogId] {
         let begin = self.runs.partition_point(|run| run.index <= first).saturating_sub(1);
         &self.runs[begin..self.runs.partition_point(|run| run.index <= last).max(begin)]
     }
 }
 
-/// A copy of the entry's bytes: they may be a slice of a whole segment, which would stay in memory.
+/// Copies the entry, because its bytes may be a slice that would keep a whole segment in memory.
 fn copy(entry: &Entry) -> Entry {
     Entry::new(entry.index, entry.term, entry.kind, &entry.data)
 }
 
-/// Makes room as a vector does by itself, but an eighth at a time instead of doubling: a log's index is long.
+/// Grows the vector by an eighth instead of doubling it, because the index of a log can be large.
 fn reserve(spans: &mut Vec<Span>, more: usize) {
     if spans.capacity() - spans.len() < more {
         spans.reserve_exact(more.max(spans.len() / 8).max(64));

@@ -1,7 +1,7 @@
-//! The Raft log in files: one positioned write per call, one data sync per group.
+//! The file-based Raft log: one positioned write per call, and one fsync per group of writes.
 //!
-//! Write calls hold the writer's lock, reads only look into the index and then read bytes that are never written again.
-//! Locks are taken in the order writer, syncing, index.
+//! Writes hold the writer lock. Reads only consult the index, and then read bytes that are never rewritten. The lock
+//! order is writer, syncing, index.
 
 pub(crate) mod active;
 pub(crate) mod background;
@@ -40,8 +40,8 @@ use crate::{Compression, FileStorageOptions};
 
 /// The Raft log of one data directory.
 ///
-/// Written calls are readable at once and durable after [`flush`](LogStore::flush). Dropping the last handle flushes,
-/// notes how far the log is durable, and joins the thread that prepares segments; nothing relies on that.
+/// Writes are readable immediately, and durable after [`flush`](LogStore::flush). Dropping the last handle flushes the
+/// log, records the synced position and joins the background thread, but correctness does not depend on that.
 #[derive(Debug)]
 pub struct FileLogStore {
     files: Arc<LogFiles>,
@@ -55,7 +55,7 @@ pub struct FileLogStore {
 #[derive(Debug)]
 struct Writer {
     active: Active,
-    /// No flush has begun since the last write: the next batch may share its page.
+    /// No flush has started since the last write, so the next batch may share its page.
     group_open: bool,
     /// Reused by every write.
     buffer: Vec<u8>,
@@ -64,8 +64,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Where the next batch goes: behind the last one, or on a new page if a flush came between, so that no page with
-    /// acknowledged bytes is written again.
+    /// The offset of the next batch: directly after the last one, or on a new page after a flush, so that a page with
+    /// acknowledged bytes is never rewritten.
     fn next_start(&self) -> u64 {
         if self.group_open { self.active.end } else { page_up(self.active.end) }
     }
@@ -109,7 +109,7 @@ impl FileLogStore {
         write_lock(&self.index)
     }
 
-    /// Changes the index. Entries that the cache drops by it are freed on the background thread, not under the lock.
+    /// Updates the index. Entries evicted from the cache are freed on the background thread, not under the lock.
     fn update<T>(&self, change: impl FnOnce(&mut LogIndex) -> T) -> T {
         let (result, removed) = {
             let mut index = self.index_mut();
@@ -135,14 +135,14 @@ impl FileLogStore {
         let position = if writer.group_open { active.end } else { page_up(active.end) };
         let place = Place { position, previous_end: active.end, synced: self.files.synced() };
         let body = change.encode(&active.seed, place, packer.as_mut(), buffer);
-        // Zeros up to the end of the page: a whole page need not be read to be written.
+        // Pad with zeros to the end of the page, so that the kernel need not read the page before writing it.
         let end = position + buffer.len() as u64;
         buffer.resize((page_up(end).min(active.length) - position) as usize, 0);
         if let Err((written, error)) = write_whole(active.file.as_ref(), buffer, position) {
             let path = self.files.wal.segment_path(active.sequence);
             let error = Error::refused(format!("writing {} at offset {position}", path.display()), error);
-            // Refused in the middle, the batch is a torn end as after a crash: the next one goes over it, or behind it on a new
-            // page. If only zeros are missing, it is all there.
+            // A partly written batch is a torn tail, as after a crash: the next batch overwrites it, or starts on a new
+            // page. If only padding is missing, the batch is complete.
             if error.severity() != Severity::Retryable || written < (end - position) as usize {
                 return Err(self.files.fail(error));
             }
@@ -160,7 +160,7 @@ impl FileLogStore {
     fn flush_now(&self) -> Result<()> {
         let (file, position) = {
             let mut writer = self.lock_writer()?;
-            // What comes now begins a new page: this sync acknowledges the last one.
+            // This fsync acknowledges the last page, so the next batch starts a new one.
             writer.group_open = false;
             (Arc::clone(&writer.active.file), writer.active.position())
         };
@@ -169,7 +169,7 @@ impl FileLogStore {
         Ok(())
     }
 
-    /// Entries from memory or disk; ends early once `max_bytes` are reached, but not before the first.
+    /// Reads entries from the cache or the disk. Stops at `max_bytes`, but the first entry is always included.
     fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>> {
         let plan = Plan::new(&self.index(), range, max_bytes)?;
         plan.read(&self.files.wal).inspect_err(|error| {
@@ -182,12 +182,11 @@ impl FileLogStore {
         })
     }
 
-    /// Reads every byte that counts, and compares: batches, entries, and what the seals say of them. Writes may go on
-    /// meanwhile; what they add is not looked at.
+    /// Reads and verifies every batch and entry, and compares them with the seals. This also finds damage that opening
+    /// the log does not check for. Writes may continue meanwhile, but what they add is not verified.
     ///
     /// # Errors
-    /// `Corrupt` for damage, naming the first place; `Unsupported`; `Io`. Law: damage that opening does not look for is
-    /// found here, and by the read that meets it.
+    /// `Corrupt`, with the location of the first damage; `Unsupported`; `Io`. A read of a damaged entry reports it too.
     pub fn verify(&self) -> Result<LogCheck> {
         let (last, segments) = {
             let writer = lock(&self.writer);
@@ -205,7 +204,7 @@ impl FileLogStore {
         Ok(index.next_index())
     }
 
-    /// Flushes, and notes it so that the next open has nothing to prove.
+    /// Flushes the log and records the synced position, so that the next open finds no unproven batches.
     fn close(&mut self) -> Result<()> {
         self.background.stop();
         let writer = self.lock_writer()?;
@@ -216,7 +215,7 @@ impl FileLogStore {
 
 impl Drop for FileLogStore {
     fn drop(&mut self) {
-        // A failure costs the next open some more reads and writes, no entries.
+        // A failure loses no entries. It only costs the next open some extra I/O.
         let _ = self.close();
     }
 }
@@ -252,14 +251,14 @@ impl LogStore for FileLogStore {
         if up_to.index == u64::MAX {
             return Err(Error::invalid("cannot purge up to the maximum index, because no entry could follow it"));
         }
-        // With nothing left to keep, a fresh segment frees the space of the one that is being written as well.
+        // If no entries remain, starting a new segment frees the space of the active one too.
         let keeps_some = up_to.index < last && term == Some(up_to.term);
         let mut purge = || match keeps_some {
             true => self.purge_front(&mut writer, up_to),
             false => self.restart(&mut writer, up_to),
         };
         match purge() {
-            // Where overwriting takes space, what is prepared ahead has it.
+            // On a copy-on-write file system, overwriting needs space, which the prepared files may be using.
             Err(Error::NoSpace { .. }) if self.background.give_up_prepared() => purge(),
             done => done,
         }?;
@@ -291,7 +290,7 @@ impl LogStore for FileLogStore {
         self.index().purged()
     }
 
-    /// One batch, hence one step: neither a reader nor a crash sees the log without its replaced end.
+    /// Writes a single batch, so the replacement is atomic for both readers and crash recovery.
     async fn replace_from(&self, from: u64, entries: Vec<Entry>) -> Result<(), Error> {
         let mut writer = self.lock_writer()?;
         let next = self.check_from(from)?;
@@ -310,7 +309,7 @@ impl LogStore for FileLogStore {
         self.read(range, max_bytes)
     }
 
-    /// From memory: no entry is read again.
+    /// Uses the in-memory index, and reads no entries.
     async fn summary(&self) -> Result<LogSummary, Error> {
         self.index().summary()
     }

@@ -1,7 +1,7 @@
-//! Reading entries: from memory, or from disk with one read for neighbours.
+//! Reads entries from the cache or the disk, coalescing adjacent entries into one read.
 //!
-//! A plan is made at one moment, under the lock of the index; the files it names are read after that, without a lock.
-//! Their bytes stay as they are: a file is written again only once nobody holds it any more.
+//! A plan is built under the index lock, and its files are then read without a lock. Their bytes cannot change
+//! meanwhile, because a file is recycled only when it has no other references.
 
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
@@ -16,36 +16,36 @@ use crate::log::index::{LogIndex, Stored};
 use crate::log::wal::WalDir;
 use crate::vfs::VfsFile;
 
-/// Bytes that one read from disk asks for at most, unless a single entry is longer: while these are decoded, the disk
-/// brings the next ones.
+/// The maximum size of one disk read, unless a single entry is larger. The disk prefetches the next range while this
+/// one is decoded.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// Bytes between two entries that are read along rather than skipped by another read.
+/// The largest gap between two entries that one read spans. A larger gap starts another read.
 const READ_GAP_MAX: u64 = 16 << 10;
 const REMEDY: &str = "a running node that has applied the entry replaces it with a snapshot. If the node stops instead, replace \
     this member (`d-engine member replace`), and never use an older copy of the directory";
 
-/// Where the entries of a range are: first some on disk, then some that memory has.
+/// Where to find the entries of a range: the older ones on disk, followed by the cached ones.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     on_disk: Vec<Run>,
     in_memory: Vec<Entry>,
 }
 
-/// Entries on disk that one read brings.
+/// Entries that one disk read fetches.
 #[derive(Debug)]
 struct Run {
     sequence: u64,
     file: Arc<dyn VfsFile>,
-    /// Set if they lie in a compressed batch.
+    /// Set if they are in a compressed batch.
     pack: Option<Pack>,
     first: u64,
     spans: Vec<Span>,
-    /// The runs of terms that cover them.
+    /// The term runs that cover them.
     terms: Vec<LogId>,
 }
 
 impl Plan {
-    /// The plan for a range; it ends early once `max_bytes` are reached, but not before the first entry.
+    /// Plans a read of `range`. Stops at `max_bytes`, but the first entry is always included.
     pub(crate) fn new(index: &LogIndex, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Self> {
         let purged = index.purged().index;
         if *range.start() <= purged {
@@ -65,7 +65,7 @@ impl Plan {
         }
         let most = (end + 1).saturating_sub(next) as usize;
         let cached = index.cache().from(next).take(most).take_while(|entry| budget.takes(entry.encoded_len()));
-        // At once: growing would copy what is there again and again.
+        // Reserve up front to avoid repeated reallocation.
         plan.in_memory.reserve_exact(most.min(max_bytes / ENTRY_HEADER_LEN + 1));
         plan.in_memory.extend(cached.cloned());
         Ok(plan)
@@ -85,8 +85,7 @@ impl Plan {
         Ok(entries)
     }
 
-    /// Tells the disk of all that several reads are going to ask for, once for each file. A single read is as good as
-    /// its announcement.
+    /// Prefetches the ranges that the reads will need, with one hint per file. A single read gains nothing from a hint.
     fn announce(&self) {
         if self.on_disk.len() < 2 {
             return;
@@ -101,7 +100,7 @@ impl Plan {
     }
 }
 
-/// Reads the entry at one place from disk, whatever memory has.
+/// Reads one entry from disk, bypassing the cache.
 pub(crate) fn read_one(index: &LogIndex, wal: &WalDir, at: u64) -> Result<Option<Entry>> {
     let mut entries = Vec::with_capacity(1);
     Run::new(index, at, at, &mut Budget { left: 0, first: true })?.read(wal, &mut entries)?;
@@ -109,7 +108,7 @@ pub(crate) fn read_one(index: &LogIndex, wal: &WalDir, at: u64) -> Result<Option
 }
 
 impl Run {
-    /// From `first` on as far as one read goes, at most to `last`; empty if the budget is spent.
+    /// The entries of `first..=last` that fit in one read. Empty if the budget is exhausted.
     fn new(index: &LogIndex, first: u64, last: u64, budget: &mut Budget) -> Result<Self> {
         let Stored { sequence, file, packs, spans } = index.locate(first).ok_or_else(|| Error::Corrupt {
             place: "an entry is missing from the log's index".into(),
@@ -126,7 +125,7 @@ impl Run {
         Ok(Self { sequence, file: Arc::clone(file), pack, first, spans: spans[..taken].to_vec(), terms })
     }
 
-    /// From where to where its bytes are in the file.
+    /// The start and end offsets of its bytes in the file.
     fn place_on_disk(&self) -> Option<(u64, u64)> {
         if let Some(pack) = self.pack {
             let start = u64::from(pack.offset);
@@ -174,7 +173,7 @@ impl Run {
         let mut bytes = vec![0u8; len as usize];
         match self.file.read_exact_at(&mut bytes, u64::from(offset)) {
             Ok(()) => Ok(bytes.into()),
-            // It was longer when the log was opened.
+            // The file was longer when the log was opened.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 Err(self.corrupt(wal, 0, "the file is truncated"))
             }
@@ -193,7 +192,7 @@ impl Run {
     }
 }
 
-/// How many of `spans` one read brings along; the first is of the entry at `first`. It ends before a compressed batch.
+/// How many of `spans`, which start at index `first`, fit in one read. The read stops before a compressed batch.
 fn unpacked(packs: &[Pack], first: u64, spans: &[Span]) -> usize {
     let next_pack = packs.get(packs.partition_point(|pack| pack.first <= first));
     let most = next_pack.map_or(spans.len(), |pack| spans.len().min((pack.first - first) as usize));
@@ -205,7 +204,7 @@ fn unpacked(packs: &[Pack], first: u64, spans: &[Span]) -> usize {
     1 + spans[..most].windows(2).take_while(|pair| joined(pair)).count()
 }
 
-/// The bytes that a read may still return. The first entry is taken whatever its size.
+/// The bytes that a read may still return. The first entry is included regardless of its size.
 struct Budget {
     left: usize,
     first: bool,

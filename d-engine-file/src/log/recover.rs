@@ -1,7 +1,7 @@
-//! Opening a log: what was read becomes durable, and the place for the next write is found.
+//! Log recovery: makes the replayed entries durable, and finds the position of the next write.
 //!
-//! Nothing is written before everything has been read and found sound. What the disk may never have got (it stood in the
-//! cache when a process died, or a sync failed) is written anew into a fresh segment; the old bytes stay as they are.
+//! Nothing is written until replay has succeeded. Batches that may never have reached the disk (they were in the page
+//! cache when the process died, or an fsync failed) are copied to a new segment. The old bytes are left unchanged.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) struct Opened {
     pub(crate) files: LogFiles,
     pub(crate) index: LogIndex,
     pub(crate) active: Active,
-    /// Files to be written again.
+    /// Files to recycle.
     pub(crate) spares: Vec<Prepared>,
 }
 
@@ -75,8 +75,8 @@ fn first_segment(wal: &WalDir, state: &LogState, index: &mut LogIndex, options: 
     Ok(Active::new(&header, prepared.file, FIRST_BATCH))
 }
 
-/// A new segment that continues where the last proof of the one before it ends, with a seal of that one and the unproven
-/// batches in it.
+/// Creates a segment that continues from the proven end of the last one. It holds that segment's seal and unproven
+/// batches.
 fn fresh_segment(wal: &WalDir, last: LastSegment, index: &mut LogIndex, spares: &mut Vec<Prepared>) -> Result<Active> {
     let (last_index, last_term) = index.last();
     let seal = index.seal(last.proven, index.purged()).map(|seal| seal.encode()).unwrap_or_default();
@@ -92,7 +92,8 @@ fn fresh_segment(wal: &WalDir, last: LastSegment, index: &mut LogIndex, spares: 
     let needed: u64 = last.unproven.iter().map(|batch| batch.change.encoded_len()).sum();
     let needed = page_up(header.first_batch() + needed);
     let prepared = match new_file(wal, needed.max(last.header.length)) {
-        // On a full disk a short one lets the node start, and wait; what is kept to be written again gives its space for it.
+        // On a full disk, give up the spare files and create a short segment, so that the node can start and wait for
+        // space.
         Err(Error::NoSpace { .. }) => {
             spares.drain(..).for_each(|spare| wal.discard(&spare));
             new_file(wal, needed + PAGE)?
@@ -118,7 +119,7 @@ fn new_file(wal: &WalDir, length: u64) -> Result<Prepared> {
     Ok(prepared)
 }
 
-/// Writes the batches into the segment of `header`, behind its seal; says where they end.
+/// Writes the batches to the segment of `header`, after the seal. Returns their end offset.
 fn rewrite(
     wal: &WalDir,
     prepared: &Prepared,

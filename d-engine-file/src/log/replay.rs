@@ -1,8 +1,10 @@
-//! Reads the segments of a log and decides what is the log, what is a torn tail, and what is damage. Never writes.
+//! Replays the segments of a log, and distinguishes valid batches, a torn tail and corruption. Never writes.
 //!
-//! Of a segment that the one behind it seals only the first page is read. Everything else before a proven synced position must be
-//! whole, otherwise opening is refused. Proof is: the synced position in `log_state` or in any valid batch header, and a
-//! following segment, which is made only after a sync of the one before. What cannot be read behind the last proof is a write that a crash has torn: it was never acknowledged.
+//! If a segment is sealed by its successor, only its first page and its membership entries are read. Any other data
+//! before a proven synced position must be intact, or the log does not open. Proof is the synced position in
+//! `log_state` or in any valid batch header, or the existence of a later segment, which is created only after its
+//! predecessor is synced. Unreadable data after the last proven position is a write torn by a crash, and was never
+//! acknowledged.
 
 use std::sync::Arc;
 
@@ -18,12 +20,12 @@ use crate::log::state::LogState;
 use crate::log::wal::WalDir;
 use crate::vfs::VfsFile;
 
-/// What the segments say.
+/// The result of a replay.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    /// The log up to the last proven position, behind the purge boundary.
+    /// The log from the purge boundary to the last proven position.
     pub(crate) index: LogIndex,
-    /// The segment that was written last; `None` if the log has none yet.
+    /// The last segment, or `None` if the log has none yet.
     pub(crate) last: Option<LastSegment>,
 }
 
@@ -32,15 +34,15 @@ pub(crate) struct Replay {
 pub(crate) struct LastSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn VfsFile>,
-    /// Where what is proven to be durable ends.
+    /// The offset up to which the segment is proven durable.
     pub(crate) proven: u64,
-    /// The batches behind it: whole, but the disk may never have got them.
+    /// The batches after `proven`. They are intact, but may never have reached the disk.
     pub(crate) unproven: Vec<Batch>,
-    /// Whether a batch header of this segment follows that belongs to no whole batch of the log.
+    /// Whether a valid batch header of this segment follows the last intact batch.
     pub(crate) torn: bool,
 }
 
-/// Reads the segments `sequences`, in order and without those before the first.
+/// Replays the segments in `sequences`, which is sorted and excludes those before the log's first segment.
 pub(crate) fn replay(wal: &WalDir, state: &LogState, sequences: &[u64], tail_bytes_max: usize) -> Result<Replay> {
     check_sequences(wal, state, sequences)?;
     let mut headers = Vec::with_capacity(sequences.len());
@@ -77,7 +79,7 @@ fn check_sequences(wal: &WalDir, state: &LogState, sequences: &[u64]) -> Result<
     }
     match sequences.last() {
         Some(last) if *last < state.synced.segment => Err(missing(wal, state.synced.segment)),
-        // Offset 0 of the first segment: it was about to be made.
+        // A synced position at offset 0 of the first segment means that the segment was about to be created.
         None if state.synced != Position::new(state.first_segment, 0) => Err(missing(wal, state.first_segment)),
         _ => Ok(()),
     }
@@ -113,8 +115,8 @@ fn open_segment(wal: &WalDir, uuid: u128, sequence: u64) -> Result<(SegmentHeade
     Ok((header, file))
 }
 
-/// Reads and verifies the first page of a segment, and that the file is as long as it says. Without the log's uuid the
-/// one in the page has to do.
+/// Verifies a segment's header page, and that the file is as long as the header specifies. If `uuid` is `None`, the one
+/// in the header is trusted.
 pub(crate) fn read_header(
     wal: &WalDir,
     uuid: Option<u128>,
@@ -145,7 +147,7 @@ pub(crate) fn read_header(
     Ok(header)
 }
 
-/// The reading of one segment.
+/// A scan of one segment.
 pub(crate) struct Scan<'a> {
     pub(crate) wal: &'a WalDir,
     pub(crate) header: &'a SegmentHeader,
@@ -184,7 +186,7 @@ impl Scan<'_> {
         Ok(bytes.into())
     }
 
-    /// The seal that this segment holds, of the one before it, which is `sealed`.
+    /// Reads the seal that this segment holds for its predecessor, `sealed`.
     pub(crate) fn seal(&self, file: &dyn VfsFile, sealed: u64) -> Result<Seal> {
         let (first, last) = (self.header.previous.index, self.header.previous.index);
         let corrupt = |why: &str| self.corrupt(FIRST_BATCH, why, first, last);
@@ -204,7 +206,7 @@ impl Scan<'_> {
         Ok(seal)
     }
 
-    /// Takes a segment as its seal describes it; reads its membership entries behind the boundary `purged`.
+    /// Indexes a segment from its seal, and reads its membership entries after `purged`.
     fn sealed_segment(&self, index: &mut LogIndex, seal: Seal, purged: LogId) -> Result<()> {
         if seal.first > index.next_index() || seal.end > self.header.length {
             let why = format!(
@@ -223,7 +225,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Reads a segment that another follows without a seal: it was durable up to where that one says.
+    /// Scans a segment whose successor holds no seal for it. It is durable up to the offset in the successor's header.
     pub(crate) fn completed_segment(
         &self,
         index: &mut LogIndex,
@@ -238,7 +240,8 @@ impl Scan<'_> {
         self.all_batches(index, file, end, next.previous.index, &mut |_| Ok(()))
     }
 
-    /// Reads the batches up to `end`, which are all durable; `last` is the last index that they may hold.
+    /// Scans the batches up to `end`, all of which must be durable. `last` is the end of the index range that an error
+    /// reports.
     pub(crate) fn all_batches(
         &self,
         index: &mut LogIndex,
@@ -261,7 +264,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Reads the segment that was written last, up to the first thing that is not a batch.
+    /// Scans the last segment until it finds no further valid batch.
     pub(crate) fn last_segment(
         &self,
         index: &mut LogIndex,
@@ -310,15 +313,15 @@ impl Scan<'_> {
         Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, torn })
     }
 
-    /// The batch that follows what ends at `end`: right there, or on the next page if a sync came between. The inner
-    /// error says where and why there is none.
+    /// Reads the batch that follows offset `end`: either at `end`, or on the next page if there was an fsync in
+    /// between. If there is none, the inner error gives the offset and the reason.
     fn next_batch(&self, bytes: &Bytes, end: u64) -> Result<Result<Batch, (u64, String)>> {
         let mut why = (end, String::from("the segment is full"));
         for offset in [end, page_up(end)] {
             match batch::read(bytes, offset, &self.seed) {
                 Ok(batch) if batch.header.place.previous_end == end => return Ok(Ok(batch)),
                 Ok(_) => why = (end, format!("a batch is missing before offset {offset}")),
-                // Of the two places, the one where a batch was begun.
+                // Of the two offsets, report the one that has a batch header.
                 Err(Flaw::Bad(what)) if offset == end || batch::header_at(bytes, offset, &self.seed).is_some() => {
                     why = (offset, what);
                 }
@@ -362,7 +365,7 @@ impl Scan<'_> {
     }
 }
 
-/// Whether a change that was read fits the log so far; says why not.
+/// Checks that a change continues the log replayed so far. The error gives the reason if it does not.
 pub(crate) fn check_follows(index: &LogIndex, change: &batch::Change) -> Result<(), String> {
     let next = index.next_index();
     let expected = match change.truncate_from {

@@ -19,7 +19,7 @@ use crate::format::segment::{FIRST_BATCH, Seed, page_up};
 use crate::vfs::VfsFile;
 
 const READ_BYTES: u64 = 1 << 20;
-/// The maximum size of the entries that are written again. Other writes wait meanwhile.
+/// The maximum size of the entries that are rewritten. Other writes wait meanwhile.
 const REWRITE_BYTES_MAX: usize = 16 << 20;
 
 impl FileLogStore {

@@ -1,4 +1,5 @@
-//! Segments come and go: a full one is sealed and followed by the next, a purge removes the first ones, a restart all.
+//! The segment lifecycle: rotation seals a full segment, a purge removes the oldest ones, and a restart removes them
+//! all.
 
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ impl FileLogStore {
         self.background.request(self.next_length(active.length));
     }
 
-    /// Completes the segment and goes on in the next one, which has room for a batch of `length` bytes and begins with
-    /// the seal of this one.
+    /// Seals the active segment and switches to the next one, which starts with the seal and has room for a batch of
+    /// `length` bytes.
     pub(super) fn rotate(&self, writer: &mut Writer, length: u64) -> Result<()> {
         let old = &writer.active;
         let (seal, previous) = {
@@ -49,12 +50,12 @@ impl FileLogStore {
         };
         let needed = page_up(page_up(header.first_batch()) + length);
         let mut prepared = self.background.take(needed)?;
-        // Shorter than a batch that is longer than the segments of a young log are.
+        // The prepared file may be too short for a large batch, because the first segments of a log are small.
         self.files.wal.allocate_prepared(&mut prepared, needed)?;
         header.length = prepared.length;
         self.files.sync(old.file.as_ref(), old.position())?;
         let place = Place { position: FIRST_BATCH, previous_end: FIRST_BATCH, synced: old.position() };
-        // Also if the new segment is refused: this sync acknowledges the last page.
+        // This fsync acknowledges the last page, even if the new segment is then refused.
         writer.group_open = false;
         writer.buffer.clear();
         if let Some(seal) = &seal {
@@ -68,7 +69,7 @@ impl FileLogStore {
         Ok(())
     }
 
-    /// Writes the beginning of a segment.
+    /// Writes a segment's header and initial content.
     fn begin_segment(&self, prepared: Prepared, header: &SegmentHeader, content: &[u8]) -> Result<Prepared> {
         let begun = self.files.wal.begin_segment(&prepared, header, content);
         self.or_give_back(prepared, begun)
@@ -79,7 +80,7 @@ impl FileLogStore {
         self.or_give_back(prepared, named)
     }
 
-    /// Refused for want of space, a file that was to become a segment is kept for the next attempt.
+    /// If the operation failed, for example for lack of space, keeps the prepared file for the next attempt.
     fn or_give_back(&self, prepared: Prepared, done: Result<()>) -> Result<Prepared> {
         match done {
             Ok(()) => Ok(prepared),
@@ -90,7 +91,7 @@ impl FileLogStore {
         }
     }
 
-    /// Makes a segment that has its name the one that is written.
+    /// Makes a segment the active one. It must already have its final name.
     fn begin(&self, writer: &mut Writer, active: Active) {
         self.files.set_synced(active.position());
         self.background.began(active.sequence, &active.file);
@@ -99,10 +100,10 @@ impl FileLogStore {
         self.request_next(&writer.active);
     }
 
-    /// Drops the whole log, which then begins after `floor`: one write of the state file decides.
+    /// Discards the whole log, which then starts after `floor`. One write of the state file is the commit point.
     pub(super) fn restart(&self, writer: &mut Writer, floor: LogId) -> Result<()> {
-        // A purge may be what frees a full disk: then the smallest segment has to do, as the background forgets the request
-        // that it could not fulfil.
+        // This purge may be what frees a full disk. The background thread forgets a request that failed, so the retry
+        // asks for the smallest possible segment.
         let prepared = match self.background.take_short(FIRST_BATCH + PAGE) {
             Err(Error::NoSpace { .. }) => self.background.take_short(FIRST_BATCH + PAGE)?,
             taken => taken?,
@@ -128,14 +129,14 @@ impl FileLogStore {
             return Err(error);
         }
         let prepared = self.name_segment(prepared, header.sequence).inspect_err(|_| {
-            // As long as the state counts a segment that has no name, nothing may be written to another one.
+            // Roll back: while the state file refers to a segment that does not exist, no other segment may be written.
             if let Err(error) = self.files.save_state(|state| *state = before) {
                 self.files.poison(error);
             }
         })?;
         let file = Arc::clone(&prepared.file);
         self.begin(writer, Active::new(&header, prepared.file, FIRST_BATCH));
-        // The log has begun anew: that its synced position is not noted yet costs the next open a little.
+        // The restart is complete. If the synced position is not saved, the next open only does a little more work.
         match self.files.save_state(|_| {}) {
             Err(error) if error.severity() != Severity::Retryable => return Err(error),
             _ => {}
@@ -148,7 +149,7 @@ impl FileLogStore {
         self.remove(removed)
     }
 
-    /// Drops the front of the log.
+    /// Purges a prefix of the log.
     pub(super) fn purge_front(&self, writer: &mut Writer, up_to: LogId) -> Result<()> {
         writer.group_open = false;
         self.files.sync(writer.active.file.as_ref(), writer.active.position())?;
@@ -161,7 +162,7 @@ impl FileLogStore {
         self.remove(removed)
     }
 
-    /// Removes segments that the state file no longer counts, oldest first, or keeps their files to be written again.
+    /// Removes or recycles segments that the state file no longer refers to, oldest first.
     fn remove(&self, segments: Vec<Segment>) -> Result<()> {
         let mut removed = Vec::new();
         for mut segment in segments {
@@ -171,7 +172,8 @@ impl FileLogStore {
                 removed.push(segment);
                 continue;
             }
-            // A reader that still holds the file would find another segment's bytes in it; no new reader can get it.
+            // A reader that still holds a recycled file would see another segment's bytes. No new reader can obtain the
+            // file.
             let unused = Arc::get_mut(&mut segment.file).is_some();
             if unused && self.background.wants_spare() && segment.is_short(self.segment_bytes_max) {
                 match self.files.wal.retire(segment.sequence, &segment.file) {
@@ -179,7 +181,7 @@ impl FileLogStore {
                         self.background.add_spare(spare);
                         continue;
                     }
-                    // On a full disk the file is of more use as space.
+                    // On a full disk, the space is more useful than a spare file.
                     Err(error) if error.severity() == Severity::Retryable => {}
                     Err(error) => return Err(self.files.poison(error)),
                 }

@@ -1,4 +1,4 @@
-//! The `log_state` file: which log this is, where it begins, and how far it is known to be durable.
+//! The `log_state` file: the log's identity, its start and its synced position.
 //!
 //! Payload of the slot file, little-endian: uuid u128, group u64 (0), first segment u64, purge boundary (term u64,
 //! index u64), synced position (segment u64, offset u64), reserved u64 (0).
@@ -10,7 +10,7 @@ use crate::format::segment::Position;
 
 pub(crate) const TAG: [u8; 4] = *b"logs";
 
-/// What the file holds.
+/// The contents of the state file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogState {
     /// Seeds the checksums of the log.
@@ -19,12 +19,13 @@ pub(crate) struct LogState {
     pub(crate) first_segment: u64,
     /// The purge boundary.
     pub(crate) purged: LogId,
-    /// Everything before it was durable. Offset 0 of the first segment: that segment may not exist yet.
+    /// Everything before this position is durable. Offset 0 of the first segment means that the segment may not exist
+    /// yet.
     pub(crate) synced: Position,
 }
 
 impl LogState {
-    /// The state of a log whose first segment has yet to be made.
+    /// The state of a log that has no segment yet.
     pub(crate) fn new(uuid: u128) -> Self {
         Self { uuid, first_segment: 1, purged: LogId::default(), synced: Position::new(1, 0) }
     }

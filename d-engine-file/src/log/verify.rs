@@ -1,4 +1,4 @@
-//! Reads a whole log again and finds the damage that opening does not look for. Never writes.
+//! Verifies a whole log, to find damage that opening it does not check for. Never writes.
 
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ use crate::log::replay::{Scan, read_header};
 use crate::log::wal::WalDir;
 use crate::vfs::VfsFile;
 
-/// What a verification has read.
+/// Statistics of a verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct LogCheck {
-    /// Segments.
+    /// The number of segments.
     pub segments: u64,
-    /// Write calls found in them.
+    /// The number of batches, one per write call.
     pub batches: u64,
-    /// Entries found in them, those that were removed or replaced later included.
+    /// The number of entries, including those that were later removed or replaced.
     pub entries: u64,
-    /// Bytes up to where the segments end.
+    /// The number of bytes in use in the segments.
     pub bytes: u64,
 }
 
-/// A segment's file, held so that it is not written again meanwhile.
+/// A reference to a segment's file, which prevents it from being recycled.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     sequence: u64,
@@ -42,7 +42,7 @@ impl SegmentFile {
 /// Verifies these segments, the last of which ends at `last`.
 pub(crate) fn verify(wal: &WalDir, uuid: u128, segments: &[SegmentFile], last: Position) -> Result<LogCheck> {
     let mut check = LogCheck::default();
-    // What the segment before adds up to.
+    // The seal computed from the previous segment's batches.
     let mut expected: Option<Seal> = None;
     for SegmentFile { sequence, file, end } in segments {
         let end = if *sequence == last.segment { last.offset } else { *end };
@@ -63,7 +63,7 @@ pub(crate) fn verify(wal: &WalDir, uuid: u128, segments: &[SegmentFile], last: P
     Ok(check)
 }
 
-/// Compares the seal that the segment of `scan` holds with what the batches of the one before add up to.
+/// Compares the seal stored in the segment of `scan` with the one computed from the previous segment's batches.
 pub(crate) fn check_seal(scan: &Scan<'_>, found: &Seal, mut expected: Seal) -> Result<()> {
     expected.clip_like(found);
     if *found == expected {

@@ -1,4 +1,4 @@
-//! The `wal` directory: making segments and giving them their names. Knows nothing of entries.
+//! The `wal` directory: creates, renames and removes segment files. Knows nothing about entries.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use d_engine_core::{Error, Result};
 use crate::format::segment::{PAGE, SegmentHeader, file_name, is_spare, spare_name};
 use crate::vfs::{Vfs, VfsDir, VfsFile, ZEROS_STEP, fill_with_zeros};
 
-/// Bytes that a segment is prepared by in one step.
+/// The bytes of a segment that are zero-filled in one step.
 pub(crate) const STEP: u64 = ZEROS_STEP;
 const PREPARED: &str = "next.tmp";
 
-/// The directory of segments on its disk.
+/// The directory that holds the segments.
 #[derive(Debug, Clone)]
 pub(crate) struct WalDir {
     pub(crate) disk: Arc<dyn Vfs>,
@@ -20,7 +20,8 @@ pub(crate) struct WalDir {
     held: Option<Arc<dyn VfsDir>>,
 }
 
-/// A file that becomes the next segment: zeros, or a purged segment with whatever it held. Durable but for its name.
+/// A file that will become the next segment: zero-filled, or recycled with its old contents. Only its name is not
+/// durable.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     pub(crate) file: Arc<dyn VfsFile>,
@@ -33,7 +34,7 @@ impl WalDir {
         Self { disk, path: dir.join("wal"), held: None }
     }
 
-    /// The same for writing: the directory stays open, for a new segment must not fail once it has its name.
+    /// Keeps the directory open for writing, so that opening it cannot fail after a new segment has been renamed.
     pub(crate) fn held(self) -> Result<Self> {
         let opening = |e| Error::refused(format!("opening the directory {}", self.path.display()), e);
         let held = self.disk.hold_dir(&self.path).map_err(opening)?;
@@ -56,15 +57,15 @@ impl WalDir {
         self.path.join(file_name(sequence))
     }
 
-    /// Begins to prepare a segment. One at a time: there is one name for it.
+    /// Starts to prepare a segment. Only one can be in progress, because the temporary name is fixed.
     pub(crate) fn begin_prepared(&self) -> Result<Prepared> {
         let path = self.path.join(PREPARED);
         let file = self.disk.create(&path).map_err(|e| Error::refused(format!("creating {}", path.display()), e))?;
         Ok(Prepared { file, length: 0, path })
     }
 
-    /// Appends zeros up to `length`, durably. They are written, not allocated: unwritten extents would cost the log a
-    /// journal commit at each first use. On an error the file is removed.
+    /// Durably extends the file with zeros to `length`. The zeros are written, not allocated, because each unwritten
+    /// extent would cost a journal commit on first use. On error, the file is removed.
     pub(crate) fn extend_prepared(&self, prepared: &mut Prepared, length: u64) -> Result<()> {
         let done = fill_with_zeros(prepared.file.as_ref(), prepared.length, length);
         done.map_err(|error| self.not_prepared(prepared, error))?;
@@ -72,8 +73,8 @@ impl WalDir {
         Ok(())
     }
 
-    /// [`WalDir::extend_prepared`] by space that reads as zeros and was not written: the whole rest for the price of a few
-    /// pages, where the appends are so large that theirs does not show.
+    /// Like [`WalDir::extend_prepared`], but allocates unwritten extents, which writes only a few pages. Use it when
+    /// appends are so large that the journal commits do not matter.
     pub(crate) fn allocate_prepared(&self, prepared: &mut Prepared, length: u64) -> Result<()> {
         if prepared.length >= length {
             return Ok(());
@@ -84,29 +85,30 @@ impl WalDir {
         Ok(())
     }
 
-    /// The file is given up: on a full disk, what was prepared in vain is space that something else can use.
+    /// Discards the file, so that its space is available on a full disk.
     fn not_prepared(&self, prepared: &Prepared, error: std::io::Error) -> Error {
         self.discard(prepared);
         Error::refused(format!("preparing the next segment in {}", self.path.display()), error)
     }
 
-    /// Gives up what was being prepared, and its space. Best effort: opening cleans up as well.
+    /// Removes a prepared file. This is best effort, because opening the log cleans up too.
     pub(crate) fn discard(&self, prepared: &Prepared) {
         let _ = self.disk.remove(&prepared.path);
     }
 
-    /// Gives up a new file. A spare one stays for the next who opens the log.
+    /// Removes a newly created file. A spare file is kept for the next open.
     pub(crate) fn discard_if_new(&self, prepared: &Prepared) {
         if prepared.path.file_name().is_some_and(|name| name == PREPARED) {
             self.discard(prepared);
         }
     }
 
-    /// Writes the first page of the segment of `header` into a prepared file, with `content` behind it; durable on return.
-    /// What the file held before does not validate under the new header.
+    /// Durably writes `header`, followed by `content`, to a prepared file. The file's previous contents fail validation
+    /// under the new header.
     ///
     /// # Errors
-    /// Of [`Error::refused`], and the file can be used again: it is no segment before [`WalDir::name`].
+    /// After an error from [`Error::refused`], the file can be reused, because it is not a segment until
+    /// [`WalDir::name`].
     pub(crate) fn begin_segment(&self, prepared: &Prepared, header: &SegmentHeader, content: &[u8]) -> Result<()> {
         let doing = |what: &str| format!("{what} the new segment {}", self.segment_path(header.sequence).display());
         let mut bytes = header.encode();
@@ -116,10 +118,11 @@ impl WalDir {
         prepared.file.sync_data().map_err(|e| Error::io(doing("syncing"), e))
     }
 
-    /// Gives the file its name, durably, after its bytes: a crash leaves the segment as it should be, or none.
+    /// Durably renames the file. Its contents are already durable, so a crash leaves either a valid segment or none.
     ///
     /// # Errors
-    /// Of [`Error::refused`] if the file has its old name still; `Io` if it is not known which one a crash leaves.
+    /// An error from [`Error::refused`] if the file still has its old name. `Io` if it is unknown which name survives a
+    /// crash.
     pub(crate) fn name(&self, prepared: &Prepared, sequence: u64) -> Result<()> {
         let path = self.segment_path(sequence);
         let doing = |what: &str| format!("{what} the new segment {}", path.display());
@@ -127,11 +130,11 @@ impl WalDir {
         self.sync().map_err(|e| Error::io(doing("syncing the directory of"), e))
     }
 
-    /// Keeps the file of a segment that the state file no longer counts, to be written again. Nobody else may hold the
-    /// file. The new name need not be durable: under the old one it is not counted either.
+    /// Turns a segment that the state file no longer refers to into a spare file. The file must have no other
+    /// references. The rename need not be durable, because the segment is ignored under its old name too.
     ///
     /// # Errors
-    /// Of [`Error::refused`] if there is no space for the new name.
+    /// An error from [`Error::refused`] if there is no space for the new name.
     pub(crate) fn retire(&self, sequence: u64, file: &Arc<dyn VfsFile>) -> Result<Prepared> {
         let (from, path) = (self.segment_path(sequence), self.path.join(spare_name(sequence)));
         let length = whole_pages(file.as_ref())
@@ -142,7 +145,7 @@ impl WalDir {
         Ok(Prepared { file: Arc::clone(file), length, path })
     }
 
-    /// Gives a damaged segment that the state file no longer counts a name under which it is kept.
+    /// Renames a damaged segment that the state file no longer refers to, so that it is kept.
     pub(crate) fn set_aside(&self, sequence: u64) -> std::io::Result<()> {
         let path = self.segment_path(sequence);
         self.disk.rename(&path, &path.with_extension("damaged")).and_then(|()| self.sync())
@@ -153,7 +156,8 @@ impl WalDir {
         self.disk.remove(&path).map_err(|e| Error::io(format!("removing {}", path.display()), e))
     }
 
-    /// What an earlier owner left: spare files, at most `max` of them, while all else that is no segment is removed.
+    /// Returns up to `max` spare files left by an earlier process. Removes the other spare files and any partly
+    /// prepared one.
     pub(crate) fn leftovers(&self, names: &[String], max: usize) -> Result<Vec<Prepared>> {
         let mut spares = Vec::new();
         for name in names.iter().filter(|name| is_spare(name) || *name == PREPARED) {
@@ -171,7 +175,7 @@ impl WalDir {
     }
 }
 
-/// Length of a file in bytes, without the part of a page at its end.
+/// The length of a file in bytes, rounded down to whole pages.
 fn whole_pages(file: &dyn VfsFile) -> std::io::Result<u64> {
     Ok(file.len()? / PAGE * PAGE)
 }
