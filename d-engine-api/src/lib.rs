@@ -18,6 +18,7 @@ mod inspection;
 mod key_value;
 mod limits;
 mod listeners;
+mod maintenance;
 #[doc(hidden)]
 pub mod metrics;
 mod part_names;
@@ -35,7 +36,6 @@ mod snapshot;
 mod status_json;
 #[doc(hidden)]
 pub mod trace;
-mod upkeep;
 mod watch_queue;
 mod watcher;
 
@@ -52,6 +52,7 @@ pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
 pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
+pub use maintenance::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
 pub use part_names::PartNames;
 pub use quota::Quota;
 #[doc(no_inline)]
@@ -68,7 +69,6 @@ pub use service::{MemberStatus, NodeService, NodeStatus, ReadMode, Reply, Transf
 pub use session::Session;
 pub use snapshot::{SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSink, SnapshotSource};
 pub use trace::{REQUESTS, Trace, TraceContext, TraceIds, Traced, set_trace_ids};
-pub use upkeep::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
 pub use watch_queue::{WatchProgress, watch_begun, watch_queue, watch_queue_with_progress, watch_within};
 pub use watcher::{Watched, Watcher};
 // For d-engine's own clients and servers.

@@ -8,9 +8,11 @@
 
 mod access;
 pub mod app;
+mod bookkeeping_cache;
 mod change;
 mod changed_keys;
 mod deferred;
+mod deferred_delete;
 mod digest;
 mod evaluate;
 mod fault;
@@ -37,9 +39,7 @@ mod run;
 mod scan;
 mod seed;
 mod sessions;
-mod shown_book;
 mod snapshot;
-mod swept;
 mod tables;
 mod watch;
 

@@ -17,6 +17,8 @@ use d_engine_core::{
 };
 
 use crate::app::{self, Handler};
+use crate::bookkeeping_cache::BookkeepingCache;
+use crate::deferred_delete::SweptStore;
 use crate::digest;
 use crate::evaluate::evaluate;
 use crate::history_clock::{AGES_NODE, HistoryClock};
@@ -27,9 +29,7 @@ use crate::query::{Paging, answer};
 use crate::record::Record;
 use crate::retention::Retention;
 use crate::scan::{Present, Scan};
-use crate::shown_book::ShownBook;
 use crate::snapshot;
-use crate::swept::SweptStore;
 use crate::tables::{Jump, Tables};
 use crate::watch::{Watches, snapshot_history};
 
@@ -57,7 +57,7 @@ pub struct KvStateMachine {
     /// for which it is what makes several reads one point in time.
     applying: RwLock<Live>,
     /// What the store's bookkeeping record says; never ahead of it.
-    book: ShownBook,
+    book: BookkeepingCache,
     /// How many leases and sessions there are, to be read without waiting for a chunk that is applied.
     leases_count: AtomicU64,
     sessions_count: AtomicU64,
@@ -129,7 +129,7 @@ impl KvStateMachine {
             applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
-            book: ShownBook::new(book),
+            book: BookkeepingCache::new(book),
             clock: Mutex::default(),
             watches: Watches::new(Arc::<SweptStore>::downgrade(&store), Arc::clone(&paging.holds), &book, &saved),
             paging,

@@ -22,7 +22,7 @@ use crate::scan::{Present, Scan};
 /// The maximum number of deletions that one chunk defers.
 const DEFERRED_MAX: usize = 128;
 
-/// When a chunk defers a deletion (`swept.rs`). This affects its cost, but never its result.
+/// When a chunk defers a deletion (`deferred_delete.rs`). This affects its cost, but never its result.
 #[derive(Clone, Copy)]
 pub(crate) struct Deferral<'a> {
     /// How many keys the chunk deletes directly; `None` for all.

@@ -16,7 +16,7 @@ mod memory;
 mod nearest;
 mod problem;
 mod sections;
-mod slips;
+mod syntax_hints;
 mod template;
 mod tls;
 mod unit;

@@ -153,6 +153,7 @@ mod builder;
 pub mod config;
 mod consensus;
 mod damage;
+mod data_dir;
 mod disk;
 mod error;
 mod event_loop;
@@ -160,9 +161,10 @@ mod host;
 mod lifecycle;
 pub mod metrics;
 mod node;
+mod node_core;
 mod open;
 mod rebuild;
-mod requests;
+mod repair;
 #[cfg(feature = "embedded")]
 mod shortcuts;
 mod snapshots;
@@ -180,10 +182,10 @@ pub use d_engine_kv::{Handler, KvStateMachine};
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
 pub use d_engine_raft::NodeId;
+pub use data_dir::engine_name::engine_of;
 pub use error::StartupError;
 pub use node::Node;
-pub use open::engine_of;
-pub use requests::Committed;
+pub use node_core::Committed;
 #[cfg(feature = "embedded")]
 pub use shortcuts::{check_start, file_stores, open, start, stores};
 pub use snapshots::archive;
@@ -211,7 +213,7 @@ pub use d_engine_api::coordination;
 
 /// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`].
 pub mod access {
-    pub use crate::requests::recover_admin;
+    pub use crate::node_core::recover_admin;
     pub use d_engine_api::{AccessList, AccessToken};
     pub use d_engine_types::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 }
@@ -249,7 +251,7 @@ pub mod state_machine {
 
 /// Traits and types for implementing a storage adaptor.
 pub mod storage {
-    pub use crate::lifecycle::renewed::open_renewed;
+    pub use crate::data_dir::renewed::open_renewed;
     pub use d_engine_core::{
         Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
         KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Result, Scrubber, StorageEngine,
@@ -259,11 +261,11 @@ pub mod storage {
 
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
-    pub use crate::open::open_repaired;
     pub use crate::rebuild::{
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
         replay, restore, state_digest,
     };
+    pub use crate::repair::open_repaired;
     pub use crate::snapshots::store::check::check_snapshots;
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
     #[doc(hidden)]

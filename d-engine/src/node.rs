@@ -15,7 +15,7 @@ use d_engine_raft::NodeId;
 use tokio::sync::watch;
 
 use crate::lifecycle::shutdown::Shutdown;
-use crate::requests::{Committed, NodeCore, Service};
+use crate::node_core::{Committed, NodeCore, Service};
 use crate::util::fs::size_on_disk;
 use crate::view::Leadership;
 use crate::{NodeConfig, StartupError};

@@ -2,12 +2,8 @@
 
 #[cfg(feature = "embedded")]
 mod check;
-mod directory;
-pub(crate) mod repair;
 mod stores;
 
 #[cfg(feature = "embedded")]
 pub(crate) use check::problems;
-pub use directory::engine_of;
-pub use repair::open_repaired;
 pub(crate) use stores::Parts;

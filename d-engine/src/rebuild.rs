@@ -20,9 +20,9 @@ use d_engine_core::{
 };
 use tokio::runtime::Handle;
 
-use crate::lifecycle::marker::{self, RESTORING};
-use crate::lifecycle::names;
-use crate::requests::JUMP_MAX;
+use crate::data_dir::machine_name;
+use crate::data_dir::restore_marker::{self, RESTORING};
+use crate::node_core::JUMP_MAX;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
@@ -272,7 +272,7 @@ impl Making<'_> {
         let member = self.membership.member(self.node);
         let incarnation = member.ok_or_else(|| Error::invalid("the node is not a member"))?.incarnation;
         let identity = Identity::unformed(self.node, incarnation).form(self.membership.cluster);
-        names::record(self.dir, machine_name)?;
+        machine_name::record(self.dir, machine_name)?;
         meta.save_hard_state(&HardState::new(term.max(at.term), None, Some(identity)))?;
         meta.flush()?;
         machine.stop()
@@ -281,7 +281,7 @@ impl Making<'_> {
 
 /// Claims an empty directory, which is made if it is missing, for what is to be made in it.
 fn claim(dir: &Path) -> Result<(), RebuildError> {
-    if marker::is_set(dir, RESTORING) {
+    if restore_marker::is_set(dir, RESTORING) {
         return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
     }
     make_dir_all(dir).map_err(RebuildError::storage("creating the new data directory"))?;
@@ -290,7 +290,7 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
     }
     let why = "A restore or recovery is creating this directory. No node has used the directory yet.\n\
                If the operation is no longer running, it was interrupted: delete this directory and start again.\n";
-    match marker::set(dir, RESTORING, why).map_err(RebuildError::storage("marking the new data directory"))? {
+    match restore_marker::set(dir, RESTORING, why).map_err(RebuildError::storage("marking the new data directory"))? {
         true => Ok(()),
         // Another process was faster.
         false => Err(StartupError::HalfMade { path: dir.display().to_string() }.into()),

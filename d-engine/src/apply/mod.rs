@@ -11,7 +11,7 @@ pub(crate) mod machine;
 pub(crate) mod mark;
 pub(crate) mod pace;
 pub(crate) mod recent;
-mod shrinkage;
+mod reclaim;
 pub(crate) mod snapshots;
 pub(crate) mod ticks;
 mod waiters;
@@ -35,7 +35,7 @@ pub(crate) use job::{ApplyJob, ApplyQueue};
 use job::{are_few, is_over};
 use pace::Pace;
 use recent::RecentResults;
-use shrinkage::Shrinkage;
+use reclaim::Reclaim;
 use snapshots::Snapshots;
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
@@ -61,7 +61,7 @@ pub(crate) struct Applier {
     terms: Vec<LogId>,
     recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
-    shrinkage: Shrinkage,
+    reclaim: Reclaim,
     checks: Option<Checks>,
     clock: Ticks,
     /// Threads that have other work may apply.
@@ -99,7 +99,7 @@ impl Applier {
             decided: Vec::new(),
             terms: Vec::new(),
             recent: Arc::default(),
-            shrinkage: Shrinkage::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
+            reclaim: Reclaim::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
             snapshots,
             checks: None,
             clock,
@@ -187,7 +187,7 @@ impl Applier {
         // Closes the view of a check before the machine stops.
         self.checks = None;
         self.snapshots.finish();
-        self.shrinkage.finish();
+        self.reclaim.finish();
         self.writes.stop();
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = self.machine.flush().and_then(|()| self.machine.stop())
@@ -198,7 +198,7 @@ impl Applier {
 
     fn tick(&mut self, events: &EventLoop) {
         if self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events) {
-            self.shrinkage.tick(&mut self.snapshots);
+            self.reclaim.tick(&mut self.snapshots);
         }
     }
 

@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue, Error};
 use super::ConfigProblem;
 use super::key::section_about;
 use super::problem::Place;
-use super::slips;
+use super::syntax_hints;
 use super::value::Value;
 
 /// How many broken statements are reported. A file with more is something else than a configuration.
@@ -71,7 +71,7 @@ impl File<'_> {
     fn report(self, error: &Error, statement: Range<usize>, content: &mut Content) {
         let text = &self.text[statement.clone()];
         let key = self.key_at(statement.start);
-        let (why, span) = match slips::find(text) {
+        let (why, span) = match syntax_hints::find(text) {
             Some((why, at)) => (why, statement.start + at.start..statement.start + at.end),
             None => (format!("is not valid TOML: {}", error.message()), error.span().unwrap_or(statement)),
         };
@@ -122,7 +122,7 @@ impl File<'_> {
 
     /// The key that is set in the line which begins here, as `section.name`.
     fn key_at(self, start: usize) -> Option<String> {
-        let name = slips::name(&self.text[line_at(self.text, start)])?;
+        let name = syntax_hints::name(&self.text[line_at(self.text, start)])?;
         let section = self.text[..start].lines().rev().find_map(section_of);
         Some(section.map_or_else(|| name.to_owned(), |section| format!("{section}.{name}")))
     }
@@ -180,7 +180,7 @@ fn statement_at(text: &str, at: usize) -> Range<usize> {
     let last = line_at(text, at.min(text.trim_end().len()));
     let begins = |line: &Range<usize>| {
         let line = &text[line.clone()];
-        section_of(line).is_some() || slips::name(line).is_some()
+        section_of(line).is_some() || syntax_hints::name(line).is_some()
     };
     let is_whole = |before: &str| DeTable::parse_recoverable(before).1.iter().all(is_repetition);
     // A list may go on over many lines. Without its end, what follows is taken for a part of it.

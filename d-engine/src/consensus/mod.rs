@@ -4,11 +4,11 @@
 //! the network then work at the same time. Any thread may take a turn ([`EventLoop`]), so nothing here waits.
 
 mod calls;
-mod followed;
-mod relay;
+mod remote_results;
 mod round_trips;
 mod stall;
 mod status_age;
+mod write_tracing;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,11 +40,11 @@ use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
 use calls::{Calls, PROPOSAL};
-use followed::Followed;
-use relay::Relay;
+use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
 use status_age::{STATUS_AGE_MAX, StatusAge};
+use write_tracing::TracedWrites;
 
 /// How long the loop's end waits for a read of the log before it says so.
 const LOG_READ_WAIT: Duration = Duration::from_secs(5);
@@ -88,9 +88,9 @@ pub(crate) struct Consensus {
     pruning: Pruning,
     status_age: StatusAge,
     round_trips: RoundTrips,
-    relay: Relay,
+    remote_results: RemoteResults,
     stalls: StallDetector,
-    followed: Followed,
+    traced_writes: TracedWrites,
     /// Nothing has been given to the apply thread since this node led.
     has_led: bool,
     has_failed: bool,
@@ -101,7 +101,7 @@ impl Consensus {
         parts.view.log.open(&parts.log, parts.tokio.clone());
         Self {
             groups: Groups::new(Arc::clone(&parts.work)),
-            relay: Relay::new(Arc::clone(&parts.recent_results)),
+            remote_results: RemoteResults::new(Arc::clone(&parts.recent_results)),
             stalls: StallDetector::new(parts.stall_limit),
             parts,
             events: Vec::new(),
@@ -116,7 +116,7 @@ impl Consensus {
             pruning: Pruning::new(),
             status_age: StatusAge::new(),
             round_trips: RoundTrips::new(),
-            followed: Followed::default(),
+            traced_writes: TracedWrites::default(),
             has_led: true,
             has_failed: false,
         }
@@ -164,7 +164,7 @@ impl Consensus {
     fn handle(&mut self, now: Duration, event: CoreEvent) {
         self.status_age.note(&event);
         trace::taken(|| self.parts.view.node(), &event);
-        self.followed.handled(|| self.parts.view.node(), &event);
+        self.traced_writes.handled(|| self.parts.view.node(), &event);
         self.parts.core.handle(now, event);
     }
 
@@ -220,9 +220,11 @@ impl Consensus {
             return;
         }
         match message.body {
-            Body::ResultsRequest { first, last } => self.relay.respond(&status, from, first, last, &mut self.sends),
+            Body::ResultsRequest { first, last } => {
+                self.remote_results.respond(&status, from, first, last, &mut self.sends)
+            }
             Body::Results { first, responses } => {
-                self.relay.received(first, responses.len());
+                self.remote_results.received(first, responses.len());
                 self.jobs.push(ApplyJob::Relayed { first, responses });
             }
             _ => {}
@@ -276,7 +278,7 @@ impl Consensus {
     fn take_commands(&mut self) {
         while let Some(command) = self.parts.core.poll() {
             trace::commanded(|| self.parts.view.node(), &command);
-            self.followed.commanded(&command);
+            self.traced_writes.commanded(&command);
             match command {
                 Command::Write(write) => self.writes.push(DiskJob::Write(write)),
                 Command::Send { to, message } => self.sends.push((to, message)),
@@ -311,7 +313,7 @@ impl Consensus {
         self.status_age.show(core);
         self.round_trips.maybe_ask(&status, now, &mut self.sends);
         if events.writes() > 0 {
-            self.relay.maybe_ask(&status, now, &mut self.sends);
+            self.remote_results.maybe_ask(&status, now, &mut self.sends);
         }
         self.stalls.maybe_probe(&status, now, &mut self.sends);
         view.set_stall(self.stalls.check(&status, status.applied.max(applied.load(Ordering::Acquire)), now));
@@ -347,8 +349,8 @@ impl Consensus {
             Answer::Accepted { id, at } if id != PROPOSAL => self.calls.marked(id, at),
             Answer::Accepted { at, .. } => {
                 if let Some(reply) = self.calls.next_proposal() {
-                    self.followed.accepted(at, &reply);
-                    self.relay.accepted(at.index);
+                    self.traced_writes.accepted(at, &reply);
+                    self.remote_results.accepted(at.index);
                     self.jobs.push(ApplyJob::Expect { at, reply });
                 }
             }
@@ -381,7 +383,7 @@ impl Consensus {
         let jobs = &mut self.jobs;
         let leads = self.status_age.leads();
         if !leads {
-            self.followed.clear_writes();
+            self.traced_writes.clear_writes();
         }
         // The apply thread of a node that has just led still sleeps as a leader's, whom only urgent jobs wake.
         let is_follower = !leads && !self.has_led;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use d_engine_core::LogId;
 use d_engine_raft::{Body, Message, NodeId, Status};
 
-use super::relay::message;
+use super::remote_results::message;
 use crate::view::Stall;
 
 /// Between two probes of the leader.

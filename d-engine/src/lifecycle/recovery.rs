@@ -8,9 +8,9 @@ use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, St
 use d_engine_raft::{Boot, Driver, Restored, Resume};
 use tokio::runtime::Handle;
 
-use super::names;
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
+use crate::data_dir::machine_name;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
 use crate::{NodeConfig, StartupError};
@@ -54,16 +54,16 @@ pub(crate) fn recover(
     let hard_state = hard_state.map_err(StartupError::storage("reading the hard state"))?;
     stores.machine.start().map_err(StartupError::storage("starting the state machine"))?;
     let recover = || -> Result<Recovered, StartupError> {
-        let mut names = names::of(dir, stores.machine)?;
+        let mut names = machine_name::of(dir, stores.machine)?;
         if let Some(engine) = config.storage.engine {
             names.backend = engine.to_string();
         }
-        let recorded = if stores.is_volatile { None } else { names::check(dir, &names)? };
+        let recorded = if stores.is_volatile { None } else { machine_name::check(dir, &names)? };
         let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, hard_state)?);
         let is_name_missing = match recorded {
             Some(recorded) => recorded != names.state_machine,
             None if stores.is_volatile => false,
-            None => names::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
+            None => machine_name::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
         };
         let restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupError::storage("restoring the state from the log and snapshots"))?;

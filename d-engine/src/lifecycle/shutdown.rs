@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::task::AbortHandle;
 
-use crate::requests::NodeCore;
+use crate::node_core::NodeCore;
 use crate::util::sync::lock;
 use crate::util::threads::{join_all, join_all_blocking};
 

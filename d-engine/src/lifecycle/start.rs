@@ -30,8 +30,8 @@ use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
-use crate::requests::scrub::Scrubbed;
-use crate::requests::{self, NodeCore, Service};
+use crate::node_core::tasks::scrub::Scrubbed;
+use crate::node_core::{self, NodeCore, Service};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::others::Others;
 #[cfg(feature = "server")]
@@ -68,7 +68,7 @@ async fn run(setup: Setup) -> Started {
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     config.fit_to_memory(crate::host::memory::limit());
     if !is_volatile {
-        super::marker::check(&config.node.data_dir)?;
+        crate::data_dir::restore_marker::check(&config.node.data_dir)?;
     }
     let listener = listen(&mut config, router.is_none()).await?;
     let (recovered, journal) = {
@@ -79,7 +79,7 @@ async fn run(setup: Setup) -> Started {
             let stores = Stores { log: &*log, meta: &*meta, machine: &*machine, is_volatile };
             let recovered = recover(&config, stores, &*clock, &runtime)?;
             if recovered.is_name_missing {
-                super::names::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
+                crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
             }
             let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
             finish_repair(&journal, recovered.repair.as_ref());
@@ -104,7 +104,7 @@ async fn run(setup: Setup) -> Started {
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
     let others = may_rejoin.then(|| Others::new(&config, router.clone())).transpose()?;
     let node = Arc::new_cyclic(|node| {
-        NodeCore::new(requests::Parts {
+        NodeCore::new(node_core::Parts {
             transport: connect(node, &events, &view, router, &config, names.clone(), listener),
             config,
             events: Arc::clone(&events),
@@ -204,11 +204,11 @@ fn finish_repair(journal: &Journal, marker: Option<&Marker>) {
 }
 
 /// The handshake with peers, but for the identity.
-pub(super) fn hello(config: &NodeConfig) -> Hello {
+pub(crate) fn hello(config: &NodeConfig) -> Hello {
     Hello {
         address: config.advertised(),
         is_advertised: config.node.advertise.is_some(),
-        feature_level: requests::FEATURE_LEVEL,
+        feature_level: node_core::FEATURE_LEVEL,
         election_timeout_min_ms: config.raft.election_timeout_min_ms,
         clock_drift_ppm: config.announced_clock_drift_ppm(),
         ..Hello::new(config.node.id, 0)
@@ -239,7 +239,7 @@ async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener
 
 /// Takes an address; gives it with the port that the system has chosen, if any could be chosen.
 #[cfg(feature = "server")]
-pub(super) async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
+pub(crate) async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
     let failed = |source| StartupError::Listen { address: address.to_owned(), source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?.to_string();
@@ -284,7 +284,7 @@ fn connect(
     #[cfg(feature = "server")]
     if let Some((listener, tls)) = listener {
         let (events, node) = (Arc::clone(events), node.clone());
-        let sink = Arc::new(move |event| requests::take_peer_event(&events, &node, event));
+        let sink = Arc::new(move |event| node_core::take_peer_event(&events, &node, event));
         return Arc::new(Tcp::new(listener, view, config.cluster.peers.clone(), names, tls, sink));
     }
     let _ = (node, events, view, listener);

@@ -7,8 +7,8 @@ use d_engine_file::vfs::{ReadOnlyDisk, Vfs as _};
 use d_engine_raft::StartError;
 
 use super::Parts;
-use super::directory::name_of;
 use crate::config::Engine;
+use crate::data_dir::engine_name::name_of;
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
@@ -25,9 +25,9 @@ pub(crate) fn problems(parts: &Parts, config: &NodeConfig) -> Vec<StartupError> 
 
 fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     let dir = &config.node.data_dir;
-    crate::lifecycle::marker::check(dir)?;
+    crate::data_dir::restore_marker::check(dir)?;
     if !parts.is_volatile(config) {
-        super::repair::check_allowed(config)?;
+        crate::data_dir::repair_marker::check_allowed(config)?;
     }
     if parts.is_complete() {
         return Ok(());

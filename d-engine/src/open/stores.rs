@@ -7,13 +7,13 @@ use d_engine_api::PartNames;
 use d_engine_core::{Error, KEY_VALUE_MACHINE, StateMachine};
 use d_engine_kv::KvStateMachine;
 
-use super::directory::{engine_of, label, label_of, name_of, unknown_engine};
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
 use crate::damage::unless_panic;
-use crate::lifecycle::contents::check_unused;
-use crate::lifecycle::names;
-use crate::lifecycle::renewed::open_renewed;
+use crate::data_dir::contents::check_unused;
+use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
+use crate::data_dir::machine_name;
+use crate::data_dir::renewed::open_renewed;
 use crate::{NodeConfig, StartupError};
 
 /// The default size of the key-value machine's watch buffer.
@@ -72,7 +72,7 @@ impl Parts {
     }
 
     /// Returns the subdirectory in which the node opens the state machine, if it does.
-    pub(super) fn machine_files(&self) -> Vec<String> {
+    pub(crate) fn machine_files(&self) -> Vec<String> {
         match self.open_machine {
             Some(_) => vec!["state".to_owned()],
             None if self.machine.is_some() => Vec::new(),
@@ -80,7 +80,7 @@ impl Parts {
         }
     }
 
-    pub(super) fn is_volatile(&self, config: &NodeConfig) -> bool {
+    pub(crate) fn is_volatile(&self, config: &NodeConfig) -> bool {
         self.guarantees(config).0
     }
 
@@ -149,7 +149,7 @@ impl Parts {
     /// Opens the missing stores, and creates the data directory if necessary. Blocks.
     ///
     /// If the caller `repairs`, all damage is left to it, and a panic of the backend counts as damage.
-    pub(super) fn open_missing(&mut self, config: &NodeConfig, repairs: bool) -> Result<(), StartupError> {
+    pub(crate) fn open_missing(&mut self, config: &NodeConfig, repairs: bool) -> Result<(), StartupError> {
         if self.is_complete() {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl Parts {
         Ok(())
     }
 
-    pub(super) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
+    pub(crate) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
         let (dir, options) = (config.node.data_dir.join("log"), config.storage.backend_options());
         let open = || (backend.open_log)(&dir, &options);
         if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupError::storage("opening the log"))
@@ -207,7 +207,7 @@ impl Parts {
         }
         // A name that is not known yet is checked once the state machine has started.
         if let Some(machine) = self.machine_name() {
-            names::check(dir, &PartNames::new(backend.name, machine))?;
+            machine_name::check(dir, &PartNames::new(backend.name, machine))?;
         }
         if creates_log {
             check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
@@ -216,7 +216,7 @@ impl Parts {
     }
 
     /// Returns the backend, unless the data directory belongs to another one, and whether the directory has no log yet.
-    pub(super) fn select_backend(&self, config: &NodeConfig) -> Result<(AnyBackend, bool), StartupError> {
+    pub(crate) fn select_backend(&self, config: &NodeConfig) -> Result<(AnyBackend, bool), StartupError> {
         let dir = &config.node.data_dir;
         let wanted = self.backend.map(|backend| Engine::named(backend.name)).or(config.storage.engine);
         // Data that outlives its log would prevent the next start.

@@ -21,7 +21,7 @@ use super::replace::{self, Replacement};
 use super::replay::{Replayer, snapshot_of, write_snapshot};
 use super::scratch::Scratch;
 use super::{Making, NodeStores, OpenStores, RebuildError, Revisions, blocking};
-use crate::lifecycle::marker::{self, REPLACED, RESTORING};
+use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
@@ -99,7 +99,7 @@ impl Survivor {
     fn admit(dir: &Path, allow_diverged: bool) -> Result<PathBuf, RebuildError> {
         // Opening the stores of what does not exist would make it.
         let dir = fs::canonicalize(dir).map_err(StartupError::system("opening the data directory"))?;
-        if marker::is_set(&dir, RESTORING) {
+        if restore_marker::is_set(&dir, RESTORING) {
             return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
         }
         replace::resume(&dir).map_err(RebuildError::storage("completing an interrupted recovery"))?;
@@ -265,7 +265,7 @@ impl Survivor {
         let replacement = Replacement::begin(&self.dir, cluster)?;
         let made = replacement.made().to_path_buf();
         let filled = self.fill(&made, &membership).and_then(|at| {
-            marker::clear(&made, RESTORING)?;
+            restore_marker::clear(&made, RESTORING)?;
             Ok(at)
         });
         let at = filled.map_err(|error| {
@@ -347,7 +347,7 @@ impl Survivor {
              one.\nWrites made to one cluster do not appear in the other.\n"
         );
         // There already: an earlier recovery was interrupted just here.
-        marker::set(&self.dir, REPLACED, &why)?;
+        restore_marker::set(&self.dir, REPLACED, &why)?;
         self.close_machine()
     }
 

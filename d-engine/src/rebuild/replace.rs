@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
-use crate::lifecycle::marker::{self, REPLACED, RESTORING};
+use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::util::fs::{exchange, io_error, make_dir_all, parent, rename_new, sync_dir, sync_file};
 
 const RECOVERING: &str = ".recovering-";
@@ -109,7 +109,7 @@ fn move_contents(dir: &Path, id: &str) -> Result<(), Error> {
     }
     move_entries(&installing, dir, |_| false)?;
     fs::remove_dir(&installing).map_err(io_error("removing", &installing))?;
-    marker::clear(dir, REPLACED)
+    restore_marker::clear(dir, REPLACED)
 }
 
 /// Moves everything in `from` to `to`, durably, except the names that stay.
@@ -125,7 +125,8 @@ fn move_entries(from: &Path, to: &Path, stays: impl Fn(&str) -> bool) -> Result<
 fn remove_half_made(prefix: &Path) {
     let (dir, prefix) = (parent(prefix), prefix.file_name().unwrap_or_default());
     for name in names(dir).unwrap_or_default() {
-        if name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes()) && marker::is_set(&dir.join(&name), RESTORING)
+        if name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes())
+            && restore_marker::is_set(&dir.join(&name), RESTORING)
         {
             abandon(&dir.join(name), false);
         }

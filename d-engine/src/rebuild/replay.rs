@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::scratch::Scratch;
 use super::{NodeStores, RebuildError, blocking};
 use crate::NodeId;
-use crate::lifecycle::names;
+use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::transport::snapshots::source;
@@ -105,7 +105,7 @@ impl Loaded {
         let dir = scratch.subdirectory("node").map_err(failed)?;
         let stores = open(&dir).map_err(failed)?;
         stores.machine.start().map_err(failed)?;
-        let names = names::of(&dir, &*stores.machine)?;
+        let names = machine_name::of(&dir, &*stores.machine)?;
         let other_machine = |base: &Archive, found: &str| RebuildError::OtherMachine {
             archive: base.path().display().to_string(),
             found: found.to_owned(),

@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 
 use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
-use crate::lifecycle::marker::{self, RESTORING};
-use crate::lifecycle::names::{self, is_in_memory_snapshot, is_key_value_snapshot};
+use crate::data_dir::machine_name::{self, is_in_memory_snapshot, is_key_value_snapshot};
+use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::snapshots::archive::Archive;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::util::fs::{create, io_error};
@@ -193,7 +193,7 @@ pub async fn restore(
             let making = Making { dir: &dir, stores, node: request.node, membership: &membership, runtime: &runtime };
             fill(making, archive, &request)
         });
-        let made = made.and_then(|made| marker::clear(&dir, RESTORING).map(|()| made).map_err(failed));
+        let made = made.and_then(|made| restore_marker::clear(&dir, RESTORING).map(|()| made).map_err(failed));
         made.inspect_err(|_| abandon(&dir, has_existed))
     })
     .await
@@ -210,7 +210,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
         return Err(failed(Error::invalid("cannot restore into a storage engine that is not persistent")));
     }
     machine.start().map_err(failed)?;
-    let names = names::of(making.dir, &**machine)?;
+    let names = machine_name::of(making.dir, &**machine)?;
     let found = match archive.head().names.clone() {
         Some(names) => names.state_machine,
         // The key-value state machine finds out while it installs the snapshot, which saves a pass over it.

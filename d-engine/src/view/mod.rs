@@ -4,8 +4,8 @@ mod events;
 pub(crate) mod holds;
 mod lease_word;
 pub(crate) mod log;
+mod maintenance;
 mod stall;
-mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,8 +21,8 @@ use events::Events;
 use holds::Holds;
 use lease_word::LeaseWord;
 use log::SharedLog;
+pub(crate) use maintenance::Maintenance;
 pub(crate) use stall::Stall;
-pub(crate) use upkeep::Upkeep;
 
 /// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -37,7 +37,7 @@ pub struct Leadership {
 pub(crate) struct View {
     status: Mutex<Status>,
     stall: Mutex<Option<Stall>>,
-    upkeep: Mutex<Upkeep>,
+    maintenance: Mutex<Maintenance>,
     leadership: watch::Sender<Leadership>,
     has_failed: watch::Sender<bool>,
     /// The leader's id, 0 if none is known: read by every call.
@@ -70,7 +70,7 @@ impl View {
             hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),
             stall: Mutex::default(),
-            upkeep: Mutex::default(),
+            maintenance: Mutex::default(),
             leader_changes: Total::default(),
             transfers: Mutex::default(),
         }

@@ -71,7 +71,7 @@ pub(super) const STEPS: &[Step] = &[
         Everyday,
         "layout",
         "rules for dependencies, lanes and wording; the tests of xtask",
-        Tests("--locked -p xtask --bins --test=house --test=wording"),
+        Tests("--locked -p xtask --bins --test=layout --test=wording"),
     ),
     step(
         Everyday,

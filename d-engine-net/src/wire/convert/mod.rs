@@ -6,12 +6,12 @@ mod app;
 mod errors;
 mod inspection;
 mod kv;
+mod maintenance;
 mod message;
 mod operation;
 mod reasons;
 mod snapshot;
 mod status;
-mod upkeep;
 
 use bytes::Bytes;
 use d_engine_core::LogId;

@@ -1,6 +1,6 @@
 //! The status of a node.
 
-use super::{Malformed, id_from_wire, id_or, id_to_wire, upkeep};
+use super::{Malformed, id_from_wire, id_or, id_to_wire, maintenance};
 use crate::api::{
     AppReport, CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, PartNames, Quota,
     TransferProgress,
@@ -43,11 +43,11 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         cluster_quota: report.cluster_quota.map(quota_to_wire),
         app: report.app.map(|AppReport { name, version, time_ms, .. }| v1::AppReport { name, version, time_ms }),
         leader_priority: report.leader_priority.map(u32::from),
-        digest: report.digest.map(upkeep::digest_to_wire),
-        check: report.check.map(upkeep::check_to_wire),
-        scrub: report.scrub.map(upkeep::scrub_to_wire),
-        repairs: report.repairs.into_iter().map(upkeep::repair_to_wire).collect(),
-        backup: report.backup.map(upkeep::backup_to_wire),
+        digest: report.digest.map(maintenance::digest_to_wire),
+        check: report.check.map(maintenance::check_to_wire),
+        scrub: report.scrub.map(maintenance::scrub_to_wire),
+        repairs: report.repairs.into_iter().map(maintenance::repair_to_wire).collect(),
+        backup: report.backup.map(maintenance::backup_to_wire),
     }
 }
 
@@ -66,11 +66,11 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         cluster_quota: report.cluster_quota.map(quota_from_wire),
         app: report.app.take().map(app_from_wire),
         leader_priority: report.leader_priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX)),
-        digest: report.digest.take().map(upkeep::digest_from_wire),
-        check: report.check.take().map(upkeep::check_from_wire),
-        scrub: report.scrub.take().map(upkeep::scrub_from_wire),
-        repairs: report.repairs.drain(..).map(upkeep::repair_from_wire).collect(),
-        backup: report.backup.take().map(upkeep::backup_from_wire),
+        digest: report.digest.take().map(maintenance::digest_from_wire),
+        check: report.check.take().map(maintenance::check_from_wire),
+        scrub: report.scrub.take().map(maintenance::scrub_from_wire),
+        repairs: report.repairs.drain(..).map(maintenance::repair_from_wire).collect(),
+        backup: report.backup.take().map(maintenance::backup_from_wire),
         status: status_from_wire(report)?,
     }))
 }

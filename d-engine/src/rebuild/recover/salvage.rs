@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::checks::DIVERGED;
 use crate::damage::{Damage, Marker, Stage, is_damage, unless_panic};
-use crate::lifecycle::names;
+use crate::data_dir::machine_name;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored, verify};
@@ -124,9 +124,9 @@ impl Salvage {
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (stores, dir) = self.state().map_err(failed)?;
-        let (machine, names) = (Arc::clone(&stores.machine), names::of(&dir, &*stores.machine)?);
+        let (machine, names) = (Arc::clone(&stores.machine), machine_name::of(&dir, &*stores.machine)?);
         // A name that is not text is damaged, and proves nothing.
-        if let Err(error @ crate::StartupError::OtherMachine { .. }) = names::check(&self.dir, &names) {
+        if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
             return Err(error.into());
         }
         let mut memberships = Vec::new();

@@ -1,0 +1,86 @@
+//! The reports on consistency checks, scrubs, repairs and the backup.
+
+use bytes::Bytes;
+
+use crate::api::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
+use crate::wire::{filled, v1};
+
+pub(super) fn digest_to_wire(digest: DigestReport) -> v1::DigestReport {
+    let DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, .. } = digest;
+    let sha256 = sha256.map(|sha256| Bytes::copy_from_slice(&sha256)).unwrap_or_default();
+    v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error }
+}
+
+pub(super) fn digest_from_wire(digest: v1::DigestReport) -> DigestReport {
+    let v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error } = digest;
+    let sha256 = <[u8; 32]>::try_from(&sha256[..]).ok();
+    filled!(DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error })
+}
+
+pub(super) fn check_to_wire(check: CheckReport) -> v1::CheckReport {
+    let CheckReport { index, at_ms, verdict, differing, unchecked, .. } = check;
+    v1::CheckReport { index, at_ms, verdict: verdict.name().to_owned(), differing, unchecked }
+}
+
+pub(super) fn check_from_wire(check: v1::CheckReport) -> CheckReport {
+    let v1::CheckReport { index, at_ms, verdict, differing, unchecked } = check;
+    // A verdict of a later version must not pass for `Equal`.
+    let verdict = CheckVerdict::from_name(&verdict).unwrap_or(CheckVerdict::Incomplete);
+    filled!(CheckReport { index, at_ms, verdict, differing, unchecked })
+}
+
+pub(super) fn scrub_to_wire(scrub: ScrubReport) -> v1::ScrubReport {
+    let ScrubReport { at_ms, bytes, damage, .. } = scrub;
+    v1::ScrubReport { at_ms, bytes, damage }
+}
+
+pub(super) fn scrub_from_wire(scrub: v1::ScrubReport) -> ScrubReport {
+    let v1::ScrubReport { at_ms, bytes, damage } = scrub;
+    filled!(ScrubReport { at_ms, bytes, damage })
+}
+
+pub(super) fn repair_to_wire(repair: RepairReport) -> v1::RepairReport {
+    let RepairReport { at_ms, method, reason, .. } = repair;
+    v1::RepairReport { at_ms, method, reason }
+}
+
+pub(super) fn repair_from_wire(repair: v1::RepairReport) -> RepairReport {
+    let v1::RepairReport { at_ms, method, reason } = repair;
+    filled!(RepairReport { at_ms, method, reason })
+}
+
+pub(super) fn backup_to_wire(backup: BackupReport) -> v1::BackupReport {
+    let BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error, .. } = backup;
+    v1::BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error }
+}
+
+pub(super) fn backup_from_wire(backup: v1::BackupReport) -> BackupReport {
+    let v1::BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error } = backup;
+    filled!(BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::api::NodeReport;
+    use crate::wire::convert::{report_from_wire, report_to_wire};
+
+    #[test]
+    fn reports_with_and_without_maintenance_survive_the_wire() {
+        let text = || Some("why".to_owned());
+        let full = filled!(NodeReport {
+            leader_priority: Some(0),
+            digest: Some(filled!(DigestReport { index: 1, scheme: 2, sha256: Some([3; 32]), answers_crc: Some(0) })),
+            check: Some(filled!(CheckReport { index: 1, verdict: CheckVerdict::Diverged, differing: vec![2] })),
+            scrub: Some(filled!(ScrubReport { at_ms: 4, bytes: 5, damage: text() })),
+            repairs: vec![filled!(RepairReport { at_ms: 6, method: "rejoin".into(), reason: "empty".into() })],
+            backup: Some(filled!(BackupReport { url: "s3://b".into(), index: 7, lag_ms: 8, error: text() })),
+        });
+        for report in [full, NodeReport::default()] {
+            let wire = report_to_wire(report.clone()).encode_to_vec();
+            assert_eq!(report_from_wire(v1::NodeStatus::decode(&wire[..]).unwrap()).unwrap(), report);
+        }
+    }
+}

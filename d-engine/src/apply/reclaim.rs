@@ -1,0 +1,150 @@
+//! Returns memory and disk space after the state has shrunk, also on an idle node.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use d_engine_core::{StateMachine, release_free_memory};
+
+use super::snapshots::Snapshots;
+use crate::util::threads::spawn;
+
+/// Less than this is not worth returning.
+const BYTES_MIN: u64 = 16 << 20;
+/// Ticks between two decisions, which makes 2 s.
+const TICKS_PER_CHECK: u32 = 20;
+
+/// Follows the memory that the state occupies. A state machine that does not report it is left alone.
+pub(super) struct Reclaim {
+    sizes: Sizes,
+    releasing: Option<JoinHandle<()>>,
+}
+
+impl Reclaim {
+    /// `snapshot_bytes` is the size of the newest snapshot: the state may have shrunk just before the node stopped.
+    pub(super) fn new(snapshot_bytes: u64) -> Self {
+        Self { sizes: Sizes { peak: snapshot_bytes, ..Sizes::default() }, releasing: None }
+    }
+
+    pub(super) fn tick(&mut self, snapshots: &mut Snapshots) {
+        let Some(bytes) = snapshots.machine.key_value_counts().and_then(|counts| counts.memory_bytes) else { return };
+        if self.releasing.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.finish();
+        }
+        match self.sizes.observe(bytes, self.releasing.is_some() || snapshots.is_building()) {
+            Step::Nothing => {}
+            Step::Trim => release_free_memory(),
+            Step::Release => {
+                tracing::info!(node = snapshots.node, bytes, "the state has shrunk; freeing memory and disk space");
+                snapshots.begin_soon();
+                self.release(snapshots.node, Arc::clone(&snapshots.machine));
+            }
+        }
+    }
+
+    fn release(&mut self, node: u64, machine: Arc<dyn StateMachine>) {
+        let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
+        let release = move || machine.release_space().unwrap_or_else(|error| warn(error.to_string()));
+        let thread = spawn(format!("d-engine-{node}-release"), release, warn);
+        self.releasing = thread.map_err(|error| warn(error.to_string())).ok();
+    }
+
+    /// Waits for the background thread.
+    pub(super) fn finish(&mut self) {
+        if let Some(thread) = self.releasing.take() {
+            // A panic has been logged.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Reclaim {
+    fn drop(&mut self) {
+        self.finish();
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Nothing,
+    /// Return the allocator's free memory.
+    Trim,
+    /// Take a snapshot, so that the log is purged, and have the state machine release its space.
+    Release,
+}
+
+/// Decides when to act. The state must halve before each release, so releases write less than was deleted.
+#[derive(Default)]
+struct Sizes {
+    ticks: u32,
+    /// The largest size since the last release.
+    peak: u64,
+    /// The largest size since the last trim.
+    untrimmed: u64,
+    at_last_check: u64,
+    /// Trims to do at the next checks. After a release there are two, because the log frees its cache a little later.
+    trims_due: u32,
+}
+
+impl Sizes {
+    /// Takes the size at one tick. `is_busy`: a snapshot or a release is in progress, and may still hold deleted data.
+    fn observe(&mut self, bytes: u64, is_busy: bool) -> Step {
+        (self.peak, self.untrimmed) = (self.peak.max(bytes), self.untrimmed.max(bytes));
+        self.ticks = (self.ticks + 1) % TICKS_PER_CHECK;
+        if self.ticks != 0 {
+            return Step::Nothing;
+        }
+        let before = std::mem::replace(&mut self.at_last_check, bytes);
+        let is_falling = before > bytes + BYTES_MIN / 16;
+        // The requests that wrote a small state may have used far more memory than the state itself, and an idle node has time to trim.
+        let is_idle = before == bytes && !is_busy;
+        if self.untrimmed - bytes >= if is_idle { BYTES_MIN / 16 } else { BYTES_MIN } {
+            self.untrimmed = bytes;
+            self.trims_due = self.trims_due.max(u32::from(is_busy));
+            Step::Trim
+        } else if is_busy {
+            Step::Nothing
+        } else if !is_falling && self.peak - bytes >= bytes.max(BYTES_MIN) {
+            (self.peak, self.trims_due) = (bytes, 2);
+            Step::Release
+        } else if self.trims_due > 0 {
+            self.trims_due -= 1;
+            Step::Trim
+        } else {
+            Step::Nothing
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Step::{Nothing, Release, Trim};
+    use super::*;
+
+    /// The step of each check, given the size in MiB until that check.
+    fn steps<const N: usize>(sizes: &mut Sizes, is_busy: bool, mebibytes: [u64; N]) -> [Step; N] {
+        mebibytes.map(|size| {
+            (1..TICKS_PER_CHECK).for_each(|_| assert_eq!(sizes.observe(size << 20, is_busy), Nothing));
+            sizes.observe(size << 20, is_busy)
+        })
+    }
+
+    #[test]
+    fn space_is_released_once_after_the_state_has_halved_and_stopped_shrinking() {
+        let found = steps(&mut Sizes::default(), false, [500, 200, 10, 5, 5, 5, 5, 5, 5]);
+        assert_eq!(found, [Nothing, Trim, Trim, Nothing, Trim, Release, Trim, Trim, Nothing]);
+    }
+
+    #[test]
+    fn small_changes_cause_no_snapshot() {
+        assert_eq!(steps(&mut Sizes::default(), false, [15, 0, 15, 0, 15, 0]), [Nothing; 6]);
+        assert_eq!(steps(&mut Sizes::default(), false, [15, 0, 0, 0]), [Nothing, Nothing, Trim, Nothing]);
+        assert_eq!(steps(&mut Sizes::default(), false, [500, 300, 300, 300]), [Nothing, Trim, Nothing, Nothing]);
+    }
+
+    #[test]
+    fn memory_that_a_snapshot_held_is_returned_after_the_snapshot() {
+        let mut sizes = Sizes::default();
+        assert_eq!(steps(&mut sizes, true, [500, 300, 300]), [Nothing, Trim, Nothing]);
+        assert_eq!(steps(&mut sizes, false, [300, 300]), [Trim, Nothing]);
+    }
+}

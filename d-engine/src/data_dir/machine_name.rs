@@ -1,0 +1,127 @@
+//! The name of the state machine that a data directory belongs to.
+//!
+//! It is stored in the file `MACHINE_NAME`, which versions without names ignore. Their directories have no such file, so their contents
+//! decide, and the name is recorded at the first start that succeeds.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+
+use d_engine_api::PartNames;
+use d_engine_core::snapshot::SnapshotReader;
+use d_engine_core::{EntryKind, Error, KEY_VALUE_MACHINE, KvRequest, LogStore, StateMachine, UNNAMED_MACHINE};
+use d_engine_kv::SnapshotContent;
+use tokio::runtime::Handle;
+
+use crate::StartupError;
+use crate::apply::machine::answers_key_value_queries;
+use crate::snapshots::store::SnapshotStore;
+use crate::util::fs::{io_error, replace};
+use crate::util::text;
+
+pub(crate) const MACHINE: &str = "MACHINE_NAME";
+const NAME_LEN_MAX: usize = 64;
+/// How much of the log is read to classify a directory without a name.
+const SAMPLE_BYTES: usize = 64 << 10;
+
+/// Returns the names of a started state machine and of the backend that `dir` records.
+pub(crate) fn of(dir: &Path, machine: &dyn StateMachine) -> Result<PartNames, StartupError> {
+    let name = match machine.machine_name() {
+        Some(name) => name,
+        None if answers_key_value_queries(machine) => KEY_VALUE_MACHINE,
+        None => UNNAMED_MACHINE,
+    };
+    if name.is_empty() || name.len() > NAME_LEN_MAX || name.trim() != name || name.contains(char::is_control) {
+        return Err(StartupError::storage("starting the state machine")(Error::invalid(format!(
+            "the name {name:?} is invalid; use 1 to {NAME_LEN_MAX} bytes, without control characters or surrounding spaces"
+        ))));
+    }
+    Ok(PartNames::new(read(&dir.join("ENGINE")).ok().flatten().unwrap_or_default(), name))
+}
+
+/// Refuses a directory that records a different state machine. Returns the recorded name, and writes nothing.
+pub(crate) fn check(dir: &Path, names: &PartNames) -> Result<Option<String>, StartupError> {
+    match read(&dir.join(MACHINE)).map_err(StartupError::storage("opening the data directory"))? {
+        Some(found) if !names.may_read(&found) => Err(other_machine(dir, &found, names)),
+        recorded => Ok(recorded),
+    }
+}
+
+/// Refuses a directory without a name if a different state machine evidently wrote it. Returns whether the name should be recorded.
+pub(crate) fn check_unnamed(
+    dir: &Path,
+    names: &PartNames,
+    machine: &dyn StateMachine,
+    log: &dyn LogStore,
+    snapshots: &SnapshotStore,
+    runtime: &Handle,
+) -> Result<bool, StartupError> {
+    if machine.last_applied().index > 0 {
+        return Ok(true);
+    }
+    let indexes = log.purged().index + 1..=log.last_index();
+    let sample =
+        if indexes.is_empty() { Ok(Vec::new()) } else { runtime.block_on(log.read_limited(indexes, SAMPLE_BYTES)) };
+    // An unreadable log is reported by the recovery that follows.
+    let Ok(mut sample) = sample else { return Ok(false) };
+    sample.retain(|entry| entry.kind == EntryKind::Command);
+    let key_value_commands = sample.iter().filter(|entry| KvRequest::decode_bytes(entry.data.clone()).is_ok()).count();
+    let snapshot = || File::open(snapshots.newest_path()?.1).ok();
+    let has_other_commands = key_value_commands == 0 && !sample.is_empty();
+    if machine.is_key_value() && (has_other_commands || snapshot().is_some_and(is_in_memory_snapshot)) {
+        return Err(other_machine(dir, UNNAMED_MACHINE, names));
+    }
+    if names.state_machine == KEY_VALUE_MACHINE || key_value_commands < sample.len() {
+        return Ok(true);
+    }
+    // A custom state machine may use the key-value encoding for its commands, and one that declares nothing may wrap the built-in
+    // one. So the log alone proves nothing.
+    let has_snapshot = machine.machine_name().is_some() && snapshot().is_some_and(is_key_value_snapshot);
+    if has_snapshot || dir.join("kv").join("checkpoint").exists() {
+        return Err(other_machine(dir, KEY_VALUE_MACHINE, names));
+    }
+    // If this is the wrong state machine after all, its name must not lock out the right one.
+    Ok(sample.is_empty())
+}
+
+/// Returns whether the built-in state machine wrote a snapshot. One without records could be from any state machine.
+pub(crate) fn is_key_value_snapshot(snapshot: impl Read) -> bool {
+    SnapshotContent::read(snapshot).is_ok_and(|content| content.bytes > 0)
+}
+
+/// Returns whether [`InMemory`](d_engine_core::InMemory) wrote a snapshot. Its keys are numbers that start at 0.
+pub(crate) fn is_in_memory_snapshot(snapshot: impl Read) -> bool {
+    let first = SnapshotReader::new(snapshot).and_then(|mut reader| reader.next_record());
+    matches!(first, Ok(Some((key, _))) if key[..] == 0_u64.to_be_bytes())
+}
+
+/// Records the name if that is possible. A node must also start on a full disk, or with its stores outside the data directory.
+pub(crate) fn try_to_record(dir: &Path, name: &str) {
+    if dir.is_dir()
+        && let Err(error) = record(dir, name)
+    {
+        tracing::warn!(%error, "cannot record the state machine's name in the data directory; will retry at the next start");
+    }
+}
+
+/// Records the name atomically and durably.
+pub(crate) fn record(dir: &Path, name: &str) -> Result<(), Error> {
+    replace(&dir.join(MACHINE), &format!("{name}\n"))
+}
+
+/// Reads a file that holds one name, which an operator may have edited.
+fn read(path: &Path) -> Result<Option<String>, Error> {
+    match fs::read(path) {
+        Ok(bytes) => {
+            let name = text::decode(bytes).map_err(|why| Error::invalid(format!("{} {why}", path.display())))?;
+            Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty()))
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(io_error("reading", path)(error)),
+    }
+}
+
+fn other_machine(dir: &Path, found: &str, names: &PartNames) -> StartupError {
+    let (path, wanted) = (dir.display().to_string(), names.state_machine.clone());
+    StartupError::OtherMachine { path, found: found.to_owned(), wanted }
+}

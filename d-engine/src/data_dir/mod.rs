@@ -1,0 +1,8 @@
+//! The labels and markers at the top of a data directory, which say whose it is and whether a node may start on it.
+
+pub(crate) mod contents;
+pub(crate) mod engine_name;
+pub(crate) mod machine_name;
+pub(crate) mod renewed;
+pub(crate) mod repair_marker;
+pub(crate) mod restore_marker;

@@ -1,0 +1,90 @@
+//! What a node finds out about its machine, and about its way to the other members.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
+use d_engine_core::Member;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+
+use crate::host::{self, space::SpaceTrend};
+use crate::node_core::NodeCore;
+use crate::util::sync::lock;
+
+/// A member that takes longer to answer cannot be reached.
+const REACH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl NodeCore {
+    pub(crate) async fn inspect(self: &Arc<Self>, only_clocks: bool) -> Result<Inspection> {
+        let mut found = Inspection::default();
+        if !only_clocks {
+            let this = Arc::clone(self);
+            let looking = spawn_blocking(move || host::look(&this.config.node.data_dir, &lock(&this.space)));
+            let (host, peers) = tokio::join!(looking, self.reach_peers());
+            found.host = host.map_err(|_| ClientError::ShuttingDown)?;
+            found.peers = peers;
+            found.settings = self.config.inspected_settings();
+            found.access_control = self.access_control().is_some_and(|control| control.version() != 0);
+            for listener in self.listeners.all() {
+                let advertised = self.config.advertised_for(&listener.status().name);
+                found.certificate_notices.extend(listener.certificate_notices(&advertised));
+            }
+            found.snapshot_failure = self.snapshots.failure();
+        }
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        found.time_micros = micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        found.ticks_micros = micros(self.clock.now());
+        Ok(found)
+    }
+
+    /// Asks all other members at once.
+    async fn reach_peers(&self) -> Vec<Reach> {
+        let status = self.view.status();
+        let mut asked = JoinSet::new();
+        for member in status.membership.members.into_iter().filter(|member| member.node != status.node) {
+            let transport = Arc::clone(&self.transport);
+            asked.spawn(async move {
+                let address = transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
+                let mut reach = Reach::default();
+                let answer = timeout(REACH_TIMEOUT, transport.reach(member.node, &address)).await;
+                match answer.unwrap_or_else(|_| Err(format!("no response within {REACH_TIMEOUT:?}"))) {
+                    Ok((theirs, time)) => {
+                        reach.failure = stranger(&member, &theirs);
+                        reach.round_trip_micros = u64::try_from(time.as_micros()).ok();
+                    }
+                    Err(why) => reach.failure = Some(why),
+                }
+                (reach.node, reach.address) = (member.node, address);
+                reach
+            });
+        }
+        let mut peers = asked.join_all().await;
+        peers.sort_by_key(|reach| reach.node);
+        peers
+    }
+}
+
+/// Says so if another node than the member has answered.
+fn stranger(member: &Member, theirs: &NodeStatus) -> Option<String> {
+    let is_member = (theirs.node, theirs.incarnation) == (member.node, member.incarnation);
+    (!is_member).then(|| match theirs.node == member.node {
+        true => format!(
+            "node {} responds at this address, but it uses another data directory, not the one registered in the \
+             cluster",
+            theirs.node
+        ),
+        false => format!("this address belongs to node {}", theirs.node),
+    })
+}
+
+/// Samples the free space as long as the node runs.
+pub(crate) async fn watch_space(node: Weak<NodeCore>) {
+    loop {
+        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let sample = move || lock(&node.space).sample(&node.config.node.data_dir, node.clock.now());
+        // An error: the runtime is shutting down.
+        let _ = spawn_blocking(sample).await;
+        tokio::time::sleep(SpaceTrend::INTERVAL).await;
+    }
+}

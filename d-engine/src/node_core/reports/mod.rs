@@ -1,0 +1,10 @@
+//! What a node reports about itself: status, health, metrics and diagnostics.
+
+pub(super) mod health;
+#[cfg(feature = "server")]
+pub(super) mod inspection;
+pub(super) mod listeners;
+pub(super) mod maintenance;
+pub(super) mod metrics;
+pub(super) mod observing;
+pub(super) mod status;

@@ -1,0 +1,168 @@
+//! What a node says about itself.
+
+use d_engine_api::{MemberStatus, NodeStatus, TransferProgress};
+use d_engine_core::{Member, MemberKind};
+use d_engine_raft::{NodeId, Role, Status};
+
+use crate::node_core::{NodeCore, RETRY_INTERVAL};
+use crate::util::clock::milliseconds;
+
+/// Between two looks at a status that is older than an answer.
+const LOOK: std::time::Duration = std::time::Duration::from_millis(5);
+
+impl NodeCore {
+    /// The status of this node as the leader, once a quorum has confirmed that it leads: its members include every change
+    /// that was answered before the call.
+    pub(crate) async fn confirmed_status(&self) -> d_engine_api::Result<NodeStatus> {
+        if self.view.leader().is_some_and(|leader| leader != self.id()) {
+            return Err(self.not_leader());
+        }
+        let term = self.view.status().term;
+        self.confirm_read(false).await?;
+        let applied = self.applied();
+        loop {
+            let status = self.view.status();
+            if status.leader != Some(status.node) || status.term != term {
+                return Err(self.not_leader());
+            }
+            if status.commit >= applied {
+                return Ok(self.status());
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    pub(crate) fn status(&self) -> NodeStatus {
+        let status = self.view.status();
+        // Consensus may not know yet what the apply thread has done.
+        let applied = status.applied.max(self.applied());
+        let syncs = self.work.syncs.percentiles();
+        NodeStatus {
+            node: status.node,
+            cluster: status.identity.cluster,
+            incarnation: status.identity.incarnation,
+            role: role(status.role).to_owned(),
+            term: status.term,
+            leader: status.leader,
+            // What is applied is committed and in the log; the status may be a little older than an answer.
+            commit: status.commit.max(applied),
+            applied,
+            persisted: status.persisted,
+            last: status.last.index.max(applied),
+            members: status.membership.members.iter().map(|member| self.member_status(member, &status)).collect(),
+            failure: joined([
+                status.failure.clone(),
+                status.full.as_deref().map(shortage),
+                self.trouble().or_else(|| self.stall()),
+            ]),
+            waiting_for: status.waiting_for.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            sync_micros_p50: syncs.map(|(p50, _)| micros(p50)),
+            sync_micros_p99: syncs.map(|(_, p99)| micros(p99)),
+            purged: status.purged.index,
+            snapshot: self.snapshots.newest().map(|record| record.at().index),
+            receiving: self.snapshots.received().map(|(done, total)| TransferProgress { done, total }),
+        }
+    }
+
+    /// Why no node has served a call, in plain words.
+    pub(crate) fn situation(&self) -> String {
+        let status = self.view.status();
+        let within = self.config.limits.request_timeout_ms;
+        let mut text = match status.leader {
+            _ if status.failure.is_some() => {
+                format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
+            }
+            _ if self.trouble().is_some() => self.trouble().unwrap_or_default(),
+            _ if status.leader.is_some() && self.stall().is_some() => self.stall().unwrap_or_default(),
+            _ if !status.identity.formed && self.config.cluster.join.is_some() => {
+                format!("node {} does not belong to a cluster yet; it is waiting to be added", status.node)
+            }
+            _ if !status.identity.formed => format!(
+                "node {} does not belong to a cluster yet; initial members that have not responded: {}",
+                status.node,
+                list(status.waiting_for)
+            ),
+            Some(leader) if leader == status.node => {
+                let silent =
+                    status.peers.iter().filter(|peer| peer.silent_for.is_none_or(|time| time > RETRY_INTERVAL * 4));
+                format!(
+                    "node {leader} is the leader in term {}, but a quorum did not confirm its leadership within \
+                     {within} ms; members not responding: {}",
+                    status.term,
+                    list(silent.map(|peer| peer.node))
+                )
+            }
+            Some(leader) => format!("the leader (node {leader}) did not respond within {within} ms"),
+            None => format!(
+                "no leader was found within {within} ms (term {}); a majority of the voters ({}) must be running and \
+                 able to reach each other",
+                status.term,
+                list(status.membership.voters())
+            ),
+        };
+        self.in_cluster(|cluster| {
+            for (node, why) in &cluster.unreachable {
+                text.push_str(&format!("; node {node} is unreachable: {why}"));
+            }
+        });
+        text
+    }
+
+    /// Why this node is not making progress, if it is not.
+    pub(crate) fn stall(&self) -> Option<String> {
+        self.view.stall().map(|stall| format!("node {} {stall}", self.id()))
+    }
+
+    fn member_status(&self, member: &Member, status: &Status) -> MemberStatus {
+        let kind = match member.kind {
+            MemberKind::Voter => "voter",
+            MemberKind::Learner => "learner",
+            MemberKind::Joining => "joining",
+            MemberKind::Leaving => "leaving",
+            MemberKind::Demoting => "demoting",
+        };
+        let peer = status.peers.iter().find(|peer| peer.node == member.node);
+        MemberStatus {
+            node: member.node,
+            address: member.address.clone(),
+            kind: kind.to_owned(),
+            matched: peer.map(|peer| peer.matched),
+            silent_for_ms: peer.and_then(|peer| peer.silent_for).map(milliseconds),
+            incarnation: member.incarnation,
+            snapshot: self.view.transfer_to(member.node),
+        }
+    }
+}
+
+/// Whole microseconds.
+pub(crate) fn micros(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
+fn shortage(why: &str) -> String {
+    format!("writes are blocked: {why}")
+}
+
+fn joined(reasons: [Option<String>; 3]) -> Option<String> {
+    let reasons: Vec<String> = reasons.into_iter().flatten().collect();
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+fn role(role: Role) -> &'static str {
+    match role {
+        Role::Unformed => "unformed",
+        Role::Follower => "follower",
+        Role::PreCandidate => "pre-candidate",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+        Role::Failed => "failed",
+    }
+}
+
+fn list(nodes: impl IntoIterator<Item = NodeId>) -> String {
+    let nodes: Vec<_> = nodes.into_iter().map(|node| node.to_string()).collect();
+    if nodes.is_empty() { "none".into() } else { nodes.join(", ") }
+}

@@ -1,0 +1,220 @@
+//! Operations of administrators: members are added, removed and replaced, leadership moves.
+//!
+//! Consensus decides whether a change may be made. This file checks what it cannot know: which node answers at an address, and
+//! whether the remaining voters answer at all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_api::admission::Forward;
+use d_engine_api::{ClientError, MembershipError, NodeReport, Operated, Operation, Reason, Result};
+use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
+use tokio::time::Instant;
+
+use crate::event_loop::Refusal;
+use crate::node_core::{NodeCore, outcome_of_write};
+use crate::transport::Attempt;
+
+/// An operation that must wait for another one is retried only if this much time is left.
+const LOOK: Duration = Duration::from_millis(50);
+
+impl NodeCore {
+    /// Carries out an operation; passes it on, once, if another node leads.
+    pub(crate) async fn operate(self: &Arc<Self>, operation: Operation, forward: Forward) -> Result<Operated> {
+        if operation == Operation::MakeSnapshot {
+            return self.snapshot().await.map(|at| Operated::new(at.index));
+        }
+        let deadline = self.deadline();
+        // A leader that was just elected has not heard from every member yet.
+        let heard_by = deadline.min(Instant::now() + self.silence_max());
+        loop {
+            let term = self.view.status().term;
+            match self.view.leader() {
+                Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
+                    if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
+                        self.promote_later(&operation, term, done);
+                        return Ok(done);
+                    }
+                }
+                None if forward == Forward::ToLeader && self.view.failure().is_none() => {}
+                None if self.view.failure().is_some() => return Err(self.ended()),
+                _ => match self.operate_here(&operation, deadline).await {
+                    Ok(Attempt::Done(done)) => {
+                        self.promote_later(&operation, term, done);
+                        return Ok(done);
+                    }
+                    Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
+                    Ok(Attempt::NotLeader) => {}
+                    Err(error) if is_passing(&error) && Instant::now() + LOOK < deadline => {}
+                    Err(error) if is_quorum_lost(&error) && Instant::now() < heard_by => {}
+                    // One that was just added acknowledges its first entries within moments.
+                    Err(error) if is_not_caught_up(&error) && Instant::now() < heard_by => {}
+                    Err(error) => return Err(error),
+                },
+            }
+            self.wait_for_leader(deadline).await?;
+        }
+    }
+
+    async fn operate_here(&self, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
+        let status = self.view.status();
+        // Only a leader knows which members answer. One that has failed says so below.
+        if status.leader != Some(status.node) && status.failure.is_none() {
+            return Ok(Attempt::NotLeader);
+        }
+        match operation.clone() {
+            Operation::AddLearner { node, address, .. } => {
+                let incarnation = self.probe(node, &address, &status, None).await?;
+                self.change(Change::AddLearner { node, incarnation, address }, deadline).await
+            }
+            Operation::Promote { node } => self.change(Change::Promote { node }, deadline).await,
+            Operation::Remove { node } => {
+                check_quorum_without(node, &status, |peer| self.is_active(peer))?;
+                self.change(Change::Remove { node }, deadline).await
+            }
+            Operation::Replace { old, node, address, .. } => {
+                let incarnation = self.probe(node, &address, &status, Some(old)).await?;
+                let replace = Change::Replace { old, node, incarnation, address };
+                if !replace.is_done_in(&status.membership) {
+                    check_quorum_without(old, &status, |peer| self.is_active(peer))?;
+                }
+                self.change(replace, deadline).await
+            }
+            Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
+            Operation::Transfer { to } => self.transfer(to, deadline).await,
+            Operation::Check => self.request_check(),
+            _ => {
+                let why = "this node does not support the requested operation".to_owned();
+                Err(Reason::Unsupported { why }.into())
+            }
+        }
+    }
+
+    /// A voter that has been silent for longer does not count as one that answers.
+    pub(crate) fn silence_max(&self) -> Duration {
+        Duration::from_millis(self.config.raft.election_timeout_max_ms)
+    }
+
+    pub(crate) async fn change(&self, change: Change, deadline: Instant) -> Result<Attempt<Operated>> {
+        let node = subject(&change);
+        let term = self.view.status().term;
+        let reply = self.serving()?.change(change)?;
+        let reply = tokio::time::timeout_at(deadline, reply).await.unwrap_or(Err(Refusal::TimedOut));
+        if let Err(Refusal::Rejected(Rejection::Change(why))) = reply {
+            return match why {
+                ChangeError::LeaderIsNew => Ok(Attempt::NotLeader),
+                ChangeError::NoChange { index } => self.done_already(index, term).await,
+                why => Err(MembershipError::from_change(node, why).into()),
+            };
+        }
+        outcome_of_write(reply.map(Operated::new))
+    }
+
+    /// The membership of entry `index` was as asked for when this node led in `term`, or an earlier one. A leader that has
+    /// been deposed without knowing says that too: only a round in the same term proves that no other leader has changed it.
+    async fn done_already(&self, index: u64, term: u64) -> Result<Attempt<Operated>> {
+        self.confirm_read(false).await?;
+        let status = self.view.status();
+        let has_led = status.leader == Some(status.node) && status.term == term;
+        Ok(if has_led { Attempt::Done(Operated::new(index)) } else { Attempt::NotLeader })
+    }
+
+    /// Hands leadership over to `to`, if this node leads.
+    pub(crate) async fn transfer(&self, to: NodeId, deadline: Instant) -> Result<Attempt<Operated>> {
+        // Not only while callers are served: a node that ends hands leadership over.
+        let reply =
+            tokio::time::timeout_at(deadline, self.events.transfer(to)?).await.unwrap_or(Err(Refusal::TimedOut));
+        outcome_of_write(reply.map(|()| Operated::default()))
+    }
+
+    /// Asks the node at an address whether it may become a member; `leaving` is the member that it replaces. Gives the id of its data
+    /// directory.
+    async fn probe(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<u128> {
+        let unreachable = |why: String| MembershipError::Unreachable { node, address: address.to_owned(), why };
+        let NodeReport { status: found, names, app, .. } =
+            self.transport.ask_report(node, address).await.map_err(unreachable)?;
+        if found.node != node {
+            return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
+        }
+        let ours = status.identity.cluster;
+        if found.cluster != 0 && found.cluster != ours {
+            return Err(MembershipError::OtherCluster {
+                node,
+                address: address.to_owned(),
+                theirs: format!("{:032x}", found.cluster),
+                ours: format!("{ours:032x}"),
+            }
+            .into());
+        }
+        if let Some(why) = self.names.objection(self.id(), &names, node) {
+            return Err(Reason::Unsupported { why }.into());
+        }
+        self.check_newcomer_app(node, app)?;
+        let member = status.membership.member(node).filter(|_| leaving != Some(node));
+        match member {
+            Some(member) if member.incarnation != found.incarnation => {
+                Err(MembershipError::OtherDirectory { node }.into())
+            }
+            // Whether a member is as asked for already, consensus decides: it knows what has committed.
+            _ => Ok(found.incarnation),
+        }
+    }
+
+    /// Returns the voter that should take over when this node stops: the one with the longest log, and then with the highest
+    /// priority. Returns `None` if this node does not lead, or if no voter can take over.
+    pub(crate) fn successor(&self) -> Option<NodeId> {
+        let status = self.view.status();
+        let peers = status.peers.iter().filter(|peer| {
+            peer.replicating && self.is_active(peer) && status.membership.voters().any(|node| node == peer.node)
+        });
+        let best =
+            self.in_cluster(|cluster| peers.max_by_key(|peer| (peer.matched, cluster.priorities.of(peer.node))))?;
+        (status.leader == Some(status.node)).then_some(best.node)
+    }
+}
+
+/// The node that a change is about, for its errors.
+fn subject(change: &Change) -> NodeId {
+    match change {
+        Change::AddLearner { node, .. } | Change::Promote { node } | Change::Remove { node } => *node,
+        Change::Replace { old, .. } => *old,
+        Change::SetAddress { node, .. } => *node,
+        _ => 0,
+    }
+}
+
+/// Whether a refusal ends by itself.
+pub(crate) fn is_passing(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::InProgress { .. }) })
+}
+
+fn is_quorum_lost(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::QuorumLost { .. }) })
+}
+
+pub(crate) fn is_not_caught_up(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { why: Reason::Membership(MembershipError::NotCaughtUp { .. }) })
+}
+
+/// Refuses to take a voter away if those that are left could not decide anything.
+fn check_quorum_without(
+    node: NodeId,
+    status: &Status,
+    is_active: impl Fn(&PeerStatus) -> bool,
+) -> Result<(), MembershipError> {
+    if !status.membership.is_voter(node) {
+        return Ok(());
+    }
+    let left: Vec<_> = status.membership.voters().filter(|voter| *voter != node).collect();
+    let answers = |voter: NodeId| {
+        let peer = status.peers.iter().find(|peer| peer.node == voter);
+        voter == status.node || peer.is_some_and(&is_active)
+    };
+    let answering = left.iter().filter(|voter| answers(**voter)).count() as u64;
+    let (voters, needed) = (left.len() as u64, left.len() as u64 / 2 + 1);
+    match voters {
+        0 => Err(MembershipError::LastVoter { node }),
+        _ if answering < needed => Err(MembershipError::QuorumLost { node, voters, answering, needed }),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides when a node turns its clients away, so that they try another node.
+//!
+//! A node is *unavailable* if waiting cannot help: it has failed, was removed, or has not joined its cluster. It is *cut off* while it
+//! has no leader or makes no progress; it then still serves local reads, but its watches would stay silent.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, Weak};
+use std::time::Duration;
+
+use d_engine_api::{ClientError, Result};
+use d_engine_raft::NodeId;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::NodeConfig;
+use crate::node_core::{NodeCore, RETRY_INTERVAL};
+use crate::util::sync::lock;
+use crate::view::Stall;
+
+/// The interval between two checks while something is wrong.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Availability {
+    /// See [`NodeCore::has_state`].
+    has_state: AtomicBool,
+    is_available: watch::Sender<bool>,
+    /// Why the node is cut off, if it is.
+    cut_off: Mutex<Option<String>>,
+    /// A watch has started since the watches were last cancelled.
+    has_watches: AtomicBool,
+}
+
+impl Availability {
+    /// `applied` is the index that the node has recovered from its storage.
+    pub(crate) fn new(config: &NodeConfig, applied: u64) -> Self {
+        Self {
+            has_state: AtomicBool::new(applied > 0),
+            is_available: watch::Sender::new(applied > 0 || config.cluster.join.is_none()),
+            cut_off: Mutex::default(),
+            has_watches: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn note_watch(&self) {
+        self.has_watches.store(true, Ordering::SeqCst);
+    }
+
+    /// Fails if a watch would receive no new changes here.
+    pub(crate) fn check_progress(&self) -> Result<()> {
+        lock(&self.cut_off).as_ref().map_or(Ok(()), |why| Err(ClientError::unavailable(why)))
+    }
+}
+
+impl NodeCore {
+    /// Whether the state machine holds a past state of the cluster. A node that starts empty has none until it has applied its own
+    /// membership; before that, a key that it lacks may well exist.
+    pub(crate) fn has_state(&self) -> bool {
+        if self.availability.has_state.load(Ordering::Acquire) {
+            return true;
+        }
+        let status = self.view.status();
+        let own = status.membership.member(status.node);
+        let is_member = own.is_some_and(|own| own.incarnation == status.identity.incarnation);
+        let has_state = is_member && self.applied() >= status.membership_index.max(1);
+        self.availability.has_state.fetch_or(has_state, Ordering::Release);
+        has_state
+    }
+
+    /// Fails while the state machine is loading a snapshot, because a read would block a runtime thread until it has finished.
+    /// Also fails while a restored state awaits its jump.
+    pub(crate) fn check_loaded(&self) -> Result<()> {
+        self.check_jumped().map_err(ClientError::unavailable)?;
+        if !self.snapshots.is_loading() {
+            return Ok(());
+        }
+        Err(ClientError::unavailable(format!("node {} is loading a snapshot; retry, or use another node", self.id())))
+    }
+
+    /// Waits until [`check_loaded`](NodeCore::check_loaded) passes, for at most the request timeout.
+    pub(crate) async fn wait_until_loaded(&self) -> Result<()> {
+        if self.snapshots.is_loading() || self.awaits_jump() {
+            let loaded = async {
+                while self.snapshots.is_loading() || self.awaits_jump() {
+                    self.check_serves()?;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                Ok(())
+            };
+            // Boxed, or the future of every read would carry the timers.
+            let loaded = Box::pin(timeout(self.config.request_timeout(), loaded)).await;
+            return loaded.unwrap_or_else(|_| self.check_loaded());
+        }
+        Ok(())
+    }
+
+    /// Fails if the node is unavailable. An initial member of a new cluster is available, and its requests wait for the bootstrap.
+    pub(crate) fn check_available(&self) -> Result<()> {
+        if let Some(why) = self.removed() {
+            return Err(ClientError::unavailable(why));
+        }
+        if self.view.leader().is_none() && self.view.failure().is_some() {
+            return Err(self.ended());
+        }
+        if self.config.cluster.join.is_none() || self.has_state() {
+            return Ok(());
+        }
+        Err(ClientError::unavailable(match self.view.status().identity.formed {
+            true => format!("node {} has joined its cluster, but has not caught up yet", self.id()),
+            false => self.situation(),
+        }))
+    }
+
+    /// Fails if this node knows that its messages do not reach `leader`. A write that it forwarded would have an unknown outcome,
+    /// which a client cannot retry on another node.
+    pub(crate) fn check_reaches(&self, leader: NodeId) -> Result<()> {
+        match self.view.stall() {
+            Some(stall) if stall == (Stall::LeaderUnreachable { leader }) => {
+                Err(ClientError::unavailable(format!("node {} {stall}", self.id())))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Reports whether the node is available, within an election timeout of each change.
+    pub(crate) fn watch_availability(&self) -> watch::Receiver<bool> {
+        self.availability.is_available.subscribe()
+    }
+
+    /// Why the node is cut off, given how long it has been without a leader.
+    fn cut_off(&self, leaderless_for: Duration) -> Option<String> {
+        let status = self.view.status();
+        // An ordinary election is over by then, and moves no watch.
+        if leaderless_for >= self.silence_max() * 3 / 2 {
+            return Some(format!("node {} has no leader, so it receives no changes", self.id()));
+        }
+        let is_blocked = status.full.is_some() && status.cluster_commit > self.applied();
+        self.stall().or_else(|| is_blocked.then(|| format!("node {} cannot store new changes", self.id())))
+    }
+}
+
+/// Publishes the node's availability, and cancels its watches while it is cut off, so that they resume on other nodes.
+pub(crate) async fn monitor(node: Weak<NodeCore>) {
+    let Some(mut leadership) = node.upgrade().map(|node| node.view.leadership()) else { return };
+    let mut leaderless_since = None;
+    while let Some(node) = node.upgrade() {
+        let availability = &node.availability;
+        let is_available = node.check_available().is_ok();
+        availability.is_available.send_if_modified(|was| std::mem::replace(was, is_available) != is_available);
+        if !node.events.takes_calls() {
+            return;
+        }
+        let has_leader = leadership.borrow_and_update().leader.is_some();
+        let is_leaderless = !has_leader && node.view.status().identity.formed;
+        leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(Instant::now));
+        let why = node.cut_off(leaderless_since.map_or(Duration::ZERO, |since: Instant| since.elapsed()));
+        let is_cut_off = why.is_some();
+        *lock(&availability.cut_off) = why;
+        if is_cut_off && availability.has_watches.swap(false, Ordering::SeqCst) {
+            node.end_watches();
+        }
+        let interval = if has_leader && is_available && !is_cut_off { node.silence_max() } else { CHECK_INTERVAL };
+        drop(node);
+        // Either way, it is time for the next check.
+        let _ = timeout(interval, leadership.changed()).await;
+    }
+}

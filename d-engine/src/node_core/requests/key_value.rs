@@ -1,0 +1,315 @@
+//! The key-value calls of a node, and what admission needs to know about the node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use d_engine_api::admission::{Forward, WriteRules, check_write};
+use d_engine_api::{
+    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, revision_query,
+    watch_begun, watch_queue_with_progress, watch_within,
+};
+use d_engine_core::command::{AccessControl, KvWatch};
+use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
+use tokio::time::Instant;
+
+use crate::apply::machine::answers_key_value_queries;
+use crate::node_core::{NodeCore, RETRY_INTERVAL};
+
+#[async_trait]
+impl KvCalls for NodeCore {
+    async fn propose(&self, request: KvRequest, deadline: Instant) -> Result<(LogId, KvOutcome)> {
+        let reply = self.propose_until(self.encode_checked(request)?, Forward::ToLeader, deadline);
+        outcome_of(reply.await?)
+    }
+
+    async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        self.check_key_value()?;
+        self.ask_typed(query, mode).await
+    }
+
+    fn ask_at_once(&self, query: &KvQuery, mode: ReadMode) -> Option<Result<(LogId, KvAnswer)>> {
+        let is_fresh = self.is_fresh(mode);
+        is_fresh.then(|| {
+            self.check_key_value()?;
+            self.machine.count_read(mode);
+            self.answer(query)
+        })
+    }
+
+    async fn watch(&self, watch: KvWatch) -> Result<WatchStream> {
+        self.check_key_value()?;
+        let deadline = self.deadline();
+        self.wait_until_loaded().await?;
+        loop {
+            self.check_serves()?;
+            let Err(cut_off) = self.availability.check_progress() else { break };
+            if let Ok(messages) = self.watch_elsewhere(watch.clone(), 0, self.silence_max()).await {
+                return Ok(messages);
+            }
+            if self.check_delivers(&watch).is_ok() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(cut_off);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        match watch_begun(self.watch_here(&watch)?).await {
+            Err(ClientError::Rejected { why: Reason::Compacted { first_revision } }) => {
+                self.watch_elsewhere(watch, first_revision, self.config.request_timeout()).await
+            }
+            begun => begun,
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        self.config.request_timeout()
+    }
+}
+
+impl WriteRules for NodeCore {
+    fn check_machine(&self) -> Result<()> {
+        self.check_key_value()
+    }
+
+    fn check_feature_level(&self, command: &KvCommand) -> Result<()> {
+        self.check_members_read(command)
+    }
+
+    fn has_users(&self) -> bool {
+        self.access_control().is_some()
+    }
+
+    fn value_len_max(&self) -> usize {
+        self.config.limits.max_value_bytes
+    }
+
+    fn txn_ops_max(&self) -> usize {
+        self.config.limits.max_txn_ops
+    }
+}
+
+impl NodeCore {
+    /// Takes the request, so that its key and value are freed while they are in the caches.
+    fn encode_checked(&self, request: KvRequest) -> Result<Bytes> {
+        check_write(self, &request.command)?;
+        let command = request.encode();
+        self.check_command(&command)?;
+        Ok(command)
+    }
+
+    /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
+    pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
+        if self.is_known_to_speak_key_value() {
+            check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
+        }
+        self.propose_until(command, forward, self.deadline()).await
+    }
+
+    /// Proposes a key-value command that a server has admitted.
+    pub(crate) async fn propose_checked(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
+        self.propose_until(command, forward, self.deadline()).await
+    }
+
+    /// Who may do what, as applied here; `None`: the state machine has no users.
+    pub(crate) fn access_control(&self) -> Option<Arc<AccessControl>> {
+        self.machine.ask(|machine| machine.access_control()).flatten()
+    }
+
+    /// Rejects a command that would stop a member with a lower feature level.
+    ///
+    /// A member that has not connected since this node started has an unknown level. That blocks commands from level 3 on, except
+    /// for revocations in a cluster that already uses that level: a member that is down must not keep an admin from revoking a token.
+    pub(crate) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
+        let needed = command.feature_level();
+        // The leader checks every member before it installs an application.
+        let is_call = matches!(command, KvCommand::AppCall { .. });
+        let is_installed = || self.app.as_ref().is_some_and(|app| app.is_installed());
+        if needed == 1 || is_call && is_installed() || self.transport.is_in_process() {
+            return Ok(());
+        }
+        let is_revocation = matches!(command, KvCommand::Access(change) if change.is_revocation());
+        let is_app = is_call || matches!(command, KvCommand::AppInstall { .. });
+        let allows_unknown = needed == 2
+            || is_app
+            || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
+        for Member { node, incarnation, .. } in self.view.status().membership.members {
+            let known = self.in_cluster(|cluster| cluster.versions.get(&node).copied());
+            let why = match known.filter(|(of, _)| *of == incarnation) {
+                Some((_, level)) if level < needed => format!(
+                    "node {node} runs an older version that cannot apply this command; upgrade every member first"
+                ),
+                None if !allows_unknown && node != self.id() => format!(
+                    "this command requires feature level {needed} on every member, but node {node} has not connected \
+                     since node {} started, so its level is unknown; start or remove node {node} first",
+                    self.id()
+                ),
+                _ => continue,
+            };
+            return Err(Reason::Unsupported { why }.into());
+        }
+        Ok(())
+    }
+
+    /// Asks the built-in machine, in plain types if it can.
+    pub(crate) async fn ask_typed(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        // These describe the node's own copy, so they are true even for an empty one.
+        if mode == ReadMode::Local && matches!(query, KvQuery::History | KvQuery::Digest | KvQuery::Advertised { .. }) {
+            self.wait_until_loaded().await?;
+            self.machine.count_read(mode);
+        } else {
+            self.make_fresh(query.encoded_len(), mode).await?;
+        }
+        self.answer(&query)
+    }
+
+    /// Asks the leader's machine, linearizably; this node's own if no other leader answers.
+    pub(crate) async fn ask_leader(&self, query: KvQuery) -> Result<(LogId, KvAnswer)> {
+        if let Some(leader) = self.view.leader().filter(|leader| *leader != self.id()) {
+            let deadline = Instant::now() + Duration::from_millis(self.config.raft.election_timeout_max_ms);
+            if let Some(reply) = self.transport.read(leader, query.encode(), deadline).await {
+                return answer_of(reply);
+            }
+        }
+        self.ask_typed(query, ReadMode::Linearizable).await
+    }
+
+    /// Asks this node's own machine as it is.
+    pub(crate) fn answer(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
+        match self.with_machine(|machine| machine.answer(query))? {
+            Some((answer, at)) => Ok((at, answer)),
+            None => answer_of(self.read_here(query.encode())?),
+        }
+    }
+
+    /// A watch on this node's own machine.
+    fn watch_here(&self, watch: &KvWatch) -> Result<WatchStream> {
+        let (sink, messages, progress) = watch_queue_with_progress();
+        self.attach_watch(watch.encode(), sink)?;
+        Ok(if self.availability.check_progress().is_ok() { messages } else { progress.after_start(messages) })
+    }
+
+    /// A watch on another member, which may still have the changes that this node has skipped, as by an installed snapshot. This
+    /// node has them from `first_revision` on. The watch ends with this node all the same.
+    async fn watch_elsewhere(&self, watch: KvWatch, mut first_revision: u64, timeout: Duration) -> Result<WatchStream> {
+        let mut nothing = watch.clone();
+        nothing.from_revision = u64::MAX;
+        let members = self.view.status().membership.members;
+        let others = members.into_iter().filter(|member| member.node != self.id()).collect();
+        for answer in self.transport.watch(others, &watch, timeout).await {
+            match answer {
+                Ok(messages) => {
+                    // Not noted as a watch of this node, or it would be cancelled again and again while the node is cut off.
+                    let (sink, local, _) = watch_queue_with_progress();
+                    self.attach_unnoted(nothing.encode(), sink)?;
+                    return Ok(watch_within(messages, local));
+                }
+                Err(ClientError::Rejected { why: Reason::Compacted { first_revision: first } }) => {
+                    first_revision = first_revision.min(first);
+                }
+                Err(error) => tracing::debug!(%error, "another member rejected the watch"),
+            }
+        }
+        Err(Reason::Compacted { first_revision }.into())
+    }
+
+    /// Starts a client's watch on this node's own machine, unless it would stay silent.
+    pub(crate) fn begin_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.check_loaded()?;
+        if let Err(cut_off) = self.availability.check_progress() {
+            self.check_delivers(&KvWatch::decode_bytes(request.clone()).map_err(|_| cut_off)?)?;
+        }
+        self.attach_watch(request, sink)
+    }
+
+    /// Fails if the node is cut off and has no past changes for the watch either.
+    fn check_delivers(&self, watch: &KvWatch) -> Result<()> {
+        self.availability.check_progress().or_else(|cut_off| match self.answer(&revision_query()) {
+            Ok((_, KvAnswer::Get { revision, .. })) if (1..=revision).contains(&watch.from_revision) => Ok(()),
+            _ => Err(cut_off),
+        })
+    }
+
+    /// Passes a watch to the state machine, and notes that it must be cancelled if the node is cut off.
+    fn attach_watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.attach_unnoted(request, sink).inspect(|()| self.availability.note_watch())
+    }
+
+    /// Passes a watch to the state machine. A node that has failed or was removed refuses: no change would ever come.
+    fn attach_unnoted(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.check_serves()?;
+        self.with_machine(|machine| machine.watch(request, sink))?;
+        if self.check_serves().is_err() {
+            // The watches may have been ended before this one began.
+            self.end_watches();
+        }
+        Ok(())
+    }
+
+    /// Ends the watches on this node, which has stopped serving. That is known before, so that none begins unseen.
+    pub(crate) fn end_watches(&self) {
+        // Without a machine there are none.
+        let _ = self.with_machine(|machine| {
+            machine.end_watches();
+            Ok(())
+        });
+    }
+
+    pub(crate) fn check_serves(&self) -> Result<()> {
+        self.serving()?;
+        match self.view.failure() {
+            Some(_) => Err(self.ended()),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a custom state machine can decode the command. A machine stops at a command that it cannot decode, because
+    /// skipping the command would make replicas diverge. For the built-in machine, admission has already decoded it.
+    fn check_command(&self, command: &[u8]) -> Result<()> {
+        if self.is_key_value {
+            return Ok(());
+        }
+        self.call_machine(|machine| machine.check_command(command))?.map_err(unreadable)
+    }
+
+    /// Refuses key-value requests unless the state machine implements that API. Call it only for such a request: an unnamed state
+    /// machine is asked once.
+    ///
+    /// # Errors
+    /// `Rejected` for a machine with other commands.
+    pub(crate) fn check_key_value(&self) -> Result<()> {
+        let speaks = match self.speaks_key_value.get() {
+            Some(speaks) => *speaks,
+            None => {
+                let speaks = self.call_machine(answers_key_value_queries)?;
+                *self.speaks_key_value.get_or_init(|| speaks)
+            }
+        };
+        if speaks {
+            return Ok(());
+        }
+        let why = format!(
+            "this node's state machine ({:?}) is not the built-in key-value store, so it serves no key-value requests; \
+             use `propose` and `read` on a Node or Client",
+            self.names.state_machine
+        );
+        Err(Reason::Unsupported { why }.into())
+    }
+
+    /// Like [`check_key_value`](Self::check_key_value), but never asks the state machine.
+    pub(crate) fn is_known_to_speak_key_value(&self) -> bool {
+        self.speaks_key_value.get() == Some(&true)
+    }
+}
+
+/// The error of a command that the machine cannot read. A caller needs to know what is missing rather than that the bytes are wrong.
+fn unreadable(error: Error) -> ClientError {
+    match error {
+        Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
+        error => ClientError::malformed(error.to_string()),
+    }
+}

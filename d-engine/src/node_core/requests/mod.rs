@@ -1,0 +1,14 @@
+//! Handles requests on the caller's thread: submits them, or forwards them to the leader, and waits for the response.
+
+pub(super) mod admin;
+pub(super) mod app;
+pub(super) mod availability;
+pub(super) mod batch;
+pub(super) mod committed;
+pub(super) mod history_reservation;
+pub(super) mod key_value;
+pub(super) mod leader_task;
+pub(super) mod quota;
+pub(super) mod relay;
+pub(super) mod service;
+pub(super) mod snapshots;

@@ -1,0 +1,287 @@
+//! Keeps the data within the memory of the smallest voter.
+//!
+//! The leader rejects a write before it enters the log, so replicas need not agree on the quota, and members of any version can follow.
+//! Writes that are already in flight can exceed the quota. `raft.max_unapplied_bytes` bounds their encoded size, and `history_reservation.rs` the
+//! values that they copy into the history.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_api::{NodeReport, Quota, Reason, Result};
+use d_engine_core::command::{KvOp, KvPut, KvTxn};
+use d_engine_core::{KvCommand, KvRequest, MemberKind};
+use d_engine_raft::NodeId;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::history_reservation::{Copies, Reservation};
+use crate::NodeConfig;
+use crate::host::memory;
+use crate::node_core::NodeCore;
+use crate::util::sync::lock;
+
+/// The interval at which a node checks its own memory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which a node asks the other voters for their quotas.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between two log messages. A cluster at its quota can change state many times per second.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Less data than this fits on any member, so the node measures and asks nothing.
+const SMALL_BYTES: u64 = 512 << 10;
+/// The share of the process's memory limit, in per cent, above which it has no room regardless of the quota.
+const SHORT_PERCENT: u64 = 92;
+/// A generous estimate of the memory that a command adds, as a multiple of its encoded size.
+const GROWTH_FACTOR: u64 = 64;
+/// The limit on history if there is neither a quota nor `limits.max_history_bytes`.
+const HISTORY_BYTES_DEFAULT: u64 = 8 << 30;
+/// An estimate of the memory that a lease needs outside the store: its table entry, and its timers on the leader.
+const LEASE_BYTES: u64 = 320;
+/// How long the data size and memory shortage of a silent voter remain valid. A node that is short of memory may respond late.
+const REPORT_VALID_FOR: Duration = Duration::from_secs(10);
+const UNLIMITED: u64 = u64::MAX;
+
+/// What a node knows about the quotas of its cluster.
+pub(crate) struct Quotas {
+    /// The total size of the commands that this node has been asked to append.
+    proposed: AtomicU64,
+    /// The value of `proposed` up to which the data is certain to fit, so that most writes need not read its size.
+    unchecked_until: AtomicU64,
+    own_max: AtomicU64,
+    is_memory_short: AtomicBool,
+    /// The last report of each other voter. It stays while the voter is down, because the data must fit when it returns.
+    peers: Mutex<BTreeMap<NodeId, (Quota, Instant)>>,
+    pub(crate) copies: Copies,
+}
+
+impl Quotas {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        let own_max = config.quota_bytes(memory::limit()).unwrap_or(UNLIMITED);
+        Self {
+            proposed: 0.into(),
+            unchecked_until: 0.into(),
+            own_max: own_max.into(),
+            is_memory_short: false.into(),
+            peers: Mutex::default(),
+            copies: Copies::default(),
+        }
+    }
+}
+
+impl NodeCore {
+    /// Rejects a command that adds data if this node is the leader and the quota is exceeded. The caller holds the reservation
+    /// until the command is applied.
+    pub(crate) fn check_quota(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
+        // A follower redirects the caller instead: it may not have applied the delete that made room.
+        if self.view.leader() != Some(self.id()) {
+            return Ok(None);
+        }
+        let Some(quota) = self.exceeded_quota(command.len()) else { return self.reserve_copies(command) };
+        let is_rejected = |request| adds_data(&request) || quota.is_memory_short && stores_records(&request);
+        match KvRequest::decode_bytes(command.clone()).is_ok_and(is_rejected) {
+            true => Err(Reason::from(quota).into()),
+            false => Ok(None),
+        }
+    }
+
+    /// Counts commands of `len` bytes in total, and returns the quota if it is exceeded.
+    pub(crate) fn exceeded_quota(&self, len: usize) -> Option<Quota> {
+        let before = self.quotas.proposed.fetch_add(len as u64, Ordering::Relaxed);
+        if before + (len as u64) < self.quotas.unchecked_until.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.schedule_check(len).filter(Quota::is_exceeded)
+    }
+
+    /// Reads the quota, and decides how many bytes of commands may pass before it is read again. The last `pending` bytes are not
+    /// part of the data yet.
+    fn schedule_check(&self, pending: usize) -> Option<Quota> {
+        let (proposed, quota) = (self.quotas.proposed.load(Ordering::Relaxed), self.quota());
+        let until = quota.map_or(UNLIMITED, |quota| match quota.is_exceeded() {
+            true => 0,
+            false => proposed - pending as u64 + (quota.max_bytes - quota.data_bytes) / GROWTH_FACTOR,
+        });
+        self.quotas.unchecked_until.store(until, Ordering::Relaxed);
+        quota
+    }
+
+    /// Returns the quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
+    pub(crate) fn quota(&self) -> Option<Quota> {
+        let (own, data) = (self.own_quota(), self.data_bytes());
+        let peers = lock(&self.quotas.peers);
+        let peers = peers.values().copied().map(|(mut peer, _)| {
+            // Every replica holds the same data, and the local figure is the more recent one.
+            peer.data_bytes = data.unwrap_or(peer.data_bytes);
+            peer
+        });
+        own.into_iter().chain(peers).min_by_key(|quota| (!quota.is_exceeded(), quota.max_bytes))
+    }
+
+    /// Returns `None` if this node has no quota, or does not keep key-value data in memory.
+    pub(crate) fn own_quota(&self) -> Option<Quota> {
+        let mut quota = Quota::default();
+        quota.node = self.id();
+        quota.data_bytes = self.data_bytes()?;
+        quota.max_bytes = self.quotas.own_max.load(Ordering::Relaxed);
+        quota.is_memory_short = self.quotas.is_memory_short.load(Ordering::Relaxed);
+        (quota.max_bytes != UNLIMITED).then_some(quota)
+    }
+
+    fn data_bytes(&self) -> Option<u64> {
+        let counts = self.machine.ask(|machine| machine.key_value_counts())??;
+        if counts.history_bytes > 0 {
+            self.quotas.copies.are_possible.store(true, Ordering::Relaxed);
+        }
+        Some(counts.memory_bytes? + counts.leases * LEASE_BYTES)
+    }
+
+    /// Measures this process, and updates the limits that follow from the quota.
+    async fn update_quota(&self) {
+        let (quotas, data) = (&self.quotas, self.data_bytes());
+        if let Some(data) = data {
+            let own_max = match data < SMALL_BYTES {
+                true => quotas.own_max.load(Ordering::Relaxed),
+                false => self.config.quota_bytes(memory::limit()).unwrap_or(UNLIMITED),
+            };
+            let is_short = || own_max != UNLIMITED && memory::is_above(SHORT_PERCENT, data);
+            if is_short() {
+                // Free memory that the allocator retains would look used. An error means that the runtime is shutting down.
+                let _ = tokio::task::spawn_blocking(d_engine_core::release_free_memory).await;
+            }
+            quotas.own_max.store(own_max, Ordering::Relaxed);
+            quotas.is_memory_short.store(is_short(), Ordering::Relaxed);
+        }
+        self.limit_history(self.schedule_check(0));
+    }
+
+    /// Gives history the room that the current keys leave, without letting it trigger the quota's warning.
+    fn limit_history(&self, quota: Option<Quota>) {
+        self.machine.ask(|machine| {
+            let room = quota.map(|Quota { data_bytes, max_bytes, .. }| {
+                let history = machine.key_value_counts().map_or(0, |counts| counts.history_bytes);
+                let room = (max_bytes / 4 * 3).saturating_sub(data_bytes.saturating_sub(history));
+                room.clamp(max_bytes / 32, max_bytes / 2)
+            });
+            let set = self.config.limits.max_history_bytes.map(|bytes| if bytes == 0 { u64::MAX } else { bytes });
+            let max = room.into_iter().chain(set).min();
+            machine.limit_history(max.unwrap_or(HISTORY_BYTES_DEFAULT));
+        });
+    }
+
+    fn needs_peer_quotas(&self) -> bool {
+        let bytes = self.data_bytes().unwrap_or_else(|| self.quotas.proposed.load(Ordering::Relaxed));
+        let is_key_value = || self.machine.ask(|machine| machine.key_value_counts()).flatten().is_some();
+        (bytes >= SMALL_BYTES || !lock(&self.quotas.peers).is_empty()) && is_key_value()
+    }
+
+    async fn update_peer_quotas(&self) {
+        let mut voters = self.view.status().membership.members;
+        voters.retain(|member| member.kind != MemberKind::Learner && member.node != self.id());
+        lock(&self.quotas.peers).retain(|node, _| voters.iter().any(|voter| voter.node == *node));
+        let update = async |node: NodeId| {
+            let report = self.poll(node).await.filter(|report| report.status.node == node);
+            let mut peers = lock(&self.quotas.peers);
+            match report.map(|report| report.quota) {
+                Some(Some(quota)) => drop(peers.insert(node, (quota, Instant::now()))),
+                Some(None) => drop(peers.remove(&node)),
+                // Only the size of its quota remains true while it is down.
+                None => {
+                    if let Some((last, _)) = peers.get_mut(&node).filter(|(_, at)| at.elapsed() >= REPORT_VALID_FOR) {
+                        (last.data_bytes, last.is_memory_short) = (0, false);
+                    }
+                }
+            }
+            drop(peers);
+            self.schedule_check(0);
+        };
+        join_all(voters.iter().map(|voter| update(voter.node))).await;
+    }
+
+    /// Asks another member for its report.
+    pub(crate) async fn poll(&self, node: NodeId) -> Option<NodeReport> {
+        // Unlike `ask_report`, this connection stays open.
+        #[cfg(feature = "server")]
+        if let Some(connection) = self.transport.connection_to(node) {
+            return connection.report(Instant::now() + POLL_INTERVAL).await.ok();
+        }
+        self.transport.ask_report(node, &self.view.address_of(node)?).await.ok()
+    }
+
+    fn log_quota(&self, quota: Quota) {
+        let text = match () {
+            () if quota.is_exceeded() => Reason::from(quota).to_string(),
+            () if quota.needs_attention() => format!("{quota}; writes that add data are accepted up to 100%"),
+            () => format!("{quota}; writes are accepted"),
+        };
+        match quota.needs_attention() {
+            true => tracing::warn!(node = self.id(), "{text}"),
+            false => tracing::info!(node = self.id(), "{text}"),
+        }
+        self.view.events.note(text);
+    }
+}
+
+/// Follows the memory of this process. The leader also logs when the quota needs attention, is exceeded, or has room again.
+pub(crate) async fn watch_own(node: Weak<NodeCore>) {
+    let (mut logged, mut quiet_until) = ((false, false), Instant::now());
+    loop {
+        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        node.update_quota().await;
+        if let Some(quota) = node.quota().filter(|_| node.view.leader() == Some(node.id())) {
+            let state = (quota.needs_attention(), quota.is_exceeded());
+            if state != logged && Instant::now() >= quiet_until {
+                (logged, quiet_until) = (state, Instant::now() + LOG_INTERVAL);
+                node.log_quota(quota);
+            }
+        }
+        drop(node);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Follows the quotas of the other voters. Followers do so too, because any of them may become the leader.
+pub(crate) async fn watch_peers(node: Weak<NodeCore>) {
+    loop {
+        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let mut interval = CHECK_INTERVAL;
+        if node.needs_peer_quotas() {
+            node.update_peer_quotas().await;
+            // A node whose data is on disk learns the size of the data only from these reports.
+            if node.data_bytes().is_some() || lock(&node.quotas.peers).is_empty() {
+                interval = POLL_INTERVAL;
+            }
+        }
+        drop(node);
+        sleep(interval).await;
+    }
+}
+
+/// Whether a command can add data without a bound. Sessions, users and roles are limited in number, and deleting keys may require them.
+/// An application's call is checked when it is applied, because only then is it known whether it adds or removes data.
+fn adds_data(request: &KvRequest) -> bool {
+    // Kubernetes compacts the history only after it has stored the revision under this key.
+    let is_compaction =
+        |put: &KvPut| put.key == "compact_rev_key" && put.value.as_ref().is_some_and(|value| value.len() <= 20);
+    match &request.command {
+        KvCommand::Put { .. } | KvCommand::PutWith(_) | KvCommand::LeaseGrant { .. } => true,
+        KvCommand::Cas { value, .. } => value.is_some(),
+        KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Put(put) if !is_compaction(put))),
+        _ => false,
+    }
+}
+
+/// Whether a request reads a range of keys in a session, which stores the result for retries.
+fn stores_records(request: &KvRequest) -> bool {
+    let reads_many =
+        |op: &KvOp| matches!(op, KvOp::Range(range) if !range.count_only && range.span.single_key().is_none());
+    request.session.is_some() && matches!(&request.command, KvCommand::Txn(txn) if has_op(txn, &reads_many))
+}
+
+fn has_op(txn: &KvTxn, is_wanted: &dyn Fn(&KvOp) -> bool) -> bool {
+    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
+        KvOp::Txn(txn) => has_op(txn, is_wanted),
+        op => is_wanted(op),
+    })
+}

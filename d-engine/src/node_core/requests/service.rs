@@ -1,0 +1,217 @@
+//! The node as its server, its peers and the other nodes of its process see it. Does not keep the node alive.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use d_engine_api::admission::Forward;
+use d_engine_api::{
+    ClientError, ClusterView, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
+    ServerLimits, SnapshotAnswer, SnapshotOffer, SnapshotSource,
+};
+use d_engine_core::command::AccessControl;
+use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
+#[cfg(feature = "server")]
+use {crate::event_loop::EventLoop, d_engine_net::PeerEvent, d_engine_raft::Input};
+
+use crate::node_core::NodeCore;
+
+pub(crate) struct Service(pub(crate) Weak<NodeCore>);
+
+impl Service {
+    fn node(&self) -> Result<Arc<NodeCore>> {
+        self.0.upgrade().ok_or(ClientError::ShuttingDown)
+    }
+
+    /// The node, unless the caller is better off with another one.
+    fn available(&self) -> Result<Arc<NodeCore>> {
+        let node = self.node()?;
+        node.check_available()?;
+        Ok(node)
+    }
+}
+
+// A method that is left out would silently get the default of the trait.
+#[deny(clippy::missing_trait_methods)]
+#[async_trait]
+impl NodeService for Service {
+    async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
+        self.available()?.propose(command, Forward::unless(forwarded)).await
+    }
+
+    async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
+        self.available()?.propose_checked(command, Forward::unless(forwarded)).await
+    }
+
+    async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
+        match self.available() {
+            Ok(node) => node.propose_together(commands).await,
+            Err(error) => vec![Err(error); commands.len()],
+        }
+    }
+
+    async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        self.available()?.read(query, mode).await
+    }
+
+    async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
+        match self.available() {
+            Ok(node) => node.read_together(queries, bytes_max).await,
+            Err(_) => Vec::new(),
+        }
+    }
+
+    async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        self.available()?.ask_typed(query, mode).await
+    }
+
+    fn check_leads(&self) -> Result<()> {
+        let node = self.node()?;
+        let other = node.view.leader().is_some_and(|leader| leader != node.id());
+        if other { Err(node.not_leader()) } else { Ok(()) }
+    }
+
+    fn check_key_value(&self) -> Result<()> {
+        self.node()?.check_key_value()
+    }
+
+    fn access_control(&self) -> Option<Arc<AccessControl>> {
+        self.node().ok()?.access_control()
+    }
+
+    fn never_waits(&self) -> bool {
+        self.node().is_ok_and(|node| node.machine.ask(|machine| machine.never_waits()) == Some(true))
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.node().is_ok_and(|node| node.has_caught_up.load(Ordering::Acquire))
+    }
+
+    fn check_members_read(&self, command: &KvCommand) -> Result<()> {
+        self.node()?.check_members_read(command)
+    }
+
+    async fn check_caller(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<()> {
+        self.available()?.begin_watch(request, sink)
+    }
+
+    fn status(&self) -> NodeStatus {
+        self.node().map(|node| node.status()).unwrap_or_default()
+    }
+
+    fn readiness(&self) -> Result<(), String> {
+        self.node().map_err(|error| error.to_string())?.readiness()
+    }
+
+    fn report(&self) -> NodeReport {
+        self.node().map(|node| node.node_report()).unwrap_or_default()
+    }
+
+    async fn cluster_view(&self) -> Result<Arc<ClusterView>> {
+        Ok(self.node()?.cluster_view().await)
+    }
+
+    fn add_listener(&self, listener: Weak<dyn d_engine_api::Listening>) {
+        if let Ok(node) = self.node() {
+            node.listeners.add(listener);
+        }
+    }
+
+    fn certificate_expires_at(&self) -> Option<u64> {
+        self.node().ok()?.transport.certificate_expires_at()
+    }
+
+    async fn confirmed_status(&self) -> Result<NodeStatus> {
+        self.available()?.confirmed_status().await
+    }
+
+    #[cfg(feature = "server")]
+    async fn inspect(&self, only_clocks: bool) -> Result<d_engine_api::Inspection> {
+        self.node()?.inspect(only_clocks).await
+    }
+
+    #[cfg(not(feature = "server"))]
+    async fn inspect(&self, _: bool) -> Result<d_engine_api::Inspection> {
+        Err(d_engine_api::Reason::Unsupported { why: "host inspection requires the `server` feature".to_owned() }
+            .into())
+    }
+
+    async fn report_of(&self, member: u64, confirmed: bool) -> Result<NodeReport> {
+        self.node()?.report_of(member, confirmed).await
+    }
+
+    async fn inspection_of(&self, member: u64, only_clocks: bool) -> Result<d_engine_api::Inspection> {
+        self.node()?.inspection_of(member, only_clocks).await
+    }
+
+    fn metrics_text(&self) -> Option<String> {
+        self.node().ok()?.metrics_text()
+    }
+
+    fn max_value_len(&self) -> usize {
+        self.node().map(|node| node.config.limits.max_value_bytes).unwrap_or_default()
+    }
+
+    fn max_txn_ops(&self) -> usize {
+        self.node().map_or(usize::MAX, |node| node.config.limits.max_txn_ops)
+    }
+
+    fn limits(&self) -> ServerLimits {
+        self.node().map(|node| node.config.server_limits()).unwrap_or_default()
+    }
+
+    async fn operate(&self, operation: Operation, forwarded: bool) -> Result<Operated> {
+        self.available()?.operate(operation, Forward::unless(forwarded)).await
+    }
+
+    async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
+        self.node().map_err(|error| error.to_string())?.take_snapshot(offer).await
+    }
+
+    async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
+        let node = self.available()?;
+        node.fetch_snapshot(local && node.has_state()).await
+    }
+}
+
+/// Gives the messages of peers to the event loop, and notes how peers are reached.
+#[cfg(feature = "server")]
+pub(crate) fn take_peer_event(events: &EventLoop, node: &Weak<NodeCore>, event: PeerEvent) {
+    match event {
+        PeerEvent::Messages { from, messages } => {
+            events.deliver(from, messages);
+        }
+        PeerEvent::Hello { hello } => {
+            events.report(Input::PeerHello {
+                from: hello.node,
+                incarnation: hello.incarnation,
+                feature_level: hello.feature_level,
+            });
+            if let Some(node) = node.upgrade() {
+                node.view.adopt_clock_drift(hello.clock_drift_ppm);
+                let advertised = hello.is_advertised.then_some(hello.address);
+                node.in_cluster(|cluster| {
+                    cluster.versions.insert(hello.node, (hello.incarnation, hello.feature_level));
+                    cluster.addresses.note(hello.node, hello.incarnation, advertised);
+                    cluster.priorities.interrupt(hello.node);
+                });
+            }
+        }
+        PeerEvent::Unreachable { to, why } => {
+            if let Some(node) = node.upgrade() {
+                node.in_cluster(|cluster| cluster.unreachable.insert(to, why));
+            }
+            events.report(Input::Unreachable { to });
+        }
+        PeerEvent::Connected { to } => {
+            if let Some(node) = node.upgrade() {
+                node.in_cluster(|cluster| cluster.unreachable.remove(&to));
+            }
+        }
+    }
+}

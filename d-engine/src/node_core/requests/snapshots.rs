@@ -1,0 +1,125 @@
+//! Snapshots that are asked of a node, and those that a leader sends to it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use d_engine_api::admission::Forward;
+use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
+use d_engine_core::{KvCommand, LogId};
+use d_engine_raft::{Input, NodeId};
+use tokio::time::Instant;
+
+use crate::event_loop::Kind;
+use crate::node_core::NodeCore;
+use crate::snapshots::store::Record;
+use crate::transport::Attempt;
+use crate::transport::snapshots::{blocking, open_newest, source};
+use crate::util::clock::milliseconds;
+
+impl NodeCore {
+    /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
+    pub(crate) async fn snapshot(&self) -> Result<LogId> {
+        let _permit = self.serving()?.admit(Kind::Other, 0)?;
+        let reply = self.serving()?.snapshot()?.await;
+        match self.outcome_of_read(reply)? {
+            Attempt::Done(at) => Ok(at),
+            Attempt::NotLeader => Err(self.not_leader()),
+        }
+    }
+
+    /// Makes a snapshot of this node's state, to be kept elsewhere. Without `local` it includes every write that was answered
+    /// before the call.
+    pub(crate) async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
+        if !local {
+            self.confirm_read(false).await?;
+        }
+        if self.is_known_to_speak_key_value() && self.call_machine(|machine| machine.last_applied())?.index == 0 {
+            // A snapshot is named after its last command, so a cluster without writes needs one that changes nothing.
+            let nothing = KvCommand::LeaseKeepAlive { ids: Vec::new() }.encode();
+            self.propose_until(nothing, Forward::ToLeader, self.deadline()).await?;
+            self.confirm_read(false).await?;
+        }
+        let before = self.snapshots.newest().map(|record| record.at());
+        // One that was there already may have been damaged since.
+        if before == Some(self.snapshot().await?) && !self.has_sound_snapshot().await? {
+            self.snapshot().await?;
+        }
+        let newest = open_newest(&self.snapshots).await.map_err(ClientError::unavailable)?;
+        let (record, file) =
+            newest.ok_or_else(|| ClientError::unavailable("the snapshot was deleted before it could be opened"))?;
+        Ok(source(self.id(), self.names.clone(), &record, file, self.config.snapshot.transfer_bytes_per_s))
+    }
+
+    async fn has_sound_snapshot(&self) -> Result<bool> {
+        let store = Arc::clone(&self.snapshots);
+        let check = move || store.check_newest().map_err(|error| error.to_string());
+        blocking(check).await.map_err(ClientError::unavailable)
+    }
+
+    /// A leader offers a snapshot.
+    pub(crate) async fn take_snapshot(self: &Arc<Self>, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
+        if !self.events.takes_calls() || self.view.failure().is_some() {
+            return Err(format!("node {} has stopped", self.id()));
+        }
+        let SnapshotOffer { from, term, metadata, digest } = offer;
+        let at = metadata.last_included;
+        if self.applied() >= at.index {
+            return Ok(SnapshotAnswer::Held(at));
+        }
+        let store = Arc::clone(&self.snapshots);
+        let record = Record { metadata, digest };
+        let begin = move || store.begin_receiving(record).map_err(|error| error.to_string());
+        let (turn, offset) = blocking(begin).await?;
+        let (node, since) = (Arc::clone(self), Instant::now());
+        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, term, turn, offset, since })))
+    }
+}
+
+/// This node as the receiver of one transfer.
+struct Receiver {
+    node: Arc<NodeCore>,
+    from: NodeId,
+    term: u64,
+    turn: u64,
+    offset: u64,
+    /// When it was accepted.
+    since: Instant,
+}
+
+#[async_trait]
+impl SnapshotSink for Receiver {
+    fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
+        let (store, turn) = (Arc::clone(&self.node.snapshots), self.turn);
+        blocking(move || store.receive(turn, offset, &chunk).map_err(|error| error.to_string())).await
+    }
+
+    async fn finish(self: Box<Self>) -> Result<Option<LogId>, String> {
+        let Self { node, from, term, turn, offset, since } = *self;
+        let arriving_ms = milliseconds(since.elapsed());
+        // Marking and reporting are one step, which no dropped future interrupts: the sender may go while the file is verified, and
+        // a mark that was not reported would stand in the way of every later snapshot.
+        let mark = move || {
+            let begun = Instant::now();
+            let (record, receipt) = node.snapshots.mark_received(turn).map_err(|error| error.to_string())?;
+            let last_included = record.at();
+            let (bytes, verifying_ms) = (record.metadata.size.saturating_sub(offset), milliseconds(begun.elapsed()));
+            let index = last_included.index;
+            tracing::info!(node = node.id(), from, index, bytes, arriving_ms, verifying_ms, "snapshot received");
+            let membership = record.metadata.membership.clone();
+            node.work.snapshots_received.add(1);
+            node.events.report(Input::SnapshotReceived { from, term, last_included, membership });
+            if !node.events.takes_calls() {
+                node.snapshots.forget_receipt();
+            }
+            Ok((last_included, receipt))
+        };
+        let (last_included, receipt) = blocking(mark).await?;
+        // Without an answer the node has ended.
+        Ok(receipt.await.unwrap_or(false).then_some(last_included))
+    }
+}

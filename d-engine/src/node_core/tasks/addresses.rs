@@ -1,0 +1,160 @@
+//! Follows members whose addresses change, and tells the cluster.
+//!
+//! An address that a member's operator has set for others to use counts at once. An address that a member only listens on counts
+//! when another member reaches it there, and it does not answer at its address in the membership: what a node listens on need not be
+//! what others can dial.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use d_engine_api::Operation;
+use d_engine_api::admission::Forward;
+use d_engine_core::Member;
+use d_engine_raft::{NodeId, Status};
+
+use crate::node_core::NodeCore;
+
+/// Looks in a row that must find a member at another address before it has moved.
+const LOOKS_MIN: u32 = 2;
+
+/// What is known about members' addresses beyond the membership.
+#[derive(Debug, Default)]
+pub(crate) struct Addresses {
+    /// Addresses that peers have set for others to use, with their data directories.
+    said: BTreeMap<NodeId, (u128, String)>,
+    /// How many looks in a row have found a member at this address alone.
+    found: BTreeMap<NodeId, (String, u32)>,
+}
+
+impl Addresses {
+    /// Takes note of where a peer wants to be reached; `None`: it has set nothing, or nothing any more.
+    #[cfg(feature = "server")]
+    pub(crate) fn note(&mut self, node: NodeId, incarnation: u128, advertised: Option<String>) {
+        match advertised {
+            Some(address) => self.said.insert(node, (incarnation, address)),
+            None => self.said.remove(&node),
+        };
+    }
+
+    /// Whether the membership has a member where its operator wants it to be reached, whether or not this node gets through.
+    fn is_as_said(&self, member: &Member) -> bool {
+        self.said.get(&member.node).is_some_and(|said| *said == (member.incarnation, member.address.clone()))
+    }
+
+    /// Counts a look that has found a member at `address` alone; true: it has moved.
+    fn is_settled(&mut self, node: NodeId, address: &str) -> bool {
+        let (found, looks) = self.found.entry(node).or_default();
+        if found != address {
+            (*found, *looks) = (address.to_owned(), 0);
+        }
+        *looks += 1;
+        *looks >= LOOKS_MIN
+    }
+}
+
+impl NodeCore {
+    /// Changes the membership's addresses of members that are elsewhere.
+    pub(crate) async fn follow_addresses(self: &Arc<Self>, status: &Status) {
+        let leads = status.leader == Some(status.node);
+        if leads {
+            let said = self.in_cluster(|cluster| cluster.addresses.said.clone());
+            let own =
+                self.config.node.advertise.clone().map(|address| (status.node, (status.identity.incarnation, address)));
+            for (node, (incarnation, address)) in said.into_iter().chain(own) {
+                let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
+                if member.is_some_and(|member| member.address != address) {
+                    self.move_member(node, address, leads).await;
+                }
+            }
+        }
+        // The leader looks for every member, and every member for the leader.
+        let others = status.membership.members.iter().filter(|member| member.node != status.node);
+        for member in others.filter(|member| leads || status.leader == Some(member.node)) {
+            let is_as_said = self.in_cluster(|cluster| cluster.addresses.is_as_said(member));
+            let found = self
+                .transport
+                .reached_at(member.node)
+                .filter(|found| !is_as_said && is_elsewhere(&member.address, found));
+            let found = match found {
+                Some(found) if !self.answers_at_its_address(member).await => found,
+                _ => {
+                    self.in_cluster(|cluster| cluster.addresses.found.remove(&member.node));
+                    continue;
+                }
+            };
+            if self.in_cluster(|cluster| cluster.addresses.is_settled(member.node, &found)) {
+                self.move_member(member.node, found, leads).await;
+            }
+        }
+    }
+
+    async fn answers_at_its_address(&self, member: &Member) -> bool {
+        let answer = self.transport.ask_status(member.node, &member.address).await;
+        answer.is_ok_and(|theirs| (theirs.node, theirs.incarnation) == (member.node, member.incarnation))
+    }
+
+    async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {
+        tracing::info!(node, address, "a member's address has changed");
+        if let Err(error) = self.operate(Operation::Move { node, address }, Forward::unless(leads)).await {
+            tracing::debug!(node, %error, "failed to update the member's address; will retry");
+        }
+    }
+}
+
+/// Whether the address in the membership cannot mean the one at which a member is found. A name with the same port may be that of
+/// the same machine, and loopback is another machine for every other node.
+fn is_elsewhere(known: &str, found: &str) -> bool {
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    match (known.parse::<SocketAddr>(), found.parse::<SocketAddr>()) {
+        (Ok(known), Ok(found)) => known != found && (known.ip().is_loopback() || !found.ip().is_loopback()),
+        (Err(_), Ok(found)) => !found.ip().is_loopback() && port(known) != Some(found.port().to_string()),
+        _ => known != found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_has_moved_when_its_old_address_cannot_mean_the_new_one() {
+        for (known, found) in [
+            ("10.0.0.1:9081", "10.0.0.2:9081"),
+            ("10.0.0.1:9081", "10.0.0.1:9082"),
+            ("127.0.0.1:9081", "127.0.0.1:9082"),
+            ("10.0.0.1:9081", "node1:9081"),
+            ("node1:9081", "10.0.0.1:9082"),
+        ] {
+            assert!(is_elsewhere(known, found), "{known} {found}");
+        }
+        for (known, found) in [
+            ("10.0.0.1:9081", "10.0.0.1:9081"),
+            ("10.0.0.1:9081", "127.0.0.1:9081"),
+            ("node1:9081", "10.0.0.1:9081"),
+            ("node1:9081", "127.0.0.1:9082"),
+        ] {
+            assert!(!is_elsewhere(known, found), "{known} {found}");
+        }
+    }
+
+    #[cfg(feature = "server")]
+    #[test]
+    fn an_advertised_address_holds_until_the_node_comes_back_without_one() {
+        let mut addresses = Addresses::default();
+        let member = Member::new(2, 20, "a:1", d_engine_core::MemberKind::Voter);
+        assert!(!addresses.is_as_said(&member));
+        addresses.note(2, 20, Some("a:1".to_owned()));
+        assert!(addresses.is_as_said(&member));
+        addresses.note(2, 20, None);
+        assert!(addresses.said.is_empty() && !addresses.is_as_said(&member));
+    }
+
+    #[test]
+    fn one_look_moves_no_member() {
+        let mut addresses = Addresses::default();
+        assert!(!addresses.is_settled(1, "a:1"));
+        assert!(!addresses.is_settled(1, "b:1"), "it is on the move");
+        assert!(addresses.is_settled(1, "b:1"));
+    }
+}

@@ -1,0 +1,196 @@
+//! Schedules consistency checks, and conducts them on the leader: a [`Mark::Check`] in the log, every member's digest, a verdict.
+
+mod verdict;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use d_engine_api::admission::Forward;
+use d_engine_api::{CheckReport, ClientError, DigestReport, NodeReport, Operated, Operation, Result};
+use d_engine_core::command::unix_time_ms;
+use d_engine_core::{LogId, Member};
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::apply::checks::DIVERGED;
+use crate::apply::mark::Mark;
+use crate::node_core::{NodeCore, RETRY_INTERVAL};
+use crate::transport::Attempt;
+
+/// How long after a restart a member requests a check. By then it has usually caught up, and a short-lived program has exited.
+const RESTART_DELAY: Duration = Duration::from_secs(10);
+/// The longest time between two attempts to start a check that is due.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The shortest and the longest pause between two requests for a member's digest.
+const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MAX: Duration = Duration::from_secs(1);
+
+/// A request for a check that has not started yet. All requests that arrive during one check share the next.
+#[derive(Default)]
+pub(crate) struct CheckRequest {
+    is_pending: AtomicBool,
+    arrived: Notify,
+}
+
+impl NodeCore {
+    /// Starts the tasks of consistency checks. `has_restarted`: the node started with a log, or may have lost one.
+    pub(crate) fn schedule_checks(self: &Arc<Self>, has_restarted: bool) {
+        self.spawn(conduct_checks(Arc::downgrade(self)));
+        self.spawn(stop_reads_if_diverged(Arc::downgrade(self)));
+        if self.config.repair.check_interval_ms > 0 && has_restarted {
+            self.spawn(check_after_restart(Arc::downgrade(self)));
+        }
+    }
+
+    /// See [`Node::verify`](crate::Node::verify).
+    pub(crate) async fn verify(self: &Arc<Self>) -> Result<CheckReport> {
+        crate::node_core::reports::observing::observer(self)
+            .verify(|_| self.operate(Operation::Check, Forward::ToLeader))
+            .await
+    }
+
+    /// Handles [`Operation::Check`] on the leader.
+    pub(crate) fn request_check(&self) -> Result<Attempt<Operated>> {
+        self.check_serves()?;
+        if let Some(why) = self.view.status().full {
+            return Err(ClientError::unavailable(format!("cannot start a check while writes are blocked: {why}")));
+        }
+        let last = self.status().last;
+        self.check_request.is_pending.store(true, Ordering::SeqCst);
+        self.check_request.arrived.notify_one();
+        Ok(Attempt::Done(Operated::new(last)))
+    }
+
+    /// The term in which this node is the leader, if it is.
+    fn term_as_leader(&self) -> Option<u64> {
+        let leadership = *self.view.leadership().borrow();
+        (leadership.leader == Some(self.id()) && self.events.takes_calls()).then_some(leadership.term)
+    }
+
+    /// Runs one check. `None`: this node is no longer the leader in `term`.
+    async fn conduct_check(&self, term: u64) -> Option<()> {
+        let at = self.append_mark(&Mark::Check, term).await?;
+        let membership = self.view.status().membership;
+        let digests = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
+        let (mut report, majority) = verdict::judge(&membership, &digests);
+        (report.index, report.at_ms) = (at.index, unix_time_ms());
+        self.append_mark(&Mark::Verdict { report, majority }, term).await.map(drop)
+    }
+
+    /// Appends a mark, and retries while the leader is overloaded or tries to hand over.
+    async fn append_mark(&self, mark: &Mark, term: u64) -> Option<LogId> {
+        while self.term_as_leader() == Some(term) {
+            if let Ok(reply) = self.events.mark(mark.encode())
+                && let Ok(at) = reply.await
+            {
+                return Some(at);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it.
+    async fn digest_of(&self, member: &Member, at: LogId) -> Option<DigestReport> {
+        let (mut pause, mut applied, mut progress_at) = (POLL_MIN, 0, Instant::now());
+        while self.term_as_leader() == Some(at.term) && progress_at.elapsed() < self.config.request_timeout() {
+            sleep(pause).await;
+            pause = POLL_MAX.min(pause * 3 / 2);
+            let Some(NodeReport { status, digest, .. }) = self.report_from(member).await else {
+                let peers = self.view.status().peers;
+                let is_connected = self.in_cluster(|cluster| !cluster.unreachable.contains_key(&member.node));
+                if is_connected && peers.iter().any(|peer| peer.node == member.node && self.is_active(peer)) {
+                    continue;
+                }
+                return None;
+            };
+            let has_progressed = match digest.filter(|digest| digest.index == at.index) {
+                Some(digest) if !digest.is_running => return Some(digest),
+                Some(_) => status.failure.is_none(),
+                // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
+                None if status.applied >= at.index || status.role == "failed" => return None,
+                None => std::mem::replace(&mut applied, status.applied) < status.applied,
+            };
+            if has_progressed {
+                progress_at = Instant::now();
+            }
+        }
+        None
+    }
+
+    /// The report of a member, unless it is unreachable or another data directory responds at its address.
+    async fn report_from(&self, member: &Member) -> Option<NodeReport> {
+        if member.node == self.id() {
+            return Some(self.node_report());
+        }
+        let address = self.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
+        let report = self.transport.ask_report(member.node, &address).await.ok()?;
+        ((report.status.node, report.status.incarnation) == (member.node, member.incarnation)).then_some(report)
+    }
+}
+
+/// Runs one check at a time while this node is the leader.
+///
+/// Intervals are measured in real time, so that a test that advances a node's clock or tokio's gets no extra log entries.
+async fn conduct_checks(node: Weak<NodeCore>) {
+    // The latest check, by any leader, and when this node learned of it.
+    let (mut latest, mut latest_at) = (None, Instant::now());
+    while let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) {
+        let interval = Some(Duration::from_millis(node.config.repair.check_interval_ms)).filter(|time| !time.is_zero());
+        let known = node.view.maintenance().check.map(|check| check.index);
+        if std::mem::replace(&mut latest, known) != known {
+            latest_at = Instant::now();
+        }
+        let is_requested = node.check_request.is_pending.swap(false, Ordering::SeqCst);
+        let is_due = is_requested || interval.is_some_and(|interval| latest_at.elapsed() >= interval);
+        if let Some(term) = node.term_as_leader().filter(|_| is_due)
+            && node.conduct_check(term).await.is_some()
+        {
+            latest_at = Instant::now();
+        }
+        let request = Arc::clone(&node.check_request);
+        drop(node);
+        let pause = interval.map_or(PAUSE_MAX, |interval| (interval / 10).clamp(POLL_MIN, PAUSE_MAX));
+        // Either way, it is time to see whether a check is due.
+        let _ = timeout(pause, request.arrived.notified()).await;
+    }
+}
+
+/// Has the state that this node loaded from its disk compared with the other members'.
+async fn check_after_restart(node: Weak<NodeCore>) {
+    let started_ms = unix_time_ms();
+    let (mut since, mut pause) = (Instant::now(), RESTART_DELAY);
+    loop {
+        while since.elapsed() < pause {
+            sleep(pause.saturating_sub(since.elapsed())).await;
+        }
+        let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
+        let maintenance = node.view.maintenance();
+        let measured = maintenance.digest.map(|digest| digest.index);
+        // A node that rejoins also receives the checks from before its damage.
+        let is_checked =
+            maintenance.check.is_some_and(|check| Some(check.index) == measured && check.at_ms >= started_ms);
+        if is_checked || node.view.status().membership.members.len() == 1 {
+            return;
+        }
+        // A node that is still joining would be reported as unchecked.
+        if node.has_state() && node.verify().await.is_ok() {
+            return;
+        }
+        (since, pause) = (Instant::now(), PAUSE_MAX.min(pause * 2));
+    }
+}
+
+/// A node that has failed still serves local reads in its own process. One whose state is known to be wrong must not.
+async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
+    let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
+    if view.failed().await.contains(DIVERGED)
+        && let Some(node) = node.upgrade()
+    {
+        node.end_watches();
+        // Releasing waits for the reads in flight. An error means that the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(move || node.release_machine()).await;
+    }
+}

@@ -1,0 +1,165 @@
+//! Watches over the node's membership: asks to be added to a cluster, notices that the node was removed from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::NodeStatus;
+use d_engine_raft::{NodeId, Status};
+
+use super::addresses::Addresses;
+use crate::node_core::NodeCore;
+use crate::util::sync::lock;
+
+/// Looks without a known leader after which the other members are asked why.
+const LOOKS_MIN: u32 = 2;
+
+/// What a node knows about its cluster beyond what consensus knows.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterState {
+    /// The cluster goes on without this node.
+    removed: Option<String>,
+    /// Why this node is not added yet.
+    not_added: Option<String>,
+    /// Why this node has not replaced its former incarnation yet.
+    pub(crate) not_rejoined: Option<String>,
+    /// This node replaces its former incarnation, whose kind it keeps.
+    pub(crate) is_replacing: bool,
+    pub(crate) addresses: Addresses,
+    pub(crate) priorities: super::priority::Priorities,
+    /// What peers understand, with their data directories ([`FEATURE_LEVEL`](crate::node_core::FEATURE_LEVEL)).
+    pub(crate) versions: BTreeMap<NodeId, (u128, u32)>,
+    /// Peers that cannot be reached, with the reasons.
+    pub(crate) unreachable: BTreeMap<NodeId, String>,
+    /// Learners that this node promotes once they have caught up, with the index of the membership that added them.
+    pub(crate) promotions: BTreeSet<(NodeId, u64)>,
+}
+
+impl NodeCore {
+    pub(crate) fn in_cluster<T>(&self, use_it: impl FnOnce(&mut ClusterState) -> T) -> T {
+        use_it(&mut lock(&self.cluster))
+    }
+
+    /// Why this node was removed from its cluster, if it was. Asked by every call: usually one load.
+    pub(crate) fn removed(&self) -> Option<String> {
+        let is_removed = self.is_removed.load(Ordering::Relaxed);
+        if is_removed { self.in_cluster(|cluster| cluster.removed.clone()) } else { None }
+    }
+
+    fn set_removed(&self, why: Option<String>) {
+        let is_removed = why.is_some();
+        self.in_cluster(|cluster| cluster.removed = why);
+        self.is_removed.store(is_removed, Ordering::SeqCst);
+        if is_removed {
+            self.end_watches();
+        }
+    }
+
+    /// Why this node does not serve although consensus has not failed.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        self.in_cluster(|cluster| {
+            cluster.removed.as_ref().or(cluster.not_rejoined.as_ref()).or(cluster.not_added.as_ref()).cloned()
+        })
+    }
+
+    /// Starts the tasks that watch over the membership. With `asks_to_join` the node asks for its own addition.
+    pub(crate) fn watch_cluster(self: &Arc<Self>, asks_to_join: bool) {
+        let every = Duration::from_millis(self.config.raft.election_timeout_max_ms);
+        self.spawn(watch_membership(Arc::downgrade(self), every));
+        self.spawn(crate::node_core::requests::availability::monitor(Arc::downgrade(self)));
+        self.spawn(super::priority::watch(Arc::downgrade(self)));
+        self.spawn(crate::node_core::requests::quota::watch_own(Arc::downgrade(self)));
+        self.spawn(crate::node_core::requests::quota::watch_peers(Arc::downgrade(self)));
+        self.start_jump();
+        self.start_app();
+        #[cfg(not(feature = "server"))]
+        let _ = asks_to_join;
+        #[cfg(feature = "server")]
+        self.spawn(crate::node_core::reports::inspection::watch_space(Arc::downgrade(self)));
+        #[cfg(feature = "server")]
+        if let Some(address) = self.config.cluster.join.as_ref().filter(|_| asks_to_join)
+            && self.view.status().identity.cluster == 0
+        {
+            self.spawn(join(Arc::downgrade(self), address.clone(), every));
+        }
+    }
+
+    /// Asks the others, when no leader has been known for a while, whether the cluster goes on without this node.
+    async fn look_for_removal(&self, status: &Status) {
+        let others = status.membership.members.iter().filter(|member| member.node != status.node);
+        for member in others {
+            let address = self.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
+            let Ok(theirs) = self.transport.ask_status(member.node, &address).await else { continue };
+            if let Some(why) = removed_by(&theirs, status) {
+                // Found again by every look, and logged once.
+                if self.removed().as_ref() != Some(&why) {
+                    tracing::error!(node = status.node, %why, "this node has stopped serving requests");
+                }
+                return self.set_removed(Some(why));
+            }
+        }
+    }
+}
+
+/// Whether `theirs`, the status of a leader of this node's cluster, no longer has this node as a member.
+fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
+    let is_member =
+        |member: &d_engine_api::MemberStatus| member.node == own.node && member.incarnation == own.identity.incarnation;
+    let leads = theirs.role == "leader" && theirs.cluster == own.identity.cluster;
+    (leads && !theirs.members.iter().any(is_member)).then(|| {
+        format!(
+            "node {} was removed from its cluster (reported by the leader, node {}); stop this node, \
+             or add it back to the cluster",
+            own.node, theirs.node
+        )
+    })
+}
+
+async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
+    let mut looks_without_leader = 0;
+    loop {
+        tokio::time::sleep(every).await;
+        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        node.note_problems();
+        let status = node.view.status();
+        if status.failure.is_some() {
+            node.end_watches();
+        }
+        if status.leader.is_some() || !status.identity.formed {
+            looks_without_leader = 0;
+            node.set_removed(None);
+        } else {
+            looks_without_leader += 1;
+            if looks_without_leader >= LOOKS_MIN {
+                node.look_for_removal(&status).await;
+            }
+        }
+        node.follow_addresses(&status).await;
+    }
+}
+
+/// Asks at `address` to be added as a learner, until a leader has welcomed this directory.
+#[cfg(feature = "server")]
+async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
+    loop {
+        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        if node.view.status().identity.cluster != 0 {
+            return node.in_cluster(|cluster| cluster.not_added = None);
+        }
+        let promote = !node.in_cluster(|cluster| cluster.is_replacing);
+        let operation =
+            d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote };
+        let deadline = tokio::time::Instant::now() + node.config.request_timeout();
+        // Asked for again until the leader's welcome has arrived.
+        let added = node.transport.operate_at(&address, operation.clone(), deadline).await;
+        let why = added.map(|done| node.promote_later(&operation, 0, done)).err();
+        let why = why.map(|error| format!("node {} cannot join the cluster through {address}: {error}", node.id()));
+        let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
+        if let Some(why) = why.filter(|why| before.as_ref() != Some(why)) {
+            tracing::warn!(why, "this node has not joined the cluster yet");
+        }
+        drop(node);
+        tokio::time::sleep(every).await;
+    }
+}

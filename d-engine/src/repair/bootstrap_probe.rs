@@ -1,0 +1,86 @@
+//! Listens for members of an existing cluster before the node has started.
+//!
+//! Members keep dialling a member that is down. That is how a node without usable data finds the members that its configuration
+//! does not list, such as those that joined after it had founded the cluster.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use d_engine_api::{ClientError, Hello, NodeService, NodeStatus, ReadMode, Reply, Result};
+use d_engine_net::{PeerEvent, PeerSink, Peers, serve};
+use tokio::sync::watch;
+
+use crate::lifecycle::recovery::boot;
+use crate::lifecycle::start::{bind, hello};
+use crate::util::sync::lock;
+use crate::{NodeConfig, StartupError};
+
+/// Longer than the longest pause between two attempts of a peer to connect.
+const LISTEN_FOR: Duration = Duration::from_millis(2500);
+const WHY: &str = "this node is starting, and is checking whether it belongs to an existing cluster";
+
+/// Returns the addresses of the members that connect to this node's port within a few seconds.
+pub(crate) async fn listen(config: &NodeConfig) -> Result<Vec<String>, StartupError> {
+    // Nobody can know a port that the system has yet to choose.
+    let Some(address) = config.node.listen.as_ref().filter(|address| !address.ends_with(":0")) else {
+        return Ok(Vec::new());
+    };
+    let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
+    let (listener, _) = bind(address).await?;
+    let (members, (heard, mut hearing)) = (Arc::new(Mutex::new(BTreeSet::new())), watch::channel(()));
+    let noted = Arc::clone(&members);
+    let sink: PeerSink = Arc::new(move |event| {
+        if let PeerEvent::Hello { hello } = event
+            && hello.cluster != 0
+        {
+            lock(&noted).insert(hello.address);
+            heard.send_replace(());
+        }
+    });
+    let own = watch::Sender::new(Hello { incarnation: boot()?.incarnation, ..hello(config) });
+    let peers = Arc::new(match tls {
+        Some(tls) => Peers::secured(own.subscribe(), sink, tls),
+        None => Peers::start(own.subscribe(), sink),
+    });
+    let until = async move {
+        // One member suffices, because it reports the others.
+        let _ = tokio::time::timeout(LISTEN_FOR, hearing.changed()).await;
+    };
+    let served = serve(listener, Arc::new(Starting(config.node.id)), Arc::clone(&peers), until).await;
+    peers.shutdown().await;
+    served.map_err(|error| StartupError::system("listening for peers")(std::io::Error::other(error.to_string())))?;
+    Ok(std::mem::take(&mut *lock(&members)).into_iter().collect())
+}
+
+/// Turns clients away.
+struct Starting(u64);
+
+#[async_trait]
+impl NodeService for Starting {
+    async fn propose(&self, _: Bytes, _: bool) -> Result<Reply> {
+        Err(ClientError::unavailable(WHY))
+    }
+
+    async fn read(&self, _: Bytes, _: ReadMode) -> Result<Reply> {
+        Err(ClientError::unavailable(WHY))
+    }
+
+    fn check_key_value(&self) -> Result<()> {
+        Err(ClientError::unavailable(WHY))
+    }
+
+    async fn operate(&self, _: d_engine_api::Operation, _: bool) -> Result<d_engine_api::Operated> {
+        Err(ClientError::unavailable(WHY))
+    }
+
+    fn status(&self) -> NodeStatus {
+        NodeStatus { node: self.0, role: "unformed".into(), failure: Some(WHY.into()), ..NodeStatus::default() }
+    }
+
+    fn max_value_len(&self) -> usize {
+        usize::MAX
+    }
+}

@@ -1,0 +1,213 @@
+//! The repairs that keep the incarnation: a snapshot replaces the damaged entries and the state.
+//!
+//! A snapshot holds only committed entries, and a purge keeps the entries that follow it. So the replica loses nothing that it has
+//! acknowledged, and may go on voting.
+
+use std::cmp::Reverse;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_api::SnapshotHead;
+use d_engine_core::{Error, HardState, Identity, LogSummary};
+use d_engine_raft::StartError;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
+
+use super::{Repair, diagnosis, labels, on_disk, quarantine};
+use crate::backend::Storage;
+use crate::damage::{Damage, Journal, Method, Stage, reached, unless_panic};
+use crate::error::blocking;
+use crate::open::Parts;
+use crate::snapshots::store::{Record, SnapshotStore};
+use crate::transport::others::Other;
+use crate::util::fs::{io_error, sync_dir};
+use crate::{NodeConfig, StartupError};
+
+/// The snapshot store that receives a peer's snapshot, and then takes the place of `snapshots`.
+pub(super) const INCOMING: &str = "snapshots.incoming";
+/// How long a peer may take to write its snapshot, and to send each chunk.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An open log whose summary and hard state are readable and agree.
+pub(super) struct Intact {
+    storage: Storage,
+    hard_state: HardState,
+    pub(super) identity: Identity,
+    summary: LogSummary,
+}
+
+impl Intact {
+    /// Returns `None` if the log or the hard state is damaged.
+    pub(super) async fn open(parts: &Parts, config: &NodeConfig) -> Result<Option<Self>, StartupError> {
+        let (parts, config, runtime) = (parts.closed(), config.clone(), Handle::current());
+        let open = move || {
+            let dir = &config.node.data_dir;
+            let storage = match parts.storage.clone() {
+                Some(storage) => storage,
+                None if labels::is_engine_garbled(dir) => return Ok(None),
+                None => Parts::open_log(parts.select_backend(&config)?.0, &config, true)?,
+            };
+            let hard_state = unless_panic(dir, || storage.meta.load_hard_state());
+            let hard_state = hard_state.map_err(StartupError::storage("reading the hard state"))?;
+            let Some((hard_state, identity)) = hard_state.and_then(|state| Some((state, state.identity?))) else {
+                return Ok(None);
+            };
+            if identity.node != config.node.id {
+                return Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into());
+            }
+            let summary = unless_panic(dir, || runtime.block_on(storage.log.summary()));
+            let summary = summary.map_err(StartupError::storage("opening the log"))?;
+            let agree = identity.formed && summary.last.index > 0 && hard_state.term >= summary.last.term;
+            Ok(agree.then_some(Self { storage, hard_state, identity, summary }))
+        };
+        match blocking("opening the log", open).await {
+            Err(error) if diagnosis::of(&error).is_some() => Ok(None),
+            opened => opened,
+        }
+    }
+
+    /// Returns the addresses of the other members in the log's latest membership.
+    pub(super) fn peers(&self) -> Vec<String> {
+        let members = self.summary.memberships.last().into_iter().flat_map(|(_, membership)| &membership.members);
+        members.filter(|member| member.node != self.identity.node).map(|member| member.address.clone()).collect()
+    }
+}
+
+impl Repair<'_> {
+    /// Purges the log up to the node's own snapshot if that covers the entries up to `through`. Returns whether it does.
+    pub(super) async fn purge(&self, intact: &Intact, through: u64) -> Result<bool, StartupError> {
+        if through == 0 {
+            return Ok(false);
+        }
+        let (log, cluster, kept) =
+            (Arc::clone(&intact.storage.log), intact.identity.cluster, self.config.snapshot.kept);
+        let runtime = Handle::current();
+        self.on_disk(move |dir, marker| {
+            let purge = || {
+                let store = SnapshotStore::open(&dir.join("snapshots"), kept, cluster)?;
+                match store.newest().map(|record| record.at()) {
+                    Some(at) if at.index >= through && store.check_newest()? => {
+                        runtime.block_on(log.purge(at)).map(|()| true)
+                    }
+                    _ => Ok(false),
+                }
+            };
+            match unless_panic(dir, purge) {
+                Ok(true) => {
+                    reached("purged");
+                    Journal::open(dir).finish(marker, Method::Purge).map(|()| true)
+                }
+                Err(error) if crate::damage::is_damage(&error) => Ok(false),
+                other => other,
+            }
+        })
+        .await
+    }
+
+    /// Downloads a snapshot that covers the damage. Returns false if peers respond but none supplies one.
+    pub(super) async fn fetch_snapshot(&mut self, intact: &Intact, damage: Damage) -> Result<bool, StartupError> {
+        let through = if let Damage::Log { through } = damage { through } else { 0 };
+        let (needed, cluster) = (through.max(intact.summary.purged.index).max(1), intact.identity.cluster);
+        let deadline = self.deadline();
+        loop {
+            let mut found = self.survey().await?;
+            found.retain(|other| other.status().cluster == cluster && other.status().role != "failed");
+            // A diverged peer stops when it applies the verdict, so the one that has applied the most is the safest.
+            found.sort_by_key(|other| Reverse(other.status().applied));
+            for peer in found.iter().filter(|other| other.status().applied >= needed) {
+                match self.download(peer, cluster, needed).await? {
+                    Ok(term) => return self.accept(intact, term).await.map(|()| true),
+                    Err(why) => tracing::info!(peer = peer.status().node, why, "a peer has not supplied a snapshot"),
+                }
+            }
+            if !found.is_empty() && Instant::now() >= deadline {
+                return Ok(false);
+            }
+            let why = format!(
+                "none of the other members ({}) is running. Start one of them. If all are damaged, run `d-engine \
+                 recover` on the member with the most recent data",
+                self.others.addresses().join(", ")
+            );
+            self.pause(deadline, &why).await?;
+        }
+    }
+
+    /// Returns a term in which the snapshot was committed. The outer error is this node's, and the inner one is the peer's.
+    async fn download(&self, peer: &Other, cluster: u128, needed: u64) -> Result<Result<u64, String>, StartupError> {
+        let mut source = match timeout(SNAPSHOT_TIMEOUT, peer.snapshot()).await {
+            Ok(Ok(source)) => source,
+            Ok(Err(error)) => return Ok(Err(error.to_string())),
+            Err(_) => return Ok(Err("it did not take a snapshot in time".to_owned())),
+        };
+        let SnapshotHead { metadata, digest, .. } = source.head();
+        let at = metadata.last_included;
+        if metadata.cluster != cluster || at.index < needed {
+            return Ok(Err(format!(
+                "its snapshot ends at entry {at}, and does not cover entry {needed} of this cluster"
+            )));
+        }
+        // A much later leader may have committed the snapshot's last entry, so the term of that entry is not enough.
+        let term = match peer.term().await {
+            Ok(term) => term.max(at.term),
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        let (store, turn) = self
+            .on_disk(move |dir, _| {
+                remove_incoming(dir)?;
+                let store = SnapshotStore::open(&dir.join(INCOMING), 1, cluster)?;
+                let (turn, _) = store.begin_receiving(Record { metadata, digest })?;
+                Ok((Arc::new(store), turn))
+            })
+            .await?;
+        let mut offset = 0;
+        loop {
+            let chunk = match timeout(CHUNK_TIMEOUT, source.next()).await {
+                Ok(Ok(Some(chunk))) => chunk,
+                Ok(Ok(None)) => break,
+                Ok(Err(why)) => return Ok(Err(why)),
+                Err(_) => return Ok(Err("the transfer has stalled".to_owned())),
+            };
+            let (store, start) = (Arc::clone(&store), offset);
+            offset += chunk.len() as u64;
+            on_disk(move || store.receive(turn, start, &chunk)).await?;
+        }
+        on_disk(move || match store.mark_received(turn) {
+            Err(error @ Error::Corrupt { .. }) => Ok(Err(error.to_string())),
+            marked => marked.map(|_| Ok(term)),
+        })
+        .await
+    }
+
+    /// Commits the repair to the downloaded snapshot, which was committed in `term` or earlier.
+    async fn accept(&mut self, intact: &Intact, term: u64) -> Result<(), StartupError> {
+        reached("downloaded");
+        let (meta, identity) = (Arc::clone(&intact.storage.meta), intact.identity);
+        // The node must reject older leaders, whose logs may conflict with the snapshot. It has not voted in a term that is new to it.
+        if intact.hard_state.term < term {
+            on_disk(move || meta.save_hard_state(&HardState::new(term, None, Some(identity)))).await?;
+        }
+        reached("term-raised");
+        self.enter(Stage::Installing).await
+    }
+
+    /// Sets the state and the node's own snapshots aside, and leaves the peer's snapshot for the start to install.
+    pub(super) async fn replace_snapshots(&self, mut names: Vec<String>) -> Result<(), StartupError> {
+        names.push("snapshots".to_owned());
+        self.on_disk(move |dir, marker| {
+            quarantine::set_aside(dir, marker, &names)?;
+            let incoming = dir.join(INCOMING);
+            fs::rename(&incoming, dir.join("snapshots")).map_err(io_error("renaming", &incoming))?;
+            sync_dir(dir)
+        })
+        .await
+    }
+}
+
+/// Removes an unfinished download.
+fn remove_incoming(dir: &Path) -> Result<(), Error> {
+    let incoming = dir.join(INCOMING);
+    if incoming.exists() { fs::remove_dir_all(&incoming).map_err(io_error("removing", &incoming)) } else { Ok(()) }
+}

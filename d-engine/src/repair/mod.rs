@@ -1,0 +1,409 @@
+//! Repairs a data directory before the node starts on it.
+//!
+//! | Damage | Repair | Requires |
+//! |---|---|---|
+//! | Entries that the node's own snapshot covers | Purge them | Nothing |
+//! | The state machine's files | Rebuild them from the node's own snapshot and log | Nothing |
+//! | Other entries, a snapshot, or a diverged state | Install a peer's snapshot; later entries and the incarnation stay | One peer |
+//! | Anything else | Set the stores aside and rejoin as a new incarnation | A leader |
+//!
+//! A repair that uncovers more damage continues with a later row. The log is moved only once a leader has responded, and
+//! the [`Marker`] lets the next start resume after a crash. The last steps are in `lifecycle/recovery.rs` and `node_core/tasks/rejoin.rs`.
+
+#[cfg(feature = "server")]
+mod bootstrap_probe;
+mod diagnosis;
+mod from_peer;
+mod labels;
+mod quarantine;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_core::command::unix_time_ms;
+use d_engine_core::{Error, Identity};
+use d_engine_raft::StartError;
+use tokio::time::{Instant, sleep};
+
+use crate::damage::{Damage, Marker, Stage, unless_panic};
+use crate::data_dir::machine_name::MACHINE;
+use crate::data_dir::repair_marker::{check_allowed, read_marker};
+use crate::data_dir::restore_marker;
+use crate::error::blocking;
+use crate::open::Parts;
+use crate::transport::in_process::LocalRouter;
+use crate::transport::others::{Other, Others};
+use crate::{NodeConfig, StartupError};
+use from_peer::{INCOMING, Intact};
+
+/// How many repairs one start attempts: one for each row of the table.
+pub(crate) const ATTEMPTS: usize = 4;
+/// For how many maximum election timeouts a start waits for the other members.
+const WAIT_TIMEOUTS: u32 = 5;
+const REPAIRING: &str = "repairing the data directory";
+
+/// Opens the stores that `parts` lacks, and repairs the directory first if that is due.
+pub(crate) async fn open(
+    mut parts: Parts,
+    config: &NodeConfig,
+    router: Option<&LocalRouter>,
+) -> Result<Parts, StartupError> {
+    if !parts.is_complete() {
+        // Opening commits a new directory to its backend, so an unsuitable backend is refused first.
+        parts.check_voter(config)?;
+        restore_marker::check(&config.node.data_dir)?;
+    }
+    let mut attempts = 0;
+    loop {
+        if !parts.is_volatile(config)
+            && let Some(marker) = read_marker(config)?.filter(|marker| is_due(&config.node.data_dir, marker))
+        {
+            restore_marker::check(&config.node.data_dir)?;
+            parts = parts.closed();
+            Repair::new(config, router, marker)?.run(&parts).await?;
+        }
+        if parts.is_complete() {
+            return Ok(parts);
+        }
+        let (closed, own) = (parts.closed(), config.clone());
+        let opened = blocking("opening the data directory", move || {
+            parts.open_missing(&own, own.repair.automatic)?;
+            // The open log may guarantee less than its backend has declared.
+            parts.check_voter(&own).map(|()| parts)
+        });
+        attempts += 1;
+        match opened.await {
+            Err(error) if attempts <= ATTEMPTS => after(error, &closed, config, router).await?,
+            opened => return opened,
+        }
+        parts = closed;
+    }
+}
+
+/// Repairs the damage that has made a start fail with `error`. Returns `error` itself if it shows no damage or repair is off.
+pub(crate) async fn after(
+    error: StartupError,
+    closed: &Parts,
+    config: &NodeConfig,
+    router: Option<&LocalRouter>,
+) -> Result<(), StartupError> {
+    if !config.repair.automatic || closed.is_volatile(config) {
+        return Err(error);
+    }
+    if labels::repair(&error, closed, config, router).await? {
+        return Ok(());
+    }
+    let is_garbled = closed.storage.is_none() && labels::is_engine_garbled(&config.node.data_dir);
+    let Some(damage) = diagnosis::of(&error).or(is_garbled.then_some(Damage::Lost)) else { return Err(error) };
+    let earlier = read_marker(config)?;
+    let damage = match (earlier.as_ref().map(|marker| marker.stage), damage) {
+        (Some(Stage::Rejoining), _)
+            if closed.is_machine_given()
+                && matches!(error, StartupError::Directory(StartError::LogBehindState { .. })) =>
+        {
+            let why = "the log was set aside, but the state machine still holds the old state. Move its files away, or \
+                open it with NodeBuilder::open_state_machine so that the node can do so";
+            return Err(StartupError::Damaged { why: why.to_owned() });
+        }
+        (Some(Stage::Installing | Stage::Rejoining), _) => Damage::Lost,
+        (Some(Stage::Rebuilding), Damage::State) => Damage::Log { through: 0 },
+        _ => damage,
+    };
+    // The next start would find this damage again, so no marker is written before a repair is possible.
+    let marker = Marker::found(&config.node.data_dir, damage, &error.to_string()).following(earlier);
+    match Repair::new(config, router, marker)?.run(closed).await {
+        Err(StartupError::Damaged { .. }) => Err(error),
+        repaired => repaired,
+    }
+}
+
+/// Opens stores that the program passes to the builder itself, so that the node can be repaired automatically.
+///
+/// `open` receives the data directory, and may block. `files` names its files and subdirectories directly in that directory. If the
+/// node must rejoin its cluster, because of damage that an earlier start has found or because `open` reports [`Error::Corrupt`] or
+/// panics, they are set aside and `open` is called again. Without `repair.automatic`, this function only calls `open`.
+///
+/// A program that selects a [`Backend`](crate::Backend) or uses
+/// [`open_state_machine`](crate::NodeBuilder::open_state_machine) does not need this function.
+///
+/// ```no_run
+/// # #[cfg(feature = "embedded")]
+/// # async fn doc(config: d_engine::NodeConfig) -> Result<(), d_engine::StartupError> {
+/// # use d_engine::{Node, file::FileStorageEngine, recovery::open_repaired};
+/// let engine = open_repaired(&config, &["raft"], |dir| FileStorageEngine::open(dir.join("raft"))).await?;
+/// let node = Node::builder(config).storage_engine(engine.into()).start().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Returns the errors of `open`, and [`StartupError::RepairPending`] if the other members cannot help yet.
+pub async fn open_repaired<S: Send + 'static>(
+    config: &NodeConfig,
+    files: &[&str],
+    open: impl Fn(&Path) -> Result<S, Error> + Send + Sync + 'static,
+) -> Result<S, StartupError> {
+    let (open, is_automatic) = (Arc::new(open), config.repair.automatic);
+    let attempt = || {
+        let (open, dir) = (Arc::clone(&open), config.node.data_dir.clone());
+        blocking("opening the stores", move || {
+            let opened = if is_automatic { unless_panic(&dir, || open(&dir)) } else { open(&dir) };
+            opened.map_err(StartupError::storage("opening the stores"))
+        })
+    };
+    restore_marker::check(&config.node.data_dir)?;
+    let (marker, error) = match read_marker(config)? {
+        Some(marker) if marker.stage == Stage::SettingAside => (marker, None),
+        earlier => match attempt().await {
+            Err(error) if is_automatic && diagnosis::of(&error).is_some() => {
+                (Marker::found(&config.node.data_dir, Damage::Lost, &error.to_string()).following(earlier), Some(error))
+            }
+            opened => return opened,
+        },
+    };
+    let mut repair = Repair::new(config, None, marker)?;
+    if let Some(error) = error {
+        repair.check_limit()?;
+        match repair.obtain_consent(None).await {
+            Err(StartupError::Damaged { .. }) => return Err(error),
+            consent => consent?,
+        }
+    }
+    repair.set_stores_aside(files.iter().chain(&["kv", "state"]).map(|name| (*name).to_owned()).collect()).await?;
+    drop(repair);
+    attempt().await
+}
+
+/// Keeps an empty directory from founding a cluster while members of an earlier one are running.
+pub(crate) async fn check_founder(
+    parts: &Parts,
+    config: &NodeConfig,
+    router: Option<&LocalRouter>,
+) -> Result<(), StartupError> {
+    // Only the lowest initial member founds a cluster.
+    let founds = config.cluster.join.is_none() && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
+    let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(()) };
+    if !founds || !config.repair.automatic || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
+        return Ok(());
+    }
+    let (meta, dir) = (Arc::clone(&storage.meta), config.node.data_dir.clone());
+    let state = on_disk(move || Ok(unless_panic(&dir, || meta.load_hard_state()).ok())).await?;
+    // The start that follows reports an unreadable hard state.
+    if state.is_none_or(|state| state.and_then(|state| state.identity).is_some_and(|identity| identity.cluster != 0)) {
+        return Ok(());
+    }
+    let mut others = Others::new(config, router.cloned())?;
+    let found = others.survey().await;
+    let mut is_member = found.iter().flat_map(|other| &other.status().members).any(|it| it.node == config.node.id);
+    if found.is_empty() {
+        is_member = listen_for_members(&mut others, config).await?;
+    }
+    if is_member {
+        let (marker, dir) = (Marker::emptied(others.addresses()), config.node.data_dir.clone());
+        on_disk(move || crate::util::fs::make_dir_all(&dir).and_then(|()| marker.write(&dir))).await?;
+    }
+    Ok(())
+}
+
+/// Whether a step remains that needs the stores to be closed.
+fn is_due(dir: &Path, marker: &Marker) -> bool {
+    match marker.stage {
+        Stage::Found(_) | Stage::SettingAside => true,
+        Stage::Installing => dir.join(INCOMING).exists(),
+        Stage::Rebuilding | Stage::Rejoining => false,
+    }
+}
+
+/// One repair. Its methods fail with `Damaged` if no other node is known, and with `RepairPending` if none can help now.
+struct Repair<'a> {
+    config: &'a NodeConfig,
+    marker: Marker,
+    others: Others,
+    has_listened: bool,
+    _lock: Option<std::fs::File>,
+}
+
+impl<'a> Repair<'a> {
+    fn new(config: &'a NodeConfig, router: Option<&LocalRouter>, marker: Marker) -> Result<Self, StartupError> {
+        let lock = quarantine::lock(&config.node.data_dir).map_err(StartupError::storage(REPAIRING))?;
+        let mut others = Others::new(config, router.cloned())?;
+        others.add(marker.peers.clone());
+        Ok(Self { config, marker, others, has_listened: false, _lock: lock })
+    }
+
+    /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
+    async fn run(mut self, parts: &Parts) -> Result<(), StartupError> {
+        if let Stage::Found(damage) = self.marker.stage {
+            if !self.config.repair.automatic {
+                check_allowed(self.config)?;
+                // The node stops again if it needs the unreadable data.
+                return self.on_disk(|dir, _| Marker::remove(dir)).await;
+            }
+            self.choose(damage, parts).await?;
+        }
+        match self.marker.stage {
+            Stage::Installing => self.replace_snapshots(parts.machine_files()).await,
+            Stage::SettingAside if parts.storage.is_some() => Err(self.pending(
+                "the program has opened the log itself. Open it with d_engine::recovery::open_repaired, and start the \
+                 node again",
+            )),
+            Stage::SettingAside => self.set_stores_aside(parts.machine_files()).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Selects the least disruptive repair, and performs it up to the point from which it needs no other node.
+    async fn choose(&mut self, damage: Damage, parts: &Parts) -> Result<(), StartupError> {
+        if parts.storage.is_none() && !labels::is_engine_garbled(&self.config.node.data_dir) {
+            parts.admit(self.config)?;
+        }
+        // Opening the log refuses a directory that is in use or belongs to another node.
+        let intact = Intact::open(parts, self.config).await?;
+        let identity = intact.as_ref().map(|intact| intact.identity);
+        if let Some(intact) = &intact {
+            self.others.add(intact.peers());
+            if let Damage::Log { through } = damage
+                && self.purge(intact, through).await?
+            {
+                return Ok(());
+            }
+        }
+        self.check_limit()?;
+        match intact {
+            Some(_held) if damage == Damage::State && !parts.is_machine_given() => {
+                let names = parts.machine_files();
+                self.on_disk(move |dir, marker| quarantine::set_aside(dir, marker, &names)).await?;
+                return self.enter(Stage::Rebuilding).await;
+            }
+            Some(intact)
+                if !matches!(damage, Damage::Lost | Damage::Unwritable)
+                    && self.fetch_snapshot(&intact, damage).await? =>
+            {
+                return Ok(());
+            }
+            _ => {}
+        }
+        self.obtain_consent(identity).await
+    }
+
+    fn check_limit(&self) -> Result<(), StartupError> {
+        let (dir, limit) = (&self.config.node.data_dir, self.config.repair.max_per_hour);
+        if limit == 0 || quarantine::repairs_in_last_hour(dir, &self.marker, unix_time_ms() / 1000) < limit {
+            return Ok(());
+        }
+        Err(self.pending(&format!(
+            "it was already repaired {limit} times within an hour, which suggests a failing disk. Replace the disk, \
+             wait, or raise repair.max_per_hour"
+        )))
+    }
+
+    /// Waits for a leader that has a quorum without this node, and therefore every committed entry.
+    async fn obtain_consent(&mut self, identity: Option<Identity>) -> Result<(), StartupError> {
+        let deadline = self.deadline();
+        loop {
+            let found = self.survey().await?;
+            let why = match self.others.leader(&found) {
+                Ok((leader, _)) if identity.is_some_and(|own| own.cluster != leader.status().cluster) => format!(
+                    "node {} leads another cluster than the one in the data directory; check cluster.peers, \
+                     cluster.join and node.data_dir",
+                    leader.status().node
+                ),
+                Ok((leader, _)) => match leader.confirm().await {
+                    Ok(()) => return self.enter(Stage::SettingAside).await,
+                    Err(error) => {
+                        format!("node {} cannot confirm that it is the leader: {error}", leader.status().node)
+                    }
+                },
+                Err(why) => why,
+            };
+            self.pause(deadline, &why).await?;
+        }
+    }
+
+    /// Leaves a directory without stores, which only joins a cluster and never founds one.
+    async fn set_stores_aside(&mut self, mut names: Vec<String>) -> Result<(), StartupError> {
+        names.splice(0..0, ["log", "snapshots", INCOMING, MACHINE].map(str::to_owned));
+        // An intact label stays, so that the new stores use the same engine.
+        if labels::is_engine_garbled(&self.config.node.data_dir) {
+            names.push(crate::data_dir::engine_name::ENGINE.to_owned());
+        }
+        self.on_disk(move |dir, marker| quarantine::set_aside(dir, marker, &names)).await?;
+        self.enter(Stage::Rejoining).await
+    }
+
+    /// Advances the marker. The folder for the damaged files keeps the original one, which says what was found.
+    async fn enter(&mut self, stage: Stage) -> Result<(), StartupError> {
+        if let Stage::Found(_) = self.marker.stage {
+            tracing::warn!(why = self.marker.why, "this replica is damaged; repairing it");
+        }
+        let next = Marker { stage, peers: self.others.addresses(), ..self.marker.clone() };
+        let written = next.clone();
+        self.on_disk(move |dir, marker| quarantine::prepare(dir, marker).and_then(|_| written.write(dir))).await?;
+        self.marker = next;
+        Ok(())
+    }
+
+    async fn survey(&mut self) -> Result<Vec<Other>, StartupError> {
+        let mut found = self.others.survey().await;
+        if found.is_empty()
+            && !std::mem::replace(&mut self.has_listened, true)
+            && listen_for_members(&mut self.others, self.config).await?
+        {
+            found = self.others.survey().await;
+        }
+        if self.others.addresses().is_empty() && found.is_empty() {
+            let (why, dir) = (&self.marker.why, self.config.node.data_dir.display());
+            return Err(StartupError::Damaged {
+                why: format!(
+                    "{why}. No other member is known that could repair {dir}; restore a backup, or run `d-engine recover`"
+                ),
+            });
+        }
+        Ok(found)
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.config.raft.election_timeout_max_ms).saturating_mul(WAIT_TIMEOUTS)
+    }
+
+    /// Waits before the next attempt, or gives up for the reason `why`.
+    async fn pause(&self, deadline: Instant, why: &str) -> Result<(), StartupError> {
+        if Instant::now() >= deadline {
+            return Err(self.pending(why));
+        }
+        sleep(Duration::from_millis(self.config.raft.election_timeout_min_ms / 2)).await;
+        Ok(())
+    }
+
+    fn pending(&self, why: &str) -> StartupError {
+        StartupError::RepairPending { damage: self.marker.why.clone(), why: why.to_owned() }
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path, &Marker) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, StartupError> {
+        let (dir, marker) = (self.config.node.data_dir.clone(), self.marker.clone());
+        on_disk(move || work(&dir, &marker)).await
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, StartupError> {
+    blocking(REPAIRING, move || work().map_err(StartupError::storage(REPAIRING))).await
+}
+
+/// Adds the members that connect to this node to `others`, and returns whether there are any.
+async fn listen_for_members(others: &mut Others, config: &NodeConfig) -> Result<bool, StartupError> {
+    #[cfg(feature = "server")]
+    if !others.is_in_process() {
+        let members = bootstrap_probe::listen(config).await?;
+        let has_members = !members.is_empty();
+        others.add(members);
+        return Ok(has_members);
+    }
+    let _ = (others.is_in_process(), config);
+    Ok(false)
+}

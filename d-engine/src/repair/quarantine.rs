@@ -1,0 +1,93 @@
+//! Moves damaged files to `damaged/SECONDS` within the data directory, which may be a mount point.
+//!
+//! Each repair has its own folder, named after the time at which the damage was found. It is laid out like a data directory, so
+//! `d-engine log` and `d-engine recover` can read it. Nothing in it is ever deleted.
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use d_engine_core::{Error, Result};
+
+use crate::damage::{DAMAGED, Marker, REPAIR, reached};
+use crate::data_dir::machine_name::MACHINE;
+use crate::util::fs::{io_error, make_dir_all, sync_dir};
+
+/// The files that describe the stores.
+const LABELS: [&str; 2] = ["ENGINE", MACHINE];
+const HOUR_S: u64 = 3600;
+
+/// Creates the folder for the repair of `marker`, with copies of the marker and of the labels.
+pub(crate) fn prepare(dir: &Path, marker: &Marker) -> Result<PathBuf> {
+    let folder = dir.join(DAMAGED).join(marker.at_s.to_string());
+    make_dir_all(&folder)?;
+    if !folder.join(REPAIR).exists() {
+        for name in LABELS.into_iter().filter(|name| dir.join(name).exists()) {
+            fs::copy(dir.join(name), folder.join(name)).map_err(io_error("copying", &dir.join(name)))?;
+        }
+        marker.write(&folder)?;
+    }
+    Ok(folder)
+}
+
+/// Moves those of `names` that exist, durably.
+pub(crate) fn set_aside(dir: &Path, marker: &Marker, names: &[impl AsRef<str>]) -> Result<()> {
+    let folder = prepare(dir, marker)?;
+    let exists = |path: &Path| fs::symlink_metadata(path).is_ok();
+    let present = names.iter().map(AsRef::as_ref).filter(|name| exists(&dir.join(name)));
+    for (moved, name) in present.enumerate() {
+        let (from, mut to) = (dir.join(name), folder.join(name));
+        // A repair that is repeated after a crash must not replace what its first attempt has moved.
+        let mut copy = 0;
+        while exists(&to) && !LABELS.contains(&name) {
+            copy += 1;
+            to = folder.join(format!("{name}.{copy}"));
+        }
+        fs::rename(&from, &to).map_err(io_error("setting aside", &from))?;
+        if moved == 0 {
+            reached("setting-aside");
+        }
+    }
+    sync_dir(&folder)?;
+    sync_dir(dir)?;
+    tracing::warn!(kept = %folder.display(), "the damaged files were set aside; delete them once you no longer need them");
+    reached("set-aside");
+    Ok(())
+}
+
+/// Counts the repairs that have set files aside in the hour before `now_s`, except the one of `marker`.
+pub(crate) fn repairs_in_last_hour(dir: &Path, marker: &Marker, now_s: u64) -> usize {
+    let folders = fs::read_dir(dir.join(DAMAGED)).into_iter().flatten().flatten();
+    let times = folders.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
+    times.filter(|at_s| *at_s != marker.at_s && at_s.abs_diff(now_s) < HOUR_S).count()
+}
+
+/// Keeps other processes from repairing `dir` until the result is dropped. The locks of the stores move with their files.
+pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
+    // Not every system can open or lock a directory.
+    let Ok(file) = File::open(dir) else { return Ok(None) };
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
+        _ => Ok(Some(file)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::damage::Stage;
+
+    #[test]
+    fn nothing_that_was_set_aside_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, marker) = (dir.path(), Marker { at_s: 5000, ..Marker::new(Stage::SettingAside, "why") });
+        for content in ["first", "second"] {
+            fs::write(dir.join("log"), content).unwrap();
+            set_aside(dir, &marker, &["log", "absent"]).unwrap();
+        }
+        let read = |name| fs::read_to_string(dir.join("damaged/5000").join(name)).unwrap();
+        assert_eq!([read("log"), read("log.1")], ["first", "second"]);
+        let later = Marker { at_s: 5001, ..marker.clone() };
+        let counts = [(&marker, 5001), (&later, 5001), (&later, 8600)];
+        assert_eq!(counts.map(|(marker, now_s)| repairs_in_last_hour(dir, marker, now_s)), [0, 1, 0]);
+    }
+}

@@ -1,0 +1,64 @@
+//! The latest results of the node's background work: consistency checks, scrubs and the backup.
+
+use std::time::SystemTime;
+
+use d_engine_api::{BackupReport, CheckReport, DigestReport, NodeEvent, ScrubReport};
+
+use super::View;
+use crate::util::clock::milliseconds;
+use crate::util::sync::lock;
+
+/// The fields of the same names in [`NodeReport`](d_engine_api::NodeReport).
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Maintenance {
+    pub(crate) digest: Option<DigestReport>,
+    pub(crate) check: Option<CheckReport>,
+    pub(crate) scrub: Option<ScrubReport>,
+    pub(crate) backup: Option<BackupReport>,
+}
+
+impl View {
+    /// Returns the latest results. The backup's lag is computed here, so that it grows while an upload hangs.
+    pub(crate) fn maintenance(&self) -> Maintenance {
+        let mut maintenance = lock(&self.maintenance).clone();
+        if let Some(backup) = &mut maintenance.backup {
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, milliseconds);
+            backup.lag_ms = backup.pending_since_ms.map_or(0, |since| now.saturating_sub(since));
+        }
+        maintenance
+    }
+
+    pub(crate) fn note_digest(&self, digest: DigestReport) {
+        lock(&self.maintenance).digest = Some(digest);
+    }
+
+    /// Records a finished check, and an event if it raises or clears an alarm.
+    pub(crate) fn note_check(&self, check: CheckReport) {
+        let (is_alarm, event) =
+            (check.verdict.is_alarm(), NodeEvent::common(check.at_ms, check.to_string(), check.index));
+        let before = lock(&self.maintenance).check.replace(check);
+        if is_alarm != before.is_some_and(|before| before.verdict.is_alarm()) {
+            self.events.add(event);
+        }
+    }
+
+    /// Records a scrub, and an event if it found new damage.
+    pub(crate) fn note_scrub(&self, scrub: ScrubReport) {
+        let damage = scrub.damage.clone();
+        let before = lock(&self.maintenance).scrub.replace(scrub).and_then(|before| before.damage);
+        if let Some(damage) = damage.filter(|damage| before.as_ref() != Some(damage)) {
+            self.events.note(format!("node {} found damage: {damage}", self.node()));
+        }
+    }
+
+    /// Records the backup's progress, and an event if it starts or stops failing.
+    pub(crate) fn note_backup(&self, backup: BackupReport) {
+        let error = backup.error.clone();
+        let before = lock(&self.maintenance).backup.replace(backup).and_then(|before| before.error);
+        match (before, error) {
+            (None, Some(why)) => self.events.note(format!("the backup is failing on node {}: {why}", self.node())),
+            (Some(_), None) => self.events.note(format!("the backup works again on node {}", self.node())),
+            _ => {}
+        }
+    }
+}
