@@ -30,7 +30,7 @@ use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
-use crate::node_core::tasks::scrub::Scrubbed;
+use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::others::Others;
@@ -176,18 +176,10 @@ async fn run(setup: Setup) -> Started {
         apply_queue.close();
         StartupError::system("starting the node's threads")(error)
     })?;
-    if !is_volatile {
-        threads.extend(node.start_scrubs(scrubbed));
-    }
+    let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
+    threads.extend(tasks::start(&node, Startup { stores, is_networked, has_restarted, rejoin }));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
-    node.watch_cluster(is_networked);
-    if let Some(others) = others {
-        node.rejoin(others, rejoining);
-    }
-    node.schedule_checks(has_restarted);
-    node.report_regularly(is_volatile);
-    node.maintain_credentials(is_volatile);
     Ok((node, ending))
 }
 

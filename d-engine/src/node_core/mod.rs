@@ -24,13 +24,12 @@ use crate::metrics::{Failure, StorageSizes, Work};
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
 use crate::util::clock::Clock;
-use crate::util::sync::lock;
 use crate::util::threads::catch;
 use crate::util::{spans, trace};
 use crate::view::View;
 use reports::listeners::Listeners;
 use reports::metrics::Reporting;
-use reports::observing::{Observed, Problems};
+use reports::observing::Observed;
 use requests::app::App;
 use requests::availability::Availability;
 pub use requests::committed::Committed;
@@ -77,7 +76,6 @@ pub(crate) struct NodeCore {
     /// As they were a few seconds ago; `None`: the node has no directory.
     storage_sizes: Mutex<Option<StorageSizes>>,
     observed: tokio::sync::Mutex<Observed>,
-    problems: Mutex<Problems>,
     /// Tasks of the node itself; they end with it.
     tasks: Mutex<JoinSet<()>>,
     /// Released at the end, so that the machine's directory is free although handles of the node remain.
@@ -129,7 +127,6 @@ impl NodeCore {
             listeners: Listeners::default(),
             is_removed: AtomicBool::new(false),
             observed: tokio::sync::Mutex::default(),
-            problems: Mutex::default(),
             tasks: Mutex::default(),
             is_key_value: machine.is_key_value(),
             machine: MachineHandle::new(&machine),
@@ -406,20 +403,6 @@ impl NodeCore {
 
     pub(crate) fn release_machine(&self) {
         self.machine.release();
-    }
-
-    /// Starts a task that ends with the node.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
-        // Those that have ended are taken out here, so that they do not pile up.
-        while tasks.try_join_next().is_some() {}
-        if self.events.takes_calls() {
-            tasks.spawn(task);
-        }
-    }
-
-    pub(crate) fn end_tasks(&self) {
-        lock(&self.tasks).abort_all();
     }
 }
 

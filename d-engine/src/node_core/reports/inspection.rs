@@ -1,6 +1,6 @@
 //! What a node finds out about its machine, and about its way to the other members.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
@@ -8,7 +8,7 @@ use d_engine_core::Member;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
-use crate::host::{self, space::SpaceTrend};
+use crate::host;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
 
@@ -76,15 +76,4 @@ fn stranger(member: &Member, theirs: &NodeStatus) -> Option<String> {
         ),
         false => format!("this address belongs to node {}", theirs.node),
     })
-}
-
-/// Samples the free space as long as the node runs.
-pub(crate) async fn watch_space(node: Weak<NodeCore>) {
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        let sample = move || lock(&node.space).sample(&node.config.node.data_dir, node.clock.now());
-        // An error: the runtime is shutting down.
-        let _ = spawn_blocking(sample).await;
-        tokio::time::sleep(SpaceTrend::INTERVAL).await;
-    }
 }

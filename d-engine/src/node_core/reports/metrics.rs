@@ -1,21 +1,13 @@
 //! Reports what a node knows about itself as metrics: regularly, and when they are read.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-
 use d_engine_api::metrics::{Metric, Reporter, Total};
 use d_engine_core::MemberKind;
 use d_engine_raft::{BadMessages, Role, Status};
 
 use crate::apply::machine::READ_MODES;
-use crate::metrics::{StorageSizes, report_process};
+use crate::metrics::report_process;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
-
-/// Between two reports, for recorders that do not say when they are read.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at the files of the node.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
 static HAS_LEADER: Metric =
     Metric::count("d_engine_raft_has_leader", "1 if the node knows the current leader, otherwise 0");
@@ -86,14 +78,6 @@ impl Reporting {
 }
 
 impl NodeCore {
-    /// Starts the tasks that report metrics. A volatile node has no files to be looked at.
-    pub(crate) fn report_regularly(self: &Arc<Self>, is_volatile: bool) {
-        self.spawn(report_regularly(Arc::downgrade(self)));
-        if !is_volatile {
-            self.spawn(measure_storage(Arc::downgrade(self)));
-        }
-    }
-
     /// What this process has collected, for `/metrics`; `None`: nothing is collected.
     pub(crate) fn metrics_text(&self) -> Option<String> {
         #[cfg(feature = "prometheus")]
@@ -192,25 +176,4 @@ fn by_reason(dropped: BadMessages) -> [(&'static str, u64); 7] {
         ("stale", dropped.stale),
         ("unformed", dropped.unformed),
     ]
-}
-
-async fn report_regularly(node: Weak<NodeCore>) {
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        node.report();
-        drop(node);
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-/// Apart from the reports, which must come although the disk hangs.
-async fn measure_storage(node: Weak<NodeCore>) {
-    loop {
-        let Some(dir) = node.upgrade().map(|node| node.config.node.data_dir.clone()) else { return };
-        let sizes = tokio::task::spawn_blocking(move || StorageSizes::of(&dir)).await;
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        *lock(&node.storage_sizes) = sizes.ok().flatten();
-        drop(node);
-        tokio::time::sleep(MEASURE_INTERVAL).await;
-    }
 }

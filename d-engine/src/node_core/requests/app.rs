@@ -1,35 +1,26 @@
-//! The leader's part in running an application: it installs it, checks and stamps its commands, and fires its timers.
+//! The leader's part in running an application: it checks and stamps commands, and installs the application when needed.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{AppReport, ClientError, Reason, Result, another_answer, outcome_of, unless_rejected};
-use d_engine_core::command::{AppError, AppStatus, MAX_TIMERS_FIRED, Stamp};
-use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, StateMachine};
+use d_engine_core::command::{AppError, AppStatus, Stamp};
+use d_engine_core::{KvAnswer, KvCommand, KvQuery, KvRequest, StateMachine};
 use d_engine_raft::NodeId;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::clocks::{self, Clocks};
-
-/// The interval at which the leader checks whether a timer is due.
-const TIMER_INTERVAL: Duration = Duration::from_millis(20);
-/// The maximum number of `AppFire` commands in flight.
-const FIRES_MAX: usize = 16;
-/// The interval at which the leader retries the installation.
-const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
+use crate::node_core::tasks::clocks::Clocks;
 
 /// The application that this node's state machine runs.
 pub(crate) struct App {
-    name: String,
+    pub(crate) name: String,
     version: u32,
     /// Whether this node has seen the application installed.
-    is_installed: AtomicBool,
+    pub(crate) is_installed: AtomicBool,
     installing: Shared,
     pub(crate) clocks: Clocks,
     /// A seed is the keyed hash of a counter, which costs no system call.
@@ -61,14 +52,6 @@ impl App {
 }
 
 impl NodeCore {
-    pub(crate) fn start_app(self: &Arc<Self>) {
-        if self.app.is_some() {
-            self.spawn(install_app(Arc::downgrade(self)));
-            self.spawn(fire_timers(Arc::downgrade(self)));
-            self.spawn(clocks::watch(Arc::downgrade(self)));
-        }
-    }
-
     pub(crate) fn app_report(&self) -> Option<AppReport> {
         let (app, mut report) = (self.app.as_ref()?, AppReport::default());
         (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, self.wall_ms());
@@ -150,7 +133,7 @@ impl NodeCore {
     }
 
     /// Catches up with the log, and installs the oldest version among the members unless the application is installed.
-    async fn install(&self, app: &App) -> Result<()> {
+    pub(crate) async fn install(&self, app: &App) -> Result<()> {
         let attempt = async {
             self.confirm_read(false).await?;
             if self.local_status(app)?.active_version > 0 {
@@ -208,39 +191,11 @@ impl NodeCore {
         join_all(members.iter().map(|member| version_of(member.node))).await.into_iter().collect()
     }
 
-    fn local_status(&self, app: &App) -> Result<AppStatus> {
+    pub(crate) fn local_status(&self, app: &App) -> Result<AppStatus> {
         self.check_loaded()?;
         match unless_rejected(self.answer(&KvQuery::AppStatus { app: app.name.clone() })?)? {
             (_, KvAnswer::AppStatus(status)) => Ok(status),
             _ => Err(another_answer()),
-        }
-    }
-
-    /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
-    async fn fire_due(&self, app: &App, commands: usize) -> Result<usize> {
-        if !self.leads() || self.local_status(app)?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
-            return Ok(0);
-        }
-        let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
-        let fires = (0..commands).map(|_| self.propose_until(command.clone(), Forward::Never, self.deadline()));
-        let mut total = 0;
-        for reply in join_all(fires).await {
-            if let (_, KvOutcome::AppFired { fired, failed, .. }) = outcome_of(reply?)? {
-                total += fired as usize;
-                if failed > 0 {
-                    tracing::warn!(app = app.name, failed, "timers panicked or exceeded a limit, and had no effect");
-                }
-            }
-        }
-        Ok(total)
-    }
-
-    /// Logs why the application makes no progress, unless that is what was logged last.
-    fn note_app_problem(&self, problem: String, last: &mut String) {
-        if problem != *last {
-            tracing::warn!(node = self.id(), "{problem}");
-            self.view.events.note(problem.clone());
-            *last = problem;
         }
     }
 }
@@ -269,57 +224,5 @@ impl Shared {
         let result = attempt.await;
         *last = Some((started, result.clone()));
         result
-    }
-}
-
-/// Installs the application as soon as every member runs it, so that a later outage of one member does not block the first call.
-async fn install_app(node: Weak<NodeCore>) {
-    let (mut is_blocked, mut logged) = (false, String::new());
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        let Some(app) = &node.app else { return };
-        if node.local_status(app).is_ok_and(|status| status.active_version > 0) {
-            return app.is_installed.store(true, Ordering::Relaxed);
-        }
-        let mut pause = TIMER_INTERVAL;
-        if node.leads()
-            && !is_blocked
-            && let Err(error) = node.install(app).await
-        {
-            pause = INSTALL_INTERVAL;
-            if let ClientError::Rejected { why } = error {
-                // Each such attempt costs a log entry, so only calls repeat it.
-                is_blocked = matches!(why, Reason::App(AppError::PrefixInUse { .. }));
-                node.note_app_problem(why.to_string(), &mut logged);
-            }
-        }
-        drop(node);
-        sleep(pause).await;
-    }
-}
-
-async fn fire_timers(node: Weak<NodeCore>) {
-    let (mut commands, mut logged) = (1, String::new());
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        let Some(app) = &node.app else { return };
-        let mut pause = TIMER_INTERVAL;
-        match node.fire_due(app, commands).await {
-            Ok(fired) if fired == commands * MAX_TIMERS_FIRED => {
-                commands = FIRES_MAX.min(commands * 4);
-                continue;
-            }
-            Ok(0) => {}
-            Ok(_) => logged.clear(),
-            Err(ClientError::Rejected { why }) => {
-                pause = INSTALL_INTERVAL;
-                node.note_app_problem(format!("timers cannot fire: {why}"), &mut logged);
-            }
-            // The leader is changing or busy.
-            Err(_) => {}
-        }
-        commands = 1;
-        drop(node);
-        sleep(pause).await;
     }
 }

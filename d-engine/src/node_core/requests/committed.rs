@@ -68,7 +68,7 @@ impl Committed {
                 Some(Err(error)) => {
                     if let Error::Corrupt { place, indexes } = &error {
                         let damage = Error::Corrupt { place: place.clone(), indexes: indexes.clone() };
-                        self.node.spawn(self.node.purger().purge_or_fail(first..=range.last, damage));
+                        self.node.purge_in_background(first..=range.last, damage);
                     }
                     return Err(error);
                 }
@@ -119,7 +119,7 @@ impl NodeCore {
         self.purger().purge(last, error).await
     }
 
-    fn purger(&self) -> Purger {
+    pub(crate) fn purger(&self) -> Purger {
         let (events, view) = (Arc::clone(&self.events), Arc::clone(&self.view));
         Purger { events, view, snapshots: Arc::clone(&self.snapshots) }
     }

@@ -5,8 +5,8 @@
 //! values that they copy into the history.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use d_engine_core::command::{KvOp, KvPut, KvTxn};
 use d_engine_core::{KvCommand, KvRequest, MemberKind};
 use d_engine_raft::NodeId;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::history_reservation::{Copies, Reservation};
 use crate::NodeConfig;
@@ -23,12 +23,8 @@ use crate::host::memory;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
 
-/// The interval at which a node checks its own memory.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which a node asks the other voters for their quotas.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between two log messages. A cluster at its quota can change state many times per second.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Less data than this fits on any member, so the node measures and asks nothing.
 const SMALL_BYTES: u64 = 512 << 10;
 /// The share of the process's memory limit, in per cent, above which it has no room regardless of the quota.
@@ -138,7 +134,7 @@ impl NodeCore {
     }
 
     /// Measures this process, and updates the limits that follow from the quota.
-    async fn update_quota(&self) {
+    pub(crate) async fn update_quota(&self) {
         let (quotas, data) = (&self.quotas, self.data_bytes());
         if let Some(data) = data {
             let own_max = match data < SMALL_BYTES {
@@ -170,13 +166,18 @@ impl NodeCore {
         });
     }
 
-    fn needs_peer_quotas(&self) -> bool {
+    pub(crate) fn needs_peer_quotas(&self) -> bool {
         let bytes = self.data_bytes().unwrap_or_else(|| self.quotas.proposed.load(Ordering::Relaxed));
         let is_key_value = || self.machine.ask(|machine| machine.key_value_counts()).flatten().is_some();
         (bytes >= SMALL_BYTES || !lock(&self.quotas.peers).is_empty()) && is_key_value()
     }
 
-    async fn update_peer_quotas(&self) {
+    /// A node whose data is on disk learns the size of the data only from its peers' reports.
+    pub(crate) fn depends_on_peer_quotas(&self) -> bool {
+        self.data_bytes().is_none() && !lock(&self.quotas.peers).is_empty()
+    }
+
+    pub(crate) async fn update_peer_quotas(&self) {
         let mut voters = self.view.status().membership.members;
         voters.retain(|member| member.kind != MemberKind::Learner && member.node != self.id());
         lock(&self.quotas.peers).retain(|node, _| voters.iter().any(|voter| voter.node == *node));
@@ -207,54 +208,6 @@ impl NodeCore {
             return connection.report(Instant::now() + POLL_INTERVAL).await.ok();
         }
         self.transport.ask_report(node, &self.view.address_of(node)?).await.ok()
-    }
-
-    fn log_quota(&self, quota: Quota) {
-        let text = match () {
-            () if quota.is_exceeded() => Reason::from(quota).to_string(),
-            () if quota.needs_attention() => format!("{quota}; writes that add data are accepted up to 100%"),
-            () => format!("{quota}; writes are accepted"),
-        };
-        match quota.needs_attention() {
-            true => tracing::warn!(node = self.id(), "{text}"),
-            false => tracing::info!(node = self.id(), "{text}"),
-        }
-        self.view.events.note(text);
-    }
-}
-
-/// Follows the memory of this process. The leader also logs when the quota needs attention, is exceeded, or has room again.
-pub(crate) async fn watch_own(node: Weak<NodeCore>) {
-    let (mut logged, mut quiet_until) = ((false, false), Instant::now());
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        node.update_quota().await;
-        if let Some(quota) = node.quota().filter(|_| node.view.leader() == Some(node.id())) {
-            let state = (quota.needs_attention(), quota.is_exceeded());
-            if state != logged && Instant::now() >= quiet_until {
-                (logged, quiet_until) = (state, Instant::now() + LOG_INTERVAL);
-                node.log_quota(quota);
-            }
-        }
-        drop(node);
-        sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Follows the quotas of the other voters. Followers do so too, because any of them may become the leader.
-pub(crate) async fn watch_peers(node: Weak<NodeCore>) {
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        let mut interval = CHECK_INTERVAL;
-        if node.needs_peer_quotas() {
-            node.update_peer_quotas().await;
-            // A node whose data is on disk learns the size of the data only from these reports.
-            if node.data_bytes().is_some() || lock(&node.quotas.peers).is_empty() {
-                interval = POLL_INTERVAL;
-            }
-        }
-        drop(node);
-        sleep(interval).await;
     }
 }
 

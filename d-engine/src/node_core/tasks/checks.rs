@@ -35,15 +35,6 @@ pub(crate) struct CheckRequest {
 }
 
 impl NodeCore {
-    /// Starts the tasks of consistency checks. `has_restarted`: the node started with a log, or may have lost one.
-    pub(crate) fn schedule_checks(self: &Arc<Self>, has_restarted: bool) {
-        self.spawn(conduct_checks(Arc::downgrade(self)));
-        self.spawn(stop_reads_if_diverged(Arc::downgrade(self)));
-        if self.config.repair.check_interval_ms > 0 && has_restarted {
-            self.spawn(check_after_restart(Arc::downgrade(self)));
-        }
-    }
-
     /// See [`Node::verify`](crate::Node::verify).
     pub(crate) async fn verify(self: &Arc<Self>) -> Result<CheckReport> {
         crate::node_core::reports::observing::observer(self)
@@ -134,7 +125,7 @@ impl NodeCore {
 /// Runs one check at a time while this node is the leader.
 ///
 /// Intervals are measured in real time, so that a test that advances a node's clock or tokio's gets no extra log entries.
-async fn conduct_checks(node: Weak<NodeCore>) {
+pub(super) async fn conduct_checks(node: Weak<NodeCore>) {
     // The latest check, by any leader, and when this node learned of it.
     let (mut latest, mut latest_at) = (None, Instant::now());
     while let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) {
@@ -159,7 +150,7 @@ async fn conduct_checks(node: Weak<NodeCore>) {
 }
 
 /// Has the state that this node loaded from its disk compared with the other members'.
-async fn check_after_restart(node: Weak<NodeCore>) {
+pub(super) async fn check_after_restart(node: Weak<NodeCore>) {
     let started_ms = unix_time_ms();
     let (mut since, mut pause) = (Instant::now(), RESTART_DELAY);
     loop {
@@ -184,7 +175,7 @@ async fn check_after_restart(node: Weak<NodeCore>) {
 }
 
 /// A node that has failed still serves local reads in its own process. One whose state is known to be wrong must not.
-async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
+pub(super) async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
     if view.failed().await.contains(DIVERGED)
         && let Some(node) = node.upgrade()

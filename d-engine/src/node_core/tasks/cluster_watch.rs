@@ -1,14 +1,15 @@
 //! Watches over the node's membership: asks to be added to a cluster, notices that the node was removed from it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d_engine_api::NodeStatus;
 use d_engine_raft::{NodeId, Status};
 
 use super::addresses::Addresses;
+use super::problems::Problems;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
 
@@ -63,28 +64,6 @@ impl NodeCore {
         })
     }
 
-    /// Starts the tasks that watch over the membership. With `asks_to_join` the node asks for its own addition.
-    pub(crate) fn watch_cluster(self: &Arc<Self>, asks_to_join: bool) {
-        let every = Duration::from_millis(self.config.raft.election_timeout_max_ms);
-        self.spawn(watch_membership(Arc::downgrade(self), every));
-        self.spawn(crate::node_core::requests::availability::monitor(Arc::downgrade(self)));
-        self.spawn(super::priority::watch(Arc::downgrade(self)));
-        self.spawn(crate::node_core::requests::quota::watch_own(Arc::downgrade(self)));
-        self.spawn(crate::node_core::requests::quota::watch_peers(Arc::downgrade(self)));
-        self.start_jump();
-        self.start_app();
-        #[cfg(not(feature = "server"))]
-        let _ = asks_to_join;
-        #[cfg(feature = "server")]
-        self.spawn(crate::node_core::reports::inspection::watch_space(Arc::downgrade(self)));
-        #[cfg(feature = "server")]
-        if let Some(address) = self.config.cluster.join.as_ref().filter(|_| asks_to_join)
-            && self.view.status().identity.cluster == 0
-        {
-            self.spawn(join(Arc::downgrade(self), address.clone(), every));
-        }
-    }
-
     /// Asks the others, when no leader has been known for a while, whether the cluster goes on without this node.
     async fn look_for_removal(&self, status: &Status) {
         let others = status.membership.members.iter().filter(|member| member.node != status.node);
@@ -116,12 +95,13 @@ fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     })
 }
 
-async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
-    let mut looks_without_leader = 0;
+/// Logs new problems, follows the members' addresses, and notices when this node has been removed.
+pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
+    let (mut looks_without_leader, mut problems) = (0, Problems::default());
     loop {
         tokio::time::sleep(every).await;
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        node.note_problems();
+        problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
         let status = node.view.status();
         if status.failure.is_some() {
             node.end_watches();
@@ -141,7 +121,7 @@ async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
 
 /// Asks at `address` to be added as a learner, until a leader has welcomed this directory.
 #[cfg(feature = "server")]
-async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
+pub(super) async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
     loop {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         if node.view.status().identity.cluster != 0 {

@@ -1,13 +1,116 @@
-//! The node's background tasks.
+//! The node's background tasks. [`start`] lists all that run for the node's lifetime; no code outside this folder can spawn one.
 
-pub(super) mod addresses;
+mod addresses;
 pub(super) mod admin_recovery;
+mod app;
 pub(super) mod checks;
 pub(super) mod clocks;
 pub(super) mod cluster_watch;
-pub(super) mod credentials;
-pub(super) mod priority;
-pub(super) mod promotion;
-pub(super) mod rejoin;
+mod credentials;
+mod priority;
+mod problems;
+mod promotion;
+mod quota;
+mod rejoin;
 pub(super) mod revision_bump;
-pub(crate) mod scrub;
+mod sampling;
+mod scrub;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use d_engine_core::Error;
+
+use super::NodeCore;
+use super::requests::availability;
+use crate::damage::Marker;
+use crate::transport::others::Others;
+use crate::util::sync::lock;
+pub(crate) use scrub::Scrubbed;
+
+/// The facts about a start that decide which tasks run.
+pub(crate) struct Startup {
+    /// The stores in the node's data directory. A volatile node has no directory.
+    pub(crate) stores: Option<Scrubbed>,
+    pub(crate) is_networked: bool,
+    /// The node started with a log, or may have lost one.
+    pub(crate) has_restarted: bool,
+    /// Set if the node may have to replace an earlier incarnation. The marker is present if it certainly has to.
+    pub(crate) rejoin: Option<(Others, Option<Marker>)>,
+}
+
+/// Starts every background task. Returns the scrub's thread, which the caller must join.
+pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
+    let Startup { stores, is_networked, has_restarted, rejoin } = startup;
+    let (weak, config) = (|| Arc::downgrade(node), &node.config);
+    let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
+
+    node.spawn(cluster_watch::watch_membership(weak(), election_timeout));
+    node.spawn(availability::monitor(weak()));
+    node.spawn(priority::watch(weak()));
+    node.spawn(quota::watch_own(weak()));
+    node.spawn(quota::watch_peers(weak()));
+    if node.awaits_jump() {
+        node.spawn(revision_bump::jump(weak()));
+    }
+    if node.app.is_some() {
+        node.spawn(app::install_app(weak()));
+        node.spawn(app::fire_timers(weak()));
+        node.spawn(clocks::watch(weak()));
+    }
+
+    #[cfg(feature = "server")]
+    node.spawn(sampling::watch_space(weak()));
+    #[cfg(feature = "server")]
+    if let Some(address) = config.cluster.join.as_ref().filter(|_| is_networked)
+        && node.view.status().identity.cluster == 0
+    {
+        node.spawn(cluster_watch::join(weak(), address.clone(), election_timeout));
+    }
+    #[cfg(not(feature = "server"))]
+    let _ = is_networked;
+    if let Some((others, marker)) = rejoin {
+        node.spawn(rejoin::rejoin(weak(), others, marker));
+    }
+
+    node.spawn(checks::conduct_checks(weak()));
+    node.spawn(checks::stop_reads_if_diverged(weak()));
+    if config.repair.check_interval_ms > 0 && has_restarted {
+        node.spawn(checks::check_after_restart(weak()));
+    }
+
+    node.spawn(sampling::report_regularly(weak()));
+    if stores.is_some() {
+        node.spawn(sampling::measure_storage(weak()));
+    }
+    if let Some(control) = node.access_control() {
+        node.spawn(credentials::expire_tokens(Arc::downgrade(&control)));
+        if stores.is_some() {
+            node.spawn(admin_recovery::serve(weak(), config.node.data_dir.clone()));
+        }
+    }
+    node.start_scrubs(stores?)
+}
+
+impl NodeCore {
+    /// Purges committed entries that a reader has found damaged.
+    pub(super) fn purge_in_background(&self, entries: RangeInclusive<u64>, damage: Error) {
+        self.spawn(self.purger().purge_or_fail(entries, damage));
+    }
+
+    /// Starts a task that is aborted when the node stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = lock(&self.tasks);
+        // Finished tasks would otherwise accumulate.
+        while tasks.try_join_next().is_some() {}
+        if self.events.takes_calls() {
+            tasks.spawn(task);
+        }
+    }
+
+    pub(crate) fn end_tasks(&self) {
+        lock(&self.tasks).abort_all();
+    }
+}

@@ -25,13 +25,13 @@ struct Rejoin {
     since: Instant,
 }
 
-impl NodeCore {
-    /// Starts to rejoin. Without a `marker`, this node may also turn out to be a new member.
-    pub(crate) fn rejoin(self: &Arc<Self>, mut others: Others, marker: Option<Marker>) {
-        others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
-        self.spawn(Rejoin { others, marker, since: Instant::now() }.run(Arc::downgrade(self)));
-    }
+/// Rejoins the cluster. Without a `marker`, this node may also turn out to be a new member.
+pub(super) async fn rejoin(node: Weak<NodeCore>, mut others: Others, marker: Option<Marker>) {
+    others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
+    Rejoin { others, marker, since: Instant::now() }.run(node).await;
+}
 
+impl NodeCore {
     /// Whether the cluster has only refused this directory, which a rejoin will change.
     pub(crate) fn will_rejoin(&self) -> bool {
         self.config.repair.automatic && self.view.status().role == d_engine_raft::Role::Unformed

@@ -4,8 +4,8 @@
 //! depend only on the archive either, which may be restored twice. So a restore only marks the state, and the first leader proposes the
 //! jump: to the Unix time in microseconds. A node serves no client until it has applied the jump.
 
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_core::{KvCommand, StateMachine};
@@ -52,12 +52,6 @@ impl NodeCore {
         counts.awaits_jump.then_some(counts.revision)
     }
 
-    pub(crate) fn start_jump(self: &Arc<Self>) {
-        if self.awaits_jump() {
-            self.spawn(jump(Arc::downgrade(self)));
-        }
-    }
-
     fn jump_from(&self, revision: u64) -> KvCommand {
         let now = self.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
         let to = u64::try_from(now.as_micros()).unwrap_or(u64::MAX).min(JUMP_MAX);
@@ -77,7 +71,7 @@ impl NodeCore {
 /// Proposes the jump whenever this node leads, until one is applied. Further jumps in the log have no effect.
 ///
 /// The members' feature levels need no check: an older version cannot open a restored state.
-async fn jump(node: Weak<NodeCore>) {
+pub(super) async fn jump(node: Weak<NodeCore>) {
     while let Some(node) = node.upgrade() {
         let Ok(events) = node.serving() else { return };
         let Some(revision) = node.revision_before_jump() else { return };

@@ -36,7 +36,7 @@ pub(crate) struct Scrubbed {
 
 impl NodeCore {
     /// Starts the scrub's thread, unless scrubs are off. Once the node refuses calls, unpark the thread to end it.
-    pub(crate) fn start_scrubs(self: &Arc<Self>, stores: Scrubbed) -> Option<JoinHandle<()>> {
+    pub(super) fn start_scrubs(self: &Arc<Self>, stores: Scrubbed) -> Option<JoinHandle<()>> {
         let interval = Duration::from_millis(self.config.repair.scrub_interval_ms);
         if interval.is_zero() {
             return None;
