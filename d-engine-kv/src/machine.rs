@@ -1,4 +1,4 @@
-//! The state machine: one store, one writer, reads from any thread.
+//! The key-value state machine: a single writer applies entries to one store, and any thread may read.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -33,11 +33,11 @@ use crate::snapshot;
 use crate::tables::{Jump, Tables};
 use crate::watch::{Watches, snapshot_history};
 
-/// How often watchers that ask for progress messages get one.
+/// The interval between progress messages, for watchers that request them.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while much is written, so that a watcher that comes back continues near the end of the history.
+/// The shorter interval under heavy writes, so that a watcher that reconnects resumes near the end of the history.
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How many steps of large deletions each tick carries out. Writes wait meanwhile, for about a millisecond per step.
+/// The number of deferred-deletion steps per tick. Each step blocks writes for about a millisecond.
 const SWEEPS_PER_TICK: usize = 16;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
@@ -53,12 +53,12 @@ pub struct KvStateMachine {
     store: Arc<SweptStore>,
     /// Whether several keys can be read at one point in time without holding `applying`.
     has_views: bool,
-    /// Held exclusively while a chunk is applied or the state is replaced; shared by readers of stores without views,
-    /// for which it is what makes several reads one point in time.
+    /// Held exclusively while a chunk is applied or the state is replaced. If the store has no views, readers hold it
+    /// shared, so that several reads see the same state.
     applying: RwLock<Live>,
-    /// What the store's bookkeeping record says; never ahead of it.
+    /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
     book: BookkeepingCache,
-    /// How many leases and sessions there are, to be read without waiting for a chunk that is applied.
+    /// The numbers of leases and sessions, readable while a chunk is being applied.
     leases_count: AtomicU64,
     sessions_count: AtomicU64,
     /// The estimated size of the stored history, and the limit above which the leader compacts it.
@@ -69,25 +69,25 @@ pub struct KvStateMachine {
     watches: Watches,
     access: Arc<AccessControl>,
     handler: Option<Arc<dyn Handler>>,
-    /// The application's active version, or 0, to be read without waiting for a chunk.
+    /// The application's active version, or 0. Readable while a chunk is being applied.
     app_version: AtomicU32,
-    /// Whether the state awaits the jump after a restore, to be read without waiting for a chunk.
+    /// Whether the revision bump that follows a restore is still pending. Readable while a chunk is being applied.
     awaits_jump: AtomicBool,
     compression: SnapshotCompression,
     running: AtomicBool,
 }
 
-/// State of the thread that applies.
+/// The state that is needed to apply entries.
 struct Live {
     tables: Tables,
-    /// A chunk was evaluated and not written: the tables are not the store's.
+    /// Set if `tables` may differ from the store, for example because a chunk was evaluated but not written.
     stale: bool,
-    /// Where the store holds the history of watches up to its present state. It goes with the next chunk.
+    /// The keys of the saved watch history, which is valid only for the current state. The next chunk deletes them.
     saved_history: Vec<Bytes>,
     retention: Retention,
 }
 
-/// What depends on this node's clock.
+/// The state that depends on this node's clock.
 #[derive(Default)]
 struct Clock {
     leases: LeaseClock,
@@ -176,14 +176,14 @@ impl KvStateMachine {
         self
     }
 
-    /// Applies the chunk and returns one encoded outcome per entry, empty for an entry that had been applied before.
+    /// Applies the chunk and returns one encoded outcome per entry. The outcome of an already applied entry is empty.
     fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<Bytes>> {
         let mut live = write_lock(&self.applying);
         if live.stale {
             live.tables = Tables::load(&Present(&*self.store))?;
             live.tables.access.show(&self.access);
         }
-        // Until the batch is written, or if anything below fails or panics.
+        // Cleared once the batch is written, so it stays set if anything below fails or panics.
         live.stale = true;
         let (before, jump_before) = (self.book.now(), live.tables.settings.jump);
         let room = |has_history| self.watches.room(has_history);
@@ -196,7 +196,7 @@ impl KvStateMachine {
             if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
                 holds.interrupt();
             }
-            // Before the changes: no reader or watcher sees one that was made after its right was taken away.
+            // Publish access changes first, so that no reader or watcher sees a write made after its permission was revoked.
             live.tables.access.show_changes(&self.access);
             let removals = evaluated.deferred.iter().map(|deletion| deletion.removal.clone()).collect();
             let written = self.book.change(|| self.store.write_removing(batch, removals).map(|()| evaluated.book));
@@ -219,7 +219,7 @@ impl KvStateMachine {
         Ok(evaluated.responses)
     }
 
-    /// Carries out a part of the pending large deletions, and returns whether any are left.
+    /// Runs one step of the pending large deletions, and returns whether any work remains.
     fn sweep(&self) -> Result<bool> {
         if !self.store.has_pending() {
             return Ok(false);
@@ -228,7 +228,8 @@ impl KvStateMachine {
         self.store.sweep()
     }
 
-    /// Takes back access settings that were shown for a write that failed. If the store cannot be read, the next chunk does.
+    /// Reverts the access settings that were published for a failed write. If the store is unreadable, the next chunk
+    /// reverts them.
     fn show_stored_access(&self) {
         if let Ok(stored) = Tables::load(&Present(&*self.store)) {
             stored.access.show(&self.access);
@@ -243,14 +244,14 @@ impl KvStateMachine {
             return;
         }
         let mut live = write_lock(&self.applying);
-        // After a failed write or install, it is not known which history the store has.
+        // After a failed write or snapshot installation, the store's history is unknown.
         if !live.stale {
             let _ = live.retention.maintain(&*self.store, &self.paging.holds);
             self.show_counts(&live);
         }
     }
 
-    /// Tells the leader's clock which leases have begun, were renewed or have ended.
+    /// Updates the leader's lease clock with the leases that were granted, renewed or removed.
     fn restart_leases(&self, tables: &mut Tables) {
         let restarted = tables.leases.take_restarted();
         if restarted.is_empty() {
@@ -262,7 +263,7 @@ impl KvStateMachine {
         }
     }
 
-    /// The whole state was replaced by what the store now holds.
+    /// Reloads the in-memory state after the store's contents have been replaced.
     fn replaced(&self, live: &mut Live, book: Bookkeeping) -> Result<()> {
         live.stale = true;
         live.saved_history.clear();
@@ -285,8 +286,8 @@ impl KvStateMachine {
         self.awaits_jump.store(tables.settings.awaits_jump(), Ordering::Release);
     }
 
-    /// Stores the history of watches with the state to which it leads. Without it watchers may learn after the next start
-    /// that changes are gone, which is no reason to fail.
+    /// Saves the watch history in the store, with the state that it leads up to. Errors are ignored: at worst, watchers
+    /// find after a restart that past changes are no longer available.
     fn save_history(&self) {
         let mut live = write_lock(&self.applying);
         if live.stale || !live.saved_history.is_empty() {
@@ -303,7 +304,7 @@ impl KvStateMachine {
         }
     }
 
-    /// Runs `f` on one point in time: a view of the store, or the store itself with writers held off.
+    /// Runs `f` on a consistent state: a view of the store, or the store itself with writers locked out.
     fn at_one_point(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<()> {
         if self.store.with_view(f)? {
             return Ok(());
@@ -312,7 +313,7 @@ impl KvStateMachine {
         f(&Present(&*self.store))
     }
 
-    /// The answer to any question, and the entry after which it is true.
+    /// Evaluates a query, and returns the result with the last applied entry that it reflects.
     fn answer_now(&self, query: &KvQuery) -> Result<(KvAnswer, LogId)> {
         if let KvQuery::Get { key } = query {
             return self.get_record(key);
@@ -348,7 +349,7 @@ impl KvStateMachine {
         Ok((answer, last_applied))
     }
 
-    /// The most frequent question. It takes no view: as long as there is one, a store in memory copies what a writer changes.
+    /// The fast path for the most common query. It avoids a view, because an in-memory store copies on write while one is open.
     fn get_record(&self, key: &Bytes) -> Result<(KvAnswer, LogId)> {
         check_key(key).map_err(|reject| Error::invalid(reject.to_string()))?;
         let no_writer = || read_lock(&self.applying);
@@ -356,7 +357,7 @@ impl KvStateMachine {
         if let Some((record, book)) = self.book.read_with(|| with_store_key(key, |key| self.store.get(key)))? {
             return answer_get(key, record, &book);
         }
-        // Somebody writes: both in one look.
+        // A write is in progress, so read the bookkeeping and the record in one atomic call.
         let found = self.store.get_many(&[Bytes::from_static(BOOKKEEPING_KEY), store_key(key)])?;
         let Ok([book, record]) = <[_; 2]>::try_from(found) else {
             return Err(Error::backend("KvStore::get_many did not return exactly two results for two keys"));
@@ -422,11 +423,12 @@ impl StateMachine for KvStateMachine {
     }
 
     fn check_command(&self, command: &[u8]) -> Result<(), Error> {
-        // What is written most is read in place; anything else is copied once, to be decoded.
+        // A put, the most common command, is validated in place. Any other command is copied once to be decoded.
         if EncodedPut::of(command).is_some() {
             return Ok(());
         }
-        // A node asks only a wrapper that does not declare itself, and neither checks nor stamps that machine's commands.
+        // The node calls this only through a wrapper that does not forward `is_key_value`, and it neither validates nor
+        // stamps the application commands of such a state machine.
         if KvRequest::is_for_app(command) {
             return Err(Error::unsupported(
                 "a state machine that wraps the key-value store must forward StateMachine::is_key_value to run an application",
@@ -436,7 +438,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn read_at(&self, query: Bytes) -> Result<(Bytes, LogId), Error> {
-        // A damaged question is the caller's fault; `Corrupt` would tell the engine that this replica's data is damaged.
+        // A malformed query is the caller's error. `Corrupt` would tell the engine that this replica's data is damaged.
         let query = KvQuery::decode_bytes(query).map_err(|error| match error {
             Error::Corrupt { place, .. } => Error::invalid(format!("malformed query: {place}")),
             other => other,
@@ -483,7 +485,7 @@ impl StateMachine for KvStateMachine {
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         let verified = snapshot::Verified::open(metadata, &path)?;
         let mut live = write_lock(&self.applying);
-        // Before its keys can be read.
+        // Publish the snapshot's access settings before its keys become readable.
         live.stale = true;
         verified.access.show(&self.access);
         self.paging.holds.interrupt();
@@ -536,7 +538,7 @@ impl StateMachine for KvStateMachine {
         let live = read_lock(&self.applying);
         let mut clock = self.clock();
         match (leads, clock.leases.leads()) {
-            // Tables that are not the store's would give a lease a wrong time; the next chunk loads them.
+            // Stale tables could give a lease the wrong expiry time, so wait until the next chunk reloads them.
             (true, false) if !live.stale => clock.leases.begin(now, live.tables.leases.iter()),
             (false, true) => clock.leases.end(),
             _ => {}
@@ -605,7 +607,7 @@ fn answer_get(key: &Bytes, record: Option<Bytes>, book: &Bookkeeping) -> Result<
     Ok((KvAnswer::Get { record, revision: book.revision }, book.last_applied))
 }
 
-/// The records of the saved history, and their keys.
+/// Returns the keys and the records of the saved watch history.
 fn load_history(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
     let mut scan = Scan::new(view, StoreRange::history(), Direction::Forward, usize::MAX);
     let (mut keys, mut records) = (Vec::new(), Vec::new());

@@ -1,8 +1,9 @@
-//! Watches: every change of some keys, once and in order, to sinks that may be slow.
+//! Watches: deliver every change in a key range exactly once and in order, to sinks that may be slow.
 //!
-//! Applying only appends to the history. One thread, started by the first watch, matches and hands out; a watcher whose sink
-//! is full waits in the history, at the cost of a number. What has left it is read from the store, where earlier revisions are
-//! kept; elsewhere a watcher that has missed a change of its keys is ended with a reason.
+//! Applying a chunk only appends to the in-memory history. One thread, started by the first watch, matches changes to
+//! watchers and delivers them. A watcher whose sink is full costs only a position in the history. Changes that have
+//! been evicted are read from the store if it retains past revisions. Otherwise, a watcher that has missed a change to
+//! its keys is cancelled with a reason.
 
 mod dropped;
 mod history;
@@ -32,57 +33,57 @@ use crate::scan::Present;
 use crate::tables::Settings;
 pub(crate) use history::History;
 
-/// Bytes of changes that are kept for watchers which are behind.
+/// The default size of the history that is kept for lagging watchers.
 pub(crate) const HISTORY_BYTES: usize = 16 << 20;
 
-/// The machine's side of its watches.
+/// The state machine's handle to its watches.
 pub(crate) struct Watches {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What the machine and the thread share.
+/// The state shared between the state machine and the watch thread.
 struct Shared {
-    /// Not held: a watcher's waker outlives the machine, whose store must then be free.
+    /// Weak, because a watcher's waker can outlive the state machine and must not keep the store open.
     store: Weak<dyn KvStore>,
-    /// Keeps a large deletion in the store while watchers read it from there, even if it is compacted at once.
+    /// Keeps a large deletion in the store while watchers read it from there, even if it is compacted immediately.
     holds: Arc<Holds>,
     state: Mutex<State>,
     news: Condvar,
-    /// How many watchers the thread has.
+    /// The number of watchers that the thread serves.
     watchers: AtomicUsize,
 }
 
 struct State {
     history: History,
-    /// Watchers that the thread has not taken yet.
+    /// New watchers that the thread has not registered yet.
     arrived: Vec<Arrival>,
-    /// The thread is to look again: a sink has room, or progress messages are due.
+    /// The thread must run another pass: a sink has room, or a watcher has requested a progress message.
     woken: bool,
-    /// Whether progress messages are due to the watchers that ask for them.
+    /// Whether the periodic progress messages are due.
     progress: bool,
-    /// Watchers that want a progress message once, each with the end of the history when it asked.
+    /// One-off progress requests: maps each watcher to the end of the history at the time of its request.
     progress_requests: BTreeMap<u64, u64>,
-    /// Whether all present watchers are to be ended.
+    /// Whether all current watchers must be cancelled.
     end_all: bool,
-    /// The thread waits, and is to be notified.
+    /// The thread is waiting on `news` and must be notified.
     waits: bool,
     stop: bool,
 }
 
-/// A watcher that begins at a place of the history.
+/// A new watcher and its starting position in the history.
 struct Arrival {
     watch: KvWatch,
     sink: Box<dyn WatchSink>,
-    /// `None`: what it wants first is in the store alone.
+    /// `None` if the first changes that it needs are only in the store.
     number: Option<u64>,
     revision: u64,
 }
 
 impl Watches {
-    /// The watches of the state that `store` holds, with the history that was saved with it, if there is one.
+    /// Creates the watches for the state in `store`, starting from the `saved` history if there is one.
     pub(crate) fn new(store: Weak<dyn KvStore>, holds: Arc<Holds>, book: &Bookkeeping, saved: &[Bytes]) -> Self {
-        // What cannot be read is as if it had not been saved: watchers learn that it is gone.
+        // An unreadable history is treated as missing: watchers learn that those changes are gone.
         let saved = History::decode(saved, book.last_applied, book.revision, HISTORY_BYTES).unwrap_or(None);
         let state = State {
             history: saved.unwrap_or_else(|| History::new(book.revision, HISTORY_BYTES)),
@@ -99,12 +100,12 @@ impl Watches {
         Self { shared: Arc::new(shared), thread: Mutex::new(None) }
     }
 
-    /// How many watchers there are.
+    /// The number of watchers.
     pub(crate) fn count(&self) -> u64 {
         self.shared.watchers.load(Ordering::Relaxed) as u64
     }
 
-    /// Appends what a chunk has changed. Never waits for a watcher.
+    /// Appends the changes of a chunk. Never waits for a watcher.
     pub(crate) fn publish(&self, mut changes: Vec<Change>, deferred: Vec<Deferred>) {
         let omissions = deferred::merge(deferred, &mut changes);
         if !changes.is_empty() || !omissions.is_empty() {
@@ -127,12 +128,12 @@ impl Watches {
         self.shared.lock().history.room(is_stored)
     }
 
-    /// The state was replaced by one at `revision`.
+    /// Resets the history after the state was replaced by one at `revision`.
     pub(crate) fn reset(&self, revision: u64) {
         self.shared.change(|state| state.history.reset(revision));
     }
 
-    /// Keeps at most `bytes` bytes of changes that everybody has seen.
+    /// Limits the history to `bytes` bytes of changes that every watcher has received.
     pub(crate) fn set_history_bytes(&self, bytes: usize) {
         self.shared.change(|state| state.history.set_bytes_max(bytes));
     }
@@ -142,28 +143,28 @@ impl Watches {
         self.shared.change(|state| state.history.release_large());
     }
 
-    /// The history to be kept with a snapshot of the present state; `None` where nobody has watched.
+    /// Returns the history to save with a snapshot of the current state, or `None` if no watch has started the thread.
     pub(crate) fn for_snapshot(&self) -> Option<History> {
         let is_watched = lock(&self.thread).is_some();
         is_watched.then(|| self.shared.lock().history.clone())
     }
 
-    /// The state is that of a snapshot with this history. While somebody watches, nothing happens: the numbers of the
-    /// present history are theirs.
+    /// Loads the history that was saved with a snapshot. Does nothing once the watch thread is running, because its
+    /// positions refer to the current history.
     pub(crate) fn restore(&self, records: &[Bytes], book: &Bookkeeping) {
         if lock(&self.thread).is_some() {
             return;
         }
         self.shared.change(|state| {
             let saved = History::decode(records, book.last_applied, book.revision, state.history.bytes_max());
-            // What cannot be read is as if it had not been saved.
+            // An unreadable history is treated as missing.
             if let Ok(Some(saved)) = saved {
                 state.history = saved;
             }
         });
     }
 
-    /// The history as [`new`](Watches::new) takes it; `last_applied` says of which state.
+    /// Encodes the history for [`new`](Watches::new). `last_applied` identifies the state that it belongs to.
     pub(crate) fn saved(&self, last_applied: LogId) -> Vec<Bytes> {
         self.shared.lock().history.encode(last_applied)
     }
@@ -176,15 +177,15 @@ impl Watches {
         });
     }
 
-    /// Whether much has changed since the last [`send_progress`](Watches::send_progress).
+    /// Whether a large part of the history was written since the last [`send_progress`](Watches::send_progress).
     pub(crate) fn has_moved_on(&self) -> bool {
         self.shared.lock().history.has_moved_on()
     }
 
-    /// Registers a watcher. One that asks for changes that are not kept any more is ended at once.
+    /// Registers a watcher. If it requests changes that are no longer retained, it is cancelled immediately.
     ///
     /// # Errors
-    /// `Invalid` for a request whose keys cannot be; `Io` if the thread cannot be started.
+    /// Returns `Invalid` if the requested keys are invalid, and `Io` if the thread cannot be started.
     pub(crate) fn watch(&self, watch: KvWatch, sink: Box<dyn WatchSink>) -> Result<()> {
         watch.check().map_err(|reject| Error::invalid(reject.to_string()))?;
         self.start()?;
@@ -226,7 +227,7 @@ impl Watches {
         if thread.is_none() {
             {
                 let mut state = self.shared.lock();
-                // Whom it was about has gone with the thread before.
+                // These flags were meant for the previous thread and its watchers.
                 (state.stop, state.end_all) = (false, false);
             }
             let shared = Arc::clone(&self.shared);
@@ -236,17 +237,17 @@ impl Watches {
         Ok(())
     }
 
-    /// Ends every watch that there is.
+    /// Cancels all watches.
     pub(crate) fn end_all(&self) {
         self.shared.change(|state| state.end_all = true);
     }
 
-    /// Ends every watch, and the thread.
+    /// Cancels all watches and stops the thread.
     pub(crate) fn stop(&self) {
         let mut thread = lock(&self.thread);
         let Some(running) = thread.take() else { return };
         self.shared.change(|state| state.stop = true);
-        // It panics only if a sink does; then there is nobody left to tell.
+        // The thread panics only if a sink does, and then no watcher is left to notify.
         let _ = running.join();
     }
 }
@@ -258,8 +259,9 @@ impl Drop for Watches {
 }
 
 impl Shared {
-    /// What the store says where the history does not reach back to revision `from`: the number of a change up to which the span
-    /// has not changed. That can be said of one key that exists, by its record.
+    /// Consults the store when the history does not reach back to revision `from`, and returns a position up to which
+    /// the span is known to be unchanged. This works only for a single key that exists, whose record has its
+    /// modification revision.
     fn unchanged_until(&self, span: &KeySpan, from: u64) -> Option<u64> {
         let key = span.single_key()?;
         let end = {
@@ -269,9 +271,9 @@ impl Shared {
             }
             history.end()
         };
-        // Read after the look at the history, so that it includes everything up to there. A store that fails says nothing.
+        // Read the store after the history, so that it includes every change up to `end`. A store error proves nothing.
         let store = self.store.upgrade()?;
-        // The watcher comes from a cluster that this one has replaced, and may have seen changes that the restore has undone.
+        // The watcher started before this cluster was restored, and may have seen changes that the restore undid.
         if from <= Settings::load(&Present(&*store)).ok()?.jumped_to() {
             return None;
         }
@@ -279,7 +281,7 @@ impl Shared {
         (Record::decode(record).ok()?.mod_revision < from).then_some(end)
     }
 
-    /// The first revision whose changes the store keeps; `None`: it keeps none.
+    /// The first revision whose changes the store retains, or `None` if it retains no history.
     fn stored_from(&self) -> Option<u64> {
         let store = self.store.upgrade()?;
         let kept = Settings::load(&Present(&*store)).ok()?.history?;
@@ -290,7 +292,7 @@ impl Shared {
         lock(&self.state)
     }
 
-    /// Changes the state and wakes the thread if it waits.
+    /// Modifies the state, and wakes the thread if it is waiting.
     fn change<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = f(&mut state);
@@ -303,7 +305,7 @@ impl Shared {
     }
 }
 
-/// Asks for a progress message to one watcher.
+/// A waker that requests a progress message for one watcher.
 struct ProgressRequest {
     shared: Arc<Shared>,
     watcher: u64,
@@ -318,7 +320,7 @@ impl Wake for ProgressRequest {
     }
 }
 
-/// A sink has room again.
+/// Wakes the thread when a sink has room again.
 impl Wake for Shared {
     fn wake(self: Arc<Self>) {
         self.change(|state| state.woken = true);

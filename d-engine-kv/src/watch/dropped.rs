@@ -1,43 +1,43 @@
-//! When each key changed last, of the changes that the history does not keep any more.
+//! A summary of the changes evicted from the watch history: the last revision at which each key changed.
 //!
-//! A watcher that comes back late has missed nothing if none of its keys is among them, however much was written to others.
-//! Neighbours are put together once there are many: then a key may count as changed because one near it was, never the other
-//! way round.
+//! A watcher that reconnects late has missed nothing if none of its keys is listed, however much was written to other
+//! keys. When there are too many keys, adjacent ones are merged into ranges. This can cause false positives, but never
+//! false negatives.
 
 use d_engine_core::command::KeySpan;
 use d_engine_core::{Reader, Result};
 
-/// Of longer keys only the beginning counts.
+/// Longer keys are truncated to this length.
 const KEY_LEN: usize = 64;
-/// Ranges of keys, at most; with keys of any length they take less than 2 MiB.
+/// The number of ranges above which they are merged. That many take less than 2 MiB, whatever the key length.
 const RANGES_MAX: usize = 8 * 1024;
-/// This many changes are sorted in at once.
+/// The number of changes that are buffered before they are merged into the ranges.
 const RECENT_MAX: usize = 4 * 1024;
 
-/// Keys of changes that are gone, with the last revision of each.
+/// The keys of evicted changes, with the last revision of each.
 #[derive(Debug, Clone)]
 pub(crate) struct Dropped {
-    /// Nothing is known of the changes before this revision.
+    /// Changes before this revision are unknown.
     known_from: u64,
     ranges: Ranges,
-    /// Memory for the next ones.
+    /// A reusable buffer for building the next `ranges`.
     spare: Ranges,
-    /// Those that are not in `ranges` yet: the keys, one behind the other, and their changes.
+    /// The changes that are not in `ranges` yet: their concatenated keys here, and the rest in `recent`.
     recent_keys: Vec<u8>,
     recent: Vec<Recent>,
 }
 
-/// A change that is not sorted in yet.
+/// A change that has not been merged into the ranges yet.
 #[derive(Debug, Clone)]
 struct Recent {
-    /// Where its key lies.
+    /// The position of its key in `recent_keys`.
     key: std::ops::Range<usize>,
     revision: u64,
-    /// While they are sorted: eight bytes behind what all keys have in common, which decide most comparisons.
+    /// Set during sorting: the eight bytes after the prefix that all keys share, which decide most comparisons.
     head: u64,
 }
 
-/// Keys next to each other, of which at least one has changed.
+/// An inclusive range of keys, at least one of which has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Range<'a> {
     first: &'a [u8],
@@ -45,19 +45,19 @@ struct Range<'a> {
     revision: u64,
 }
 
-/// Ranges in order, without overlaps. Their keys lie one behind the other: one allocation for each would cost every write half an
-/// allocation.
+/// Sorted, non-overlapping ranges. Their keys are concatenated in one buffer, because allocating each one would add
+/// half an allocation to every write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Ranges {
     keys: Vec<u8>,
     places: Vec<RangePlace>,
 }
 
-/// Where the keys of a range end.
+/// The end offsets of a range's two keys in `keys`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RangePlace {
     first: usize,
-    /// As `first` if it is the same key.
+    /// Equal to `first` if the range is a single key.
     last: usize,
     revision: u64,
 }
@@ -91,14 +91,14 @@ impl Ranges {
         self.places.push(RangePlace { first, last: self.keys.len(), revision: range.revision });
     }
 
-    /// The last range holds a change of this revision too.
+    /// Records a change at `revision` in the last range.
     fn touch_last(&mut self, revision: u64) {
         if let Some(last) = self.places.last_mut() {
             last.revision = last.revision.max(revision);
         }
     }
 
-    /// Makes the last range reach to the end of `range`.
+    /// Extends the last range to the end of `range`.
     fn extend_last(&mut self, range: Range<'_>) {
         if let Some(place) = self.places.last_mut() {
             self.keys.truncate(place.first);
@@ -108,7 +108,7 @@ impl Ranges {
         }
     }
 
-    /// How many ranges end before the first one of which `is_reached` holds; it holds for all behind that one.
+    /// Returns the index of the first range that satisfies `is_reached`. All later ranges must satisfy it too.
     fn first_reached(&self, is_reached: impl Fn(Range<'_>) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -129,7 +129,7 @@ fn beginning(key: &[u8]) -> &[u8] {
 }
 
 impl Dropped {
-    /// Nothing is gone yet of the changes from `known_from` on.
+    /// Creates an empty summary: no change from revision `known_from` on has been evicted yet.
     pub(crate) const fn new(known_from: u64) -> Self {
         Self { known_from, ranges: Ranges::new(), spare: Ranges::new(), recent_keys: Vec::new(), recent: Vec::new() }
     }
@@ -138,7 +138,7 @@ impl Dropped {
         self.ranges.places.is_empty() && self.recent.is_empty()
     }
 
-    /// A change of a user's key goes; revisions never go back.
+    /// Records the eviction of a change to a user key. `revision` must never decrease.
     pub(crate) fn add(&mut self, key: &[u8], revision: u64) {
         let begin = self.recent_keys.len();
         self.recent_keys.extend_from_slice(beginning(key));
@@ -165,9 +165,9 @@ impl Dropped {
         std::mem::swap(&mut self.ranges, &mut self.spare);
     }
 
-    /// Whether certainly none of these keys has a change among those that are gone, from revision `from` on.
+    /// Returns true only if no evicted change at or after revision `from` can have touched `span`.
     pub(crate) fn spares(&self, span: &KeySpan, from: u64) -> bool {
-        // The beginnings of the keys within a span lie between the beginning of its start and its end.
+        // A truncated key of the span sorts between the span's truncated start and its end.
         let is_behind_start = |key: &[u8]| *key >= *beginning(&span.start);
         let is_before_end = |key: &[u8]| span.end.as_ref().is_none_or(|end| *key < end[..]);
         let first = self.ranges.first_reached(|range| is_behind_start(range.last));
@@ -217,7 +217,7 @@ impl Dropped {
         self.recent.sort_unstable_by(|left, right| left.head.cmp(&right.head).then_with(|| key(left).cmp(key(right))));
     }
 
-    /// Makes about half as many ranges, out of neighbours with much in common.
+    /// Roughly halves the number of ranges by merging the neighbours with the longest common prefixes.
     fn put_together(&mut self) {
         let ranges = &self.ranges;
         let common = |place: usize| common_len(ranges.get(place - 1).last, ranges.get(place).first);
@@ -227,7 +227,7 @@ impl Dropped {
         self.spare.clear();
         let mut is_joined = false;
         for (place, range) in ranges.iter().enumerate() {
-            // Of those in the middle, which may be all, every other one.
+            // Of the ranges at the median, which may be all of them, merge every other one.
             is_joined = place > 0 && {
                 let common = common(place);
                 common > middle || common == middle && !is_joined
@@ -242,12 +242,12 @@ impl Dropped {
     }
 }
 
-/// Bytes at the beginning of both; no key here has more than `KEY_LEN`.
+/// The length of the common prefix. It fits in a `u8`, because no key here is longer than `KEY_LEN`.
 fn common_len(left: &[u8], right: &[u8]) -> u8 {
     left.iter().zip(right).take_while(|(left, right)| left == right).count() as u8
 }
 
-/// To be kept over a restart: `known_from u64 | count u32 | first, last, revision u64 …`, each key with its length in front.
+/// The stored format is `known_from u64 | count u32 | first, last, revision u64 …`, with length-prefixed keys.
 impl Dropped {
     pub(crate) fn encode(&mut self, out: &mut Vec<u8>) {
         self.sort_in();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     proptest! {
-        /// Small keys, so that they meet; long ones, of which the end is not looked at.
+        /// Uses short keys, so that they collide, and long keys, which are truncated.
         #[test]
         fn no_change_is_overlooked(
             keys in vec((vec(0u8..3, 1..5), any::<bool>()), 1..200),

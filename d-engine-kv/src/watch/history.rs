@@ -1,10 +1,11 @@
-//! The last changes: as many as fit a number of bytes, and what live watchers have not seen yet.
+//! The in-memory history of recent changes: as many as fit a byte limit, plus those that active watchers still need.
 //!
-//! They stay in the blocks that they come in, one per chunk: a reader takes a handle of a block and looks at it without
-//! holding up the next chunk; nothing is cloned.
+//! Changes stay in the blocks in which they arrive, one per chunk. A reader holds a reference to a block, so it neither
+//! copies the changes nor delays the next chunk.
 //!
-//! A revision may be as large as the whole history, or larger. So the largest one is not counted: it does not push out the
-//! others. The records before its changes, which are all that is large about a deletion, go first.
+//! One revision can be larger than the whole history. The largest one therefore does not count towards the limit, so
+//! that it cannot evict the others. The previous records of large revisions, which are the bulk of a deletion, are
+//! dropped first.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,19 +16,19 @@ use d_engine_core::command::KeySpan;
 use super::dropped::Dropped;
 use crate::change::{Change, Omission, Room};
 
-/// Changes that live watchers have not seen are kept up to this many times the usual bytes.
+/// Changes that active watchers have not seen are kept up to this multiple of the byte limit.
 const WANTED_FACTOR: usize = 4;
-/// A revision is large if it takes more than this part of the history.
+/// A revision is large if it exceeds the byte limit divided by this number.
 const LARGE_PART: usize = 4;
 
-/// Changes in order, each with a number that never comes again.
+/// Changes in order. Each has a sequence number that is never reused.
 #[derive(Debug, Clone)]
 pub(crate) struct History {
-    /// A revision is never in two of them, and none is empty.
+    /// No block is empty, and no revision spans two blocks.
     blocks: VecDeque<Block>,
-    /// The number of the first change that is kept, or of the next one to come.
+    /// The number of the first retained change, or `end` if there is none.
     first: u64,
-    /// The number of the next change to come.
+    /// The number that the next change will get.
     end: u64,
     /// All changes of this revision and later ones are kept.
     first_revision: u64,
@@ -35,43 +36,43 @@ pub(crate) struct History {
     revision: u64,
     bytes: usize,
     bytes_max: usize,
-    /// Bytes of changes since the last progress message to watchers.
+    /// The bytes of changes added since the last progress message.
     bytes_since_progress: usize,
-    /// The large revisions that are kept, in order.
+    /// The retained large revisions, in order.
     large: VecDeque<Large>,
-    /// Those of them that have lost the records before their changes.
+    /// The revisions whose previous records have been dropped.
     pub(super) without_prevs: BTreeSet<u64>,
     wanted: Wanted,
-    /// Of the changes that are not kept any more.
+    /// A summary of the evicted changes.
     pub(super) dropped: Dropped,
-    /// Readers that stand before this number have missed changes that never were here.
+    /// A reader positioned before this number has missed changes because the state was replaced.
     reset_at: u64,
 }
 
-/// The changes of one chunk. In the first block some have gone.
+/// The changes of one chunk. In the first block, some may already be evicted.
 #[derive(Debug, Clone)]
 struct Block {
-    /// The number of the first of them.
+    /// The number of the block's first change.
     first: u64,
     changes: Arc<Vec<Change>>,
 }
 
-/// A revision that takes a good part of the history.
+/// A revision that takes up a large part of the history (see `LARGE_PART`).
 #[derive(Debug, Clone)]
 struct Large {
-    /// The number of its first change, and of the one behind it.
+    /// The numbers of its changes.
     numbers: std::ops::Range<u64>,
     revision: u64,
     bytes: usize,
-    /// The records before its changes have not been dropped, or there were none.
+    /// Its previous records, if it has any, have not been dropped yet.
     has_prevs: bool,
 }
 
-/// The numbers of the first changes that live watchers have still to see.
+/// The numbers of the first changes that active watchers still need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) changes: u64,
-    /// For watchers that get the records before.
+    /// The same, for watchers that receive previous records.
     pub(crate) prevs: u64,
 }
 
@@ -79,13 +80,13 @@ impl Wanted {
     /// There are no watchers.
     pub(crate) const NOTHING: Self = Self { changes: u64::MAX, prevs: u64::MAX };
 
-    /// Also what somebody wants from `number` on.
+    /// Adds a watcher that needs the changes from `number` on.
     pub(crate) fn from(self, number: u64, prev: bool) -> Self {
         Self { changes: self.changes.min(number), prevs: if prev { self.prevs.min(number) } else { self.prevs } }
     }
 }
 
-/// Some changes, held for a reader.
+/// A reader's reference to the tail of one block.
 #[derive(Debug)]
 pub(crate) struct Part {
     from: usize,
@@ -93,19 +94,19 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// They themselves, in order.
+    /// The changes, in order.
     pub(crate) fn changes(&self) -> &[Change] {
         &self.changes[self.from..]
     }
 }
 
 impl History {
-    /// Nothing is kept yet of a state at `revision`.
+    /// Creates an empty history for a state at `revision`.
     pub(crate) fn new(revision: u64, bytes_max: usize) -> Self {
         Self::after(revision, Dropped::new(revision + 1), bytes_max)
     }
 
-    /// The changes behind `revision` are still to be added; of those before there is what `dropped` knows.
+    /// Creates a history that starts after `revision`. `dropped` summarises the earlier changes.
     pub(crate) fn after(revision: u64, dropped: Dropped, bytes_max: usize) -> Self {
         Self {
             blocks: VecDeque::new(),
@@ -136,12 +137,12 @@ impl History {
         self.first_revision
     }
 
-    /// Whether nothing is known of what has changed.
+    /// Whether the history has neither retained changes nor a record of evicted ones.
     pub(crate) fn is_empty(&self) -> bool {
         self.first == self.end && self.dropped.is_empty()
     }
 
-    /// The number of the first change that is kept.
+    /// The number of the first retained change.
     pub(crate) const fn first(&self) -> u64 {
         self.first
     }
@@ -151,7 +152,7 @@ impl History {
         number < self.reset_at
     }
 
-    /// The number of the next change to come.
+    /// The number that the next change will get.
     pub(crate) const fn end(&self) -> u64 {
         self.end
     }
@@ -164,15 +165,15 @@ impl History {
         self.first.max(block.first + block.changes.partition_point(is_before) as u64)
     }
 
-    /// Whether every change of these keys from revision `from` on is kept, or still to come.
+    /// Whether every change to `span` from revision `from` on is retained or still in the future.
     pub(crate) fn has_all(&self, span: &KeySpan, from: u64) -> bool {
         from >= self.first_revision || self.dropped.spares(span, from)
     }
 
-    /// Where a watcher of these keys begins that wants their changes from revision `from` on.
+    /// Returns the starting position of a watcher that needs the changes to `span` from revision `from` on.
     ///
     /// # Errors
-    /// The first revision from which on everything is kept, because not everything is.
+    /// If any of them are gone, returns the first revision from which they are all retained.
     pub(crate) fn place(&self, span: &KeySpan, from: u64, prev: bool) -> Result<u64, u64> {
         if !self.has_all(span, from) {
             return Err(self.first_revision);
@@ -191,7 +192,8 @@ impl History {
         }
     }
 
-    /// Changes from `number` on, which is not before the first one, to the end of a revision; `None` at the end.
+    /// Returns the changes from `number` to the end of its block, which is also the end of a revision, or `None` at the
+    /// end of the history. `number` must not be before the first retained change.
     pub(crate) fn read(&self, number: u64) -> Option<Part> {
         if number >= self.end {
             return None;
@@ -202,7 +204,7 @@ impl History {
         Some(Part { from, changes: Arc::clone(changes) })
     }
 
-    /// Adds what a chunk has changed, and drops the oldest beyond the bytes that may be kept.
+    /// Appends the changes of a chunk, and evicts the oldest ones that exceed the byte limit.
     pub(crate) fn extend(&mut self, changes: Vec<Change>) {
         let Some(last) = changes.last() else { return };
         self.revision = last.revision;
@@ -218,7 +220,7 @@ impl History {
         self.trim();
     }
 
-    /// How many changes of a large deletion are worth collecting. `is_stored`: watchers can read them from the store instead.
+    /// How much of a large deletion is worth collecting. `is_stored` means that watchers can read it from the store instead.
     pub(crate) fn room(&self, is_stored: bool) -> Room {
         // The most that one revision can take up: see `drop_from_first_block`.
         let factor = WANTED_FACTOR + if self.wanted.changes == u64::MAX { 1 } else { WANTED_FACTOR };
@@ -226,13 +228,13 @@ impl History {
         Room { with_prevs: if self.wanted.prevs == u64::MAX { self.bytes_max } else { without_prevs }, without_prevs }
     }
 
-    /// The last revision that all live watchers have received; `None` if there are no watchers.
+    /// The last revision that all active watchers have received, or `None` if there are no watchers.
     pub(crate) fn seen_by_all(&self) -> Option<u64> {
         let unseen = self.read(self.wanted.changes.max(self.first)).map(|part| part.changes()[0].revision - 1);
         (self.wanted != Wanted::NOTHING).then(|| unseen.unwrap_or(self.revision))
     }
 
-    /// Like [`extend`](History::extend), for changes from which something is missing. `omissions` are in order.
+    /// Like [`extend`](History::extend), for an incomplete list of changes. `omissions` must be in revision order.
     pub(crate) fn extend_omitting(&mut self, mut changes: Vec<Change>, omissions: &[Omission]) {
         for Omission { revision, keys: [first, last], has_changes } in omissions {
             if *has_changes && self.wanted.prevs == u64::MAX {
@@ -269,10 +271,10 @@ impl History {
         }
     }
 
-    /// From now on this is what live watchers have still to see.
+    /// Sets what active watchers still need, and evicts what is no longer needed.
     pub(crate) fn want(&mut self, wanted: Wanted) {
         self.wanted = wanted;
-        // A revision goes whole, and some changes of it may have been seen.
+        // Revisions are evicted whole, so round down to the start of one that was partly delivered.
         if wanted.changes > self.first
             && let Some(part) = self.read(wanted.changes)
         {
@@ -281,22 +283,22 @@ impl History {
         self.trim();
     }
 
-    /// Somebody begins at `number`, where a revision begins.
+    /// Adds a watcher that starts at `number`, which must be the start of a revision.
     pub(crate) fn want_also(&mut self, number: u64, prev: bool) {
         self.wanted = self.wanted.from(number, prev);
     }
 
-    /// Watchers get a progress message.
+    /// Records that watchers are being sent a progress message.
     pub(crate) const fn progress_was_sent(&mut self) {
         self.bytes_since_progress = 0;
     }
 
-    /// Whether a good part of the history is newer than the last progress message to watchers.
+    /// Whether a large part of the history is newer than the last progress message.
     pub(crate) const fn has_moved_on(&self) -> bool {
         self.bytes_since_progress > self.bytes_max / LARGE_PART
     }
 
-    /// Keeps at most `bytes_max` bytes from now on.
+    /// Sets the byte limit, and evicts what exceeds it.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
         self.trim();
@@ -315,7 +317,7 @@ impl History {
         }
     }
 
-    /// Drops the records before the changes of large revisions, as far as no watcher still needs them.
+    /// Drops the previous records of large revisions that no watcher needs, until the history fits its limit.
     fn drop_prevs(&mut self) {
         for large in self.large.iter_mut().filter(|large| large.has_prevs && large.numbers.end <= self.wanted.prevs) {
             if self.bytes <= self.bytes_max {
@@ -336,17 +338,17 @@ impl History {
         }
     }
 
-    /// Drops from the first block what is too much; whether there may be more in the next one.
+    /// Evicts excess changes from the first block. Returns true if that removed the block, so the next one must be checked.
     fn drop_from_first_block(&mut self) -> bool {
         let Some(block) = self.blocks.front_mut() else { return false };
         let from = (self.first - block.first) as usize;
         let mut to = from;
-        // A revision goes whole.
+        // Revisions are evicted whole.
         while let Some(change) = block.changes.get(to) {
             if change.revision >= self.first_revision {
                 while self.large.pop_front_if(|large| large.revision < self.first_revision).is_some() {}
                 let largest = self.large.iter().map(|large| large.bytes).max().unwrap_or(0);
-                // Not whatever its size: memory has an end.
+                // The exemption is capped, so that memory stays bounded.
                 let largest = largest.min(self.bytes_max.saturating_mul(WANTED_FACTOR));
                 let is_wanted = block.first + to as u64 >= self.wanted.changes;
                 let limit = if is_wanted { self.bytes_max.saturating_mul(WANTED_FACTOR) } else { self.bytes_max };
@@ -362,7 +364,7 @@ impl History {
         while self.without_prevs.first().is_some_and(|revision| *revision < self.first_revision) {
             self.without_prevs.pop_first();
         }
-        // The keys were last looked at long ago. Reading all of them first brings them back at once instead of one by one.
+        // The keys are no longer in the CPU cache. Touching them all first lets the cache misses overlap.
         std::hint::black_box(block.changes[from..to].iter().fold(0, |all, change| all | change.key[0]));
         for change in &block.changes[from..to] {
             self.dropped.add(&change.key[1..], change.revision);
@@ -371,7 +373,7 @@ impl History {
             self.blocks.pop_front();
             return true;
         }
-        // The block stays, and the changes release their records; while it is read, all of it goes together later.
+        // The block stays, so free the evicted records. If a reader holds it, they are freed later with the whole block.
         if let Some(changes) = Arc::get_mut(&mut block.changes) {
             for change in &mut changes[from..to] {
                 (change.key, change.record, change.prev) = (Bytes::new(), None, None);
@@ -380,13 +382,13 @@ impl History {
         false
     }
 
-    /// The state was replaced by one at `revision`; changes on the way there are not known. Nothing happens if it is the
-    /// revision that the history has come to.
+    /// Restarts the history after the state was replaced by one at `revision`; the changes in between are unknown. Does
+    /// nothing if the history is already at that revision.
     pub(crate) fn reset(&mut self, revision: u64) {
         if revision == self.revision {
             return;
         }
-        // One number is left out, so that those who stand at the end have missed something too.
+        // One number is skipped, so that readers at the end notice the gap too.
         let first = self.end + 1;
         let wanted = self.wanted;
         *self = Self { first, end: first, reset_at: first, wanted, ..Self::new(revision, self.bytes_max) };
@@ -406,7 +408,7 @@ mod tests {
         Change { revision, key: vec![1; len + 1].into(), record: Some(Bytes::new()), prev: None }
     }
 
-    /// Numbers, revisions and lengths, as a plain list keeps them.
+    /// A reference model: a plain list of each change's number, revision and size.
     struct Model {
         kept: VecDeque<(u64, u64, usize)>,
         first_revision: u64,
@@ -488,7 +490,7 @@ mod tests {
     }
 
     proptest! {
-        /// Chunks of revisions of a few changes each; a reader may hold a part while the history moves on.
+        /// Appends chunks of small revisions, while readers may hold on to earlier parts.
         #[test]
         fn it_keeps_what_a_plain_list_of_changes_keeps(
             chunks in vec((vec((1..4usize, 0..200usize), 0..6), any::<bool>()), 1..30),

@@ -1,4 +1,4 @@
-//! Which watchers a key concerns.
+//! An index from a changed key to the watchers of that key.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use hashbrown::HashMap;
 
 use crate::layout::store_key;
 
-/// Finds watchers of single keys and of prefixes by hashing; those of other ranges one after the other.
+/// Looks up watchers of single keys and prefixes in hash maps, and scans the watchers of other ranges linearly.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     keys: HashMap<Bytes, Vec<u64>>,
-    /// By the length of the prefix in the store; there are few lengths.
+    /// Grouped by the length of the prefix as a store key. There are few distinct lengths.
     prefixes: BTreeMap<usize, HashMap<Bytes, Vec<u64>>>,
     ranges: BTreeMap<u64, KeySpan>,
 }
@@ -45,7 +45,7 @@ impl Index {
         }
     }
 
-    /// Calls `f` with each watcher of a key of the store.
+    /// Calls `f` for each watcher of `key`, which is a store key.
     pub(crate) fn each(&self, key: &[u8], mut f: impl FnMut(u64)) {
         let mut found = |ids: Option<&Vec<u64>>| ids.into_iter().flatten().for_each(|id| f(*id));
         found(self.keys.get(key));

@@ -1,13 +1,14 @@
-//! The history over a restart: the machine keeps it in its store when it stops.
+//! The encoding of the watch history, which the state machine saves in its store at shutdown.
 //!
 //! ```text
-//! 0:     version u8 = 1 | term u64 | index u64 | revisions before it u64 | keys that changed in these | count u32, revision u64 …
-//! 1, 2…: the changes, as many in each record as make about 1 MiB: revision u64 | flags u8 | key | record | record before
+//! 0:     version u8 = 1 | term u64 | index u64 | last evicted revision u64 | evicted keys | count u32, revision u64 …
+//! 1, 2…: the changes, about 1 MiB per record: revision u64 | flags u8 | key | record | previous record
 //! ```
 //!
-//! Numbers are little-endian, and keys and records have their length in front (u32). Flag bit 0 says that there is a record, bit
-//! 1 that there is one before. The list in the first record names the revisions without records before their changes. The entry
-//! is the last one that had been applied: a history of another state is worth nothing.
+//! Numbers are little-endian, and keys and records are prefixed with their length (u32). Flag bit 0 means that there is
+//! a record, and bit 1 that there is a previous record. The list in the first record names the revisions whose previous
+//! records were dropped. The term and index are those of the last applied entry, because a history is valid only for
+//! its own state.
 
 use bytes::Bytes;
 use d_engine_core::{Error, LogId, Reader, Result};
@@ -22,11 +23,11 @@ const RECORD: u8 = 1;
 const PREV: u8 = 1 << 1;
 /// A record ends once it reaches this many bytes.
 const RECORD_BYTES: usize = 1 << 20;
-/// A block has at least this many changes, unless it is the last one.
+/// The minimum number of changes in a decoded block, except for the last block.
 const BLOCK_LEN: usize = 1024;
 
 impl History {
-    /// What a history of the same state is made from; nothing, if there is nothing in it.
+    /// Encodes the history of the state at `last_applied`. An empty history yields no records.
     pub(crate) fn encode(&mut self, last_applied: LogId) -> Vec<Bytes> {
         if self.is_empty() {
             return Vec::new();
@@ -53,7 +54,7 @@ impl History {
         records
     }
 
-    /// Reads what [`encode`](History::encode) made; `None`: it is that of another state than the one at `revision`.
+    /// Decodes the output of [`encode`](History::encode). Returns `None` unless it belongs to the state at `at` and `revision`.
     pub(crate) fn decode(records: &[Bytes], at: LogId, revision: u64, bytes_max: usize) -> Result<Option<Self>> {
         let [head, records @ ..] = records else { return Ok(None) };
         let mut reader = Reader::new(head, SUBJECT);

@@ -1,4 +1,4 @@
-//! The history of watches in a file next to a snapshot, so that a node that starts from the snapshot, as after a kill, still has it.
+//! Saves the watch history next to a snapshot, so that a node that starts from the snapshot after a crash still has it.
 //!
 //! `checksum u32 | length u32, record | …`, little-endian, with the records of `saved.rs`.
 
@@ -12,11 +12,11 @@ use d_engine_core::{LogId, Reader, checksum};
 use super::history::History;
 use crate::files::create;
 
-/// The engine keeps files with such names to the node.
+/// The `local-` prefix tells the engine to keep the file on this node.
 const NAME: &str = "local-watches";
 
-/// Writes the history of the state at `last_applied`, durably but for its name. Without it watchers may learn after the next
-/// start that changes are gone, which is no reason for the snapshot to fail.
+/// Writes the history of the state at `last_applied`, and fsyncs the file but not its directory. An error does not fail
+/// the snapshot: at worst, watchers find after a restart that past changes are no longer available.
 pub(crate) fn save(dir: &Path, mut history: History, last_applied: LogId) {
     let records = history.encode(last_applied);
     let mut bytes = vec![0; 4];
@@ -33,7 +33,7 @@ pub(crate) fn save(dir: &Path, mut history: History, last_applied: LogId) {
     }
 }
 
-/// The records next to the snapshot `file`; none if they are missing or damaged.
+/// Reads the records saved next to the snapshot `file`. Returns none if they are missing or damaged.
 pub(crate) fn load(file: &Path) -> Vec<Bytes> {
     fs::read(file.with_file_name(NAME)).ok().and_then(|bytes| decode(&bytes.into())).unwrap_or_default()
 }

@@ -99,7 +99,7 @@ impl Reading<'_> {
     fn change(&mut self, key: &[u8], revision: u64) -> Result<Change> {
         let (stored, stem) = (store_key(key), version_stem(key));
         let prev = self.view.get(&version_key(stem.clone(), revision))?.filter(|prev| !prev.is_empty());
-        // In this order: if the key changes meanwhile, the second read finds its previous record.
+        // The order matters: if the key changes in between, the second read finds its previous record.
         let present = self.view.get(&stored)?;
         let record = match replaced_after(self.view, &stem, revision)? {
             Some(replaced) => Some(replaced).filter(|replaced| !replaced.is_empty()),

@@ -1,4 +1,4 @@
-//! The thread that hands changes out to watchers.
+//! The thread that delivers changes to watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::record::Record;
 
 /// A message ends once its changes reach this many bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Changes that a watcher reads from the store before the others have their turn: fewer while it takes only some of them.
+/// Bounds on the changes that a watcher reads from the store in one turn. The step shrinks when its sink fills up.
 const STORE_STEP_MIN: usize = 16;
 const STORE_STEP_MAX: usize = 1_024;
 
@@ -30,29 +30,29 @@ struct Watcher {
     prev: bool,
     progress: bool,
     sink: Box<dyn WatchSink>,
-    /// The first change that it has not seen; counts only while it is behind.
+    /// The number of the first change that it has not seen. Valid only while it is behind.
     number: u64,
-    /// It is so far behind that it reads the store: from the revision after `seen` on.
+    /// It is so far behind that it reads from the store, starting at the revision after `seen`.
     in_store: bool,
-    /// The keys of that revision that it has not seen, if it has begun to read them.
+    /// The remaining keys of that revision, if it has read part of them.
     rest: Option<Bytes>,
-    /// How many changes it reads there at once.
+    /// The number of changes that it reads from the store in one turn.
     step: usize,
-    /// It has seen every change up to this revision; counts only while it is behind.
+    /// It has seen every change up to this revision. Valid only while it is behind.
     seen: u64,
     /// The newest revision that was sent to it.
     sent: u64,
-    /// The last message had only a part of its revision.
+    /// The last message contained only part of its revision.
     is_within_revision: bool,
 }
 
-/// What became of a message.
+/// The outcome of sending a message.
 #[derive(PartialEq)]
 enum Told {
     Yes,
-    /// The sink is full; the message is to come again.
+    /// The sink is full, so the message must be retried.
     Later,
-    /// The sink takes nothing any more.
+    /// The sink accepts no more messages.
     Never,
 }
 
@@ -60,20 +60,20 @@ struct Thread<'a> {
     shared: &'a Arc<Shared>,
     watchers: HashMap<u64, Watcher>,
     next_id: u64,
-    /// Those that have seen everything up to `number`.
+    /// The watchers that are caught up: they have seen every change before `number`.
     index: Index,
     number: u64,
-    /// The revision that the changes before `number` lead to.
+    /// The store's revision after all changes before `number`.
     revision: u64,
-    /// Those that have not, in the order of their ids.
+    /// The watchers that are not caught up, ordered by id.
     behind: BTreeSet<u64>,
-    /// How many get the records before.
+    /// The number of watchers that receive previous records.
     prevs: usize,
-    /// Empty; its memory is used for each change.
+    /// A scratch buffer for the watchers of one change. Empty between uses.
     concerned: Vec<u64>,
 }
 
-/// The message about one change by itself, without and with the record before it: many watchers may be sent the same.
+/// Caches the encoded message for a single change, without and with its previous record, so that watchers can share it.
 #[derive(Default)]
 struct SameMessage([Option<Bytes>; 2]);
 
@@ -118,7 +118,7 @@ impl Thread<'_> {
                 state = unpoisoned(self.shared.news.wait(state));
             }
             if state.stop {
-                // Watchers that have just arrived learn it, too.
+                // Register new watchers, so that they are notified of the stop too.
                 let arrived = std::mem::take(&mut state.arrived);
                 state.history.want(Wanted::NOTHING);
                 drop(state);
@@ -146,7 +146,7 @@ impl Thread<'_> {
         }
     }
 
-    /// What the history must keep for its watchers.
+    /// The changes that the history must keep for these watchers.
     fn wanted(&self) -> Wanted {
         let caught_up = (self.watchers.len() > self.behind.len()).then_some(self.number);
         let behind = self.behind.iter().filter_map(|id| self.watchers.get(id)).filter(|watcher| !watcher.in_store);
@@ -193,12 +193,12 @@ impl Thread<'_> {
         self.behind.insert(id);
     }
 
-    /// Hands the next changes to those who have seen everything before; whether there were any.
+    /// Delivers the next changes to the watchers that are caught up. Returns whether there were any.
     fn advance(&mut self) -> bool {
         let state = self.shared.lock();
         let history = &state.history;
         if self.number < history.first() {
-            // The history went past this thread: everybody looks for a way of his own.
+            // The history has evicted changes that this thread never read, so each watcher must catch up individually.
             let (first, first_revision) = (history.first(), history.first_revision());
             drop(state);
             let (number, seen) = (self.number, self.revision);
@@ -222,7 +222,7 @@ impl Thread<'_> {
         true
     }
 
-    /// Hands the changes of one revision, numbered from `number` on, to whom they concern.
+    /// Delivers the changes of one revision, numbered from `number`, to the watchers of their keys.
     fn hand_out(&mut self, number: u64, group: &[Change]) {
         // Most revisions are one change, and every watcher of that one change gets the same message.
         if let [change] = group {
@@ -246,7 +246,7 @@ impl Thread<'_> {
         }
     }
 
-    /// Hands changes of one revision to a watcher; if it is a single one, it may be in `message` already.
+    /// Delivers changes of one revision to a watcher. For a single change, `message` may already hold the encoding.
     fn hand_to(&mut self, id: u64, changes: &[(u64, &Change)], message: &mut SameMessage) {
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
         match watcher.tell(changes, false, message) {
@@ -256,7 +256,7 @@ impl Thread<'_> {
         }
     }
 
-    /// The watcher, which has seen everything up to revision `seen`, goes on by itself from `number`.
+    /// Marks a watcher as behind. It has seen everything up to revision `seen`, and catches up individually from `number`.
     fn fall_behind(&mut self, id: u64, number: u64, seen: u64) {
         if let Some(watcher) = self.watchers.get_mut(&id) {
             (watcher.number, watcher.seen) = (number, seen);
@@ -265,7 +265,7 @@ impl Thread<'_> {
         }
     }
 
-    /// Brings those forward who are behind, a step each; whether one of them can go on at once.
+    /// Advances each lagging watcher by one step. Returns whether any of them can continue immediately.
     fn catch_up(&mut self) -> bool {
         let mut moved = false;
         let ids: Vec<_> = self.behind.iter().copied().collect();
@@ -285,7 +285,7 @@ impl Thread<'_> {
         if watcher.number < history.first() {
             let (first, next) = (history.first(), watcher.next_revision());
             if history.has_all(&watcher.span, next) {
-                // All that it wants is there or still to come: it goes on behind what has gone.
+                // No evicted change affects this watcher, so it skips to the first retained change.
                 (watcher.number, watcher.seen) = (first, history.first_revision() - 1);
                 return true;
             }
@@ -297,7 +297,8 @@ impl Thread<'_> {
             drop(state);
             if self.shared.stored_from().is_some_and(|first| first <= next || self.shared.holds.is_held(next - 1)) {
                 if watcher.is_within_revision {
-                    // The store would repeat the part that was sent. After `Slow` the reader drops it, and begins the revision anew.
+                    // The store would repeat the part that was sent. After `Slow`, the reader discards it and restarts
+                    // the revision.
                     self.end_slow(id, next);
                     return true;
                 }
@@ -310,7 +311,7 @@ impl Thread<'_> {
             }
             return true;
         }
-        // Not past the others, who stand between two revisions: there it joins them.
+        // Stop at the position of the caught-up watchers, which is a revision boundary, and rejoin them there.
         let Some(left) = self.number.checked_sub(watcher.number) else { return false };
         let part = if left > 0 { history.read(watcher.number) } else { None };
         drop(state);
@@ -329,7 +330,7 @@ impl Thread<'_> {
                 (Told::Later, number) => {
                     let moved = watcher.number != number;
                     (watcher.number, watcher.seen) = (number, revision - 1);
-                    // Its waker says when there is room again.
+                    // The sink wakes this thread when it has room again.
                     return moved && watcher.sink.is_ready();
                 }
                 (Told::Never, _) => {
@@ -349,7 +350,7 @@ impl Thread<'_> {
         true
     }
 
-    /// Brings a watcher forward with a step through the store's history; whether it can go on at once.
+    /// Advances a watcher by one step through the store's history. Returns whether it can continue immediately.
     fn catch_up_from_store(&mut self, id: u64) -> bool {
         let Some(watcher) = self.watchers.get_mut(&id) else { return false };
         if !watcher.sink.is_ready() {
@@ -397,7 +398,7 @@ impl Thread<'_> {
             watcher.seen = page.revision - u64::from(offset.is_some());
             if told == Told::Later {
                 watcher.step = (watcher.step / 4).max(STORE_STEP_MIN);
-                // Its waker says when there is room again.
+                // The sink wakes this thread when it has room again.
                 return false;
             }
         }
@@ -405,7 +406,7 @@ impl Thread<'_> {
         !pages.is_empty()
     }
 
-    /// Ends every watcher: the node has stopped serving.
+    /// Cancels every watcher, because the node has stopped serving.
     fn end_all(&mut self) {
         let stopped = WatchMessage::Ended(WatchEnd::Stopped).encode();
         self.index = Index::default();
@@ -430,14 +431,14 @@ impl Thread<'_> {
         }
     }
 
-    /// Forgets the watchers that have gone: a change, with which that would be noticed, may never come.
+    /// Removes watchers whose sink is closed. Otherwise only the next change to their keys, if any, would detect that.
     fn forget_closed(&mut self) {
         let closed = self.watchers.iter().filter(|(_, watcher)| watcher.sink.is_closed());
         let closed: Vec<_> = closed.map(|(id, watcher)| (*id, watcher.next_revision())).collect();
         closed.into_iter().for_each(|(id, next_revision)| self.end_slow(id, next_revision));
     }
 
-    /// Sends a progress message to a watcher that has seen all changes before number `end`; whether its request is settled.
+    /// Sends a progress message once the watcher has seen all changes before number `end`. Returns whether the request is done.
     fn maybe_answer_progress(&mut self, id: u64, end: u64) -> bool {
         let Some(watcher) = self.watchers.get_mut(&id) else { return true };
         if watcher.sink.is_closed() {
@@ -451,7 +452,7 @@ impl Thread<'_> {
         is_due
     }
 
-    /// Tells those who ask for it how far they have come, but for those who are behind.
+    /// Sends a progress message to each caught-up watcher that has opted in.
     fn send_progress(&mut self) {
         let revision = self.revision;
         let message = WatchMessage::Progress { revision }.encode();
@@ -469,13 +470,13 @@ impl Watcher {
         change.revision >= self.from_revision && self.span.contains(&change.key[1..])
     }
 
-    /// The first revision whose changes it may not have seen all of.
+    /// The first revision that it may not have seen completely.
     fn next_revision(&self) -> u64 {
         self.from_revision.max(self.seen + 1)
     }
 
-    /// Tells changes of one revision, in as many messages as they need; `Later` with the number of the first that could not
-    /// be sent. `continues`: the revision has further changes for this watcher.
+    /// Sends changes of one revision, in as many messages as necessary. If the sink is full, returns `Later` and the
+    /// number of the first unsent change. `continues` means that the revision has more changes for this watcher.
     fn tell(&mut self, changes: &[(u64, &Change)], continues: bool, same: &mut SameMessage) -> (Told, u64) {
         let mut rest = changes;
         while let Some((number, first)) = rest.first() {
@@ -503,7 +504,7 @@ impl Watcher {
         (Told::Yes, 0)
     }
 
-    /// One message of the first changes, and how many they are.
+    /// Encodes as many leading changes as fit in one message, and returns the message and their count.
     fn message(&self, changes: &[(u64, &Change)], continues: bool) -> (Bytes, usize) {
         let revision = changes[0].1.revision;
         let (mut sent, mut bytes) = (Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! A replica's part in a consistency check: it measures its state at a [`Mark::Check`], and stops if a verdict proves it wrong.
+//! A replica's side of a consistency check: it hashes its state at a [`Mark::Check`], and stops if a verdict proves it wrong.
 //!
 //! A replica compares only a digest that it computed in this run with the verdict on that same entry. The replay of old entries
 //! therefore cannot stop it.
@@ -22,7 +22,7 @@ use crate::util::sync::lock;
 use crate::util::threads::{catch, spawn};
 use crate::view::View;
 
-/// Part of the failure of a node that a verdict has stopped.
+/// Part of the failure message of a node that a verdict has stopped.
 pub(crate) const DIVERGED: &str = "differs from the majority";
 /// The hashing thread sleeps only when it is this far ahead of its rate.
 const SLEEP_MIN: Duration = Duration::from_millis(5);
@@ -34,7 +34,7 @@ const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 /// Owned by the applier.
 pub(crate) struct Checks {
     replica: Arc<Replica>,
-    /// The end of the log when the node started. Nobody waits for the checks up to it.
+    /// The end of the log when the node started. Checks up to this entry are replays, whose results are not needed.
     started_at: LogId,
     /// The index of the previous check, and a checksum of all responses since. `None` if this replica has missed some.
     answers: Option<(u64, u32)>,
@@ -62,7 +62,7 @@ struct Comparison {
 }
 
 impl Checks {
-    /// For a node that is starting, and whose state machine has applied the entries up to `applied`.
+    /// Creates the checks of a starting node, whose state machine has applied the entries up to `applied`.
     pub(crate) fn new(view: &Arc<View>, events: &Arc<EventLoop>, applied: u64, bytes_per_s: u64) -> Self {
         let (status, view, events) = (view.status(), Arc::clone(view), Arc::downgrade(events));
         Self {
@@ -88,7 +88,7 @@ impl Checks {
         }
     }
 
-    /// Handles a mark once the entries before it are applied. `following` are the committed entries after it that are at hand.
+    /// Handles a mark once the entries before it are applied. `following` holds the later committed entries already in memory.
     pub(super) fn reached(&mut self, entry: &Entry, following: &[Entry], machine: &dyn StateMachine) {
         let is_replayed = (entry.term, entry.index) <= (self.started_at.term, self.started_at.index);
         match Mark::decode(&entry.data) {
@@ -139,13 +139,13 @@ impl Checks {
         }
     }
 
-    /// A snapshot is about to replace the state.
+    /// Cancels the running check and discards the response checksum, because a snapshot is about to replace the state.
     pub(super) fn interrupt(&mut self) {
         self.cancel();
         self.answers = None;
     }
 
-    /// Returns once the state machine's view is closed.
+    /// Cancels hashing, and waits until the state machine's view is closed.
     fn cancel(&mut self) {
         if let Some((cancel, thread)) = self.hashing.take() {
             drop(cancel);
@@ -173,7 +173,7 @@ impl Replica {
         view.digest(&mut |bytes| {
             let now = Instant::now();
             let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
-            // Time that was lost is not made up for with a burst.
+            // Do not make up for lost time with a burst.
             due = due.max(now - SLEEP_MIN)
                 + Duration::from_secs_f64(slowdown * bytes as f64 / self.bytes_per_s.max(1) as f64);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
@@ -214,7 +214,7 @@ impl Replica {
         }
     }
 
-    /// Notes one of the digests of the check at `index`, and stops the node if the two differ.
+    /// Records one of the two digests of the check at `index`, and stops the node if they differ.
     fn compare(&self, index: u64, note: impl FnOnce(&mut Comparison)) {
         let mut comparison = lock(&self.comparison);
         if comparison.index != index {

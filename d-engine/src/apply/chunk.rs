@@ -66,7 +66,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies `entries`, which are those of `first..=last`. Each mark starts a new chunk, so that a check sees the state at its index.
+    /// Applies the `entries` at `first..=last`. Each mark starts a new chunk, so that a check sees the state at its index.
     fn apply(&mut self, mut first: u64, last: u64, mut entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
         let mut handled = 0;
         while let Some(place) = entries.iter().skip(handled).position(Mark::is_in) {
@@ -94,7 +94,7 @@ impl Applier {
         self.settle(&chunk, applied, events)
     }
 
-    /// Handles the result of the first attempt. Retries the chunk while space is short, and then responds to the callers.
+    /// Handles the result of the first attempt. Retries the chunk during a resource shortage, and then responds to the callers.
     fn settle(
         &mut self,
         chunk: &Chunk,
@@ -129,7 +129,7 @@ impl Applier {
                 return Ok(());
             }
             Ok(Attempt::Waits(commands)) => commands,
-            // The apply thread may wait for it.
+            // Leave the retries to the apply thread, which is allowed to block.
             Err(error) if error.severity() == Severity::Retryable => begun(std::future::ready(Err(error))),
             Err(error) => return Err(error),
         };
@@ -176,7 +176,7 @@ impl Applier {
 
     /// Responds to the callers that wait for an applied chunk.
     fn answer(&mut self, chunk: &Chunk, results: Vec<ApplyResult>) {
-        // Before the replies, so that a caller reads its own write.
+        // Publish the index before replying, so that a caller can read its own write.
         self.applied.store(chunk.last, Ordering::Release);
         trace::reached("apply", self.snapshots.node, chunk.last);
         spans::applied(self.snapshots.node, chunk.term, chunk.last);
@@ -245,7 +245,7 @@ fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
     }
 }
 
-/// Makes damage to the log name its entries, which distinguishes it from damage to the state.
+/// Attaches the entry range to a corruption error, which distinguishes damage to the log from damage to the state.
 fn in_log(first: u64, last: u64) -> impl Fn(Error) -> Error {
     move |error| match error {
         Error::Corrupt { place, indexes } => Error::Corrupt { place, indexes: indexes.or(Some(first..=last)) },

@@ -19,23 +19,23 @@ const GATHERED_MAX: usize = 256;
 const FEW_JOBS: usize = 1024;
 
 pub(crate) enum ApplyJob {
-    /// The caller's command is the entry `at`.
+    /// Registers a caller whose command was appended as the entry `at`.
     Expect { at: LogId, reply: ReplySender<Applied> },
     /// The caller may read once `index` is applied.
     ReadAt { index: u64, reply: ReplySender<()> },
-    /// Apply entries `first..=last`; empty: read them from the log.
+    /// Applies the entries `first..=last`. If `entries` is empty, they are read from the log.
     Apply { first: u64, last: u64, entries: Vec<Entry> },
     /// Another node has applied consecutive entries from `first`, with these results.
     Relayed { first: LogId, responses: Vec<Bytes> },
-    /// Install the received snapshot of this entry.
+    /// Installs the received snapshot that ends at this entry.
     Install { last_included: LogId },
-    /// Remove the received snapshot of this entry.
+    /// Deletes the received snapshot that ends at this entry.
     Discard { last_included: LogId },
-    /// Make a snapshot now; the reply is its last entry.
+    /// Takes a snapshot now. The reply is its last included entry.
     Snapshot { reply: ReplySender<LogId> },
-    /// The build of a snapshot has ended.
+    /// A snapshot build has finished or failed.
     Built(Built),
-    /// The node has failed: nothing will be applied.
+    /// The node has failed, so nothing more will be applied.
     Fail { why: String },
 }
 
@@ -79,7 +79,7 @@ impl ApplyJob {
     }
 }
 
-/// Whether these are a follower's few entries, which no caller waits for.
+/// Whether the jobs are only a few entries to apply, so that a follower should wait for more.
 pub(super) fn is_worth_gathering(jobs: &[ApplyJob]) -> bool {
     let few = jobs.iter().try_fold(0, |count, job| job.few_entries().map(|more| count + more));
     few.is_some_and(|count| (1..GATHERED_MAX).contains(&count))
@@ -99,7 +99,7 @@ pub(super) fn are_few(jobs: &[ApplyJob], leads: bool, pace: &Pace) -> bool {
         && jobs.iter().all(|job| match job {
             ApplyJob::Apply { entries, .. } => {
                 entries_count += entries.len();
-                // No entries: they are read from the log. A mark may take long.
+                // Reading entries from the log (an empty list) and handling a mark can both be slow.
                 !entries.is_empty() && !entries.iter().any(Mark::is_in)
             }
             ApplyJob::ReadAt { .. } => {

@@ -1,7 +1,7 @@
-//! The state machine as calls reach it, until the node ends and releases it.
+//! The handle through which requests reach the state machine, until the node releases it at shutdown.
 //!
-//! Readers that share one lock write to its cache line twice per read, and each takes it away from the others. So there are
-//! several locks, each with a handle of the machine, and a thread always takes the same one.
+//! Each read writes twice to the cache line of its lock, so readers that share a lock contend for that line. The lock
+//! is therefore sharded: each shard holds a reference to the state machine, and a thread always uses the same shard.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,19 +13,19 @@ use d_engine_core::{KvAnswer, StateMachine};
 
 use crate::util::threads::catch;
 
-/// A thread more than locks shares one.
+/// The number of shards. If there are more threads, some of them share a shard.
 const LOCKS: usize = 16;
 
-/// How reads may be asked for, in the order in which they are counted.
+/// The read modes and their names, in the order of their counters.
 pub(crate) const READ_MODES: [(ReadMode, &str); 3] =
     [(ReadMode::Linearizable, "linearizable"), (ReadMode::Local, "local"), (ReadMode::Lease, "lease")];
 
-/// The machine, until it is released.
+/// Gives access to the state machine until it is released.
 pub(crate) struct MachineHandle {
     handles: [Handle; LOCKS],
 }
 
-/// A lock, and how many reads of each mode its threads have made: what a read writes to, and nothing else, in its cache lines.
+/// One shard: a lock and its threads' read counters. It is aligned so that it shares no cache line with other data.
 #[repr(align(128))]
 struct Handle {
     machine: RwLock<Option<Arc<dyn StateMachine>>>,
@@ -38,7 +38,7 @@ impl MachineHandle {
         Self { handles: std::array::from_fn(|_| handle()) }
     }
 
-    /// That of this thread.
+    /// The current thread's shard.
     fn own(&self) -> &Handle {
         &self.handles[thread_number() % LOCKS]
     }
@@ -48,19 +48,19 @@ impl MachineHandle {
         self.own().reads[mode as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many reads of each mode have been made.
+    /// The total number of reads in each mode.
     pub(crate) fn reads(&self) -> [u64; READ_MODES.len()] {
         let of_all = |mode: usize| self.handles.iter().map(|handle| handle.reads[mode].load(Ordering::Relaxed)).sum();
         std::array::from_fn(of_all)
     }
 
-    /// Runs `ask` on the machine; `None`: it was released.
+    /// Runs `ask` on the state machine. Returns `None` if it has been released.
     pub(crate) fn ask<T>(&self, ask: impl FnOnce(&dyn StateMachine) -> T) -> Option<T> {
         let machine = read_lock(&self.own().machine);
         machine.as_deref().map(ask)
     }
 
-    /// Releases the machine. No call reaches it afterwards, though handles of the node remain.
+    /// Releases the state machine. No request reaches it afterwards, even if handles to the node still exist.
     pub(crate) fn release(&self) {
         for Handle { machine, .. } in &self.handles {
             write_lock(machine).take();
@@ -74,7 +74,7 @@ pub(crate) fn answers_key_value_queries(machine: &dyn StateMachine) -> bool {
     matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. }))
 }
 
-/// The number of this thread, in the order in which threads have asked.
+/// A number for the current thread, assigned in order of first use.
 fn thread_number() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {

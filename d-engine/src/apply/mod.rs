@@ -40,13 +40,13 @@ use snapshots::Snapshots;
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
 
-/// How the apply thread is to wait.
+/// How long and how deeply the apply thread sleeps.
 pub(crate) struct Pause {
     pub(crate) at_most: Duration,
     pub(crate) sleep: Sleep,
 }
 
-/// Gives entries to the state machine.
+/// Passes committed entries to the state machine.
 pub(crate) struct Applier {
     machine: Arc<dyn StateMachine>,
     log: Arc<dyn LogStore>,
@@ -55,7 +55,7 @@ pub(crate) struct Applier {
     applied: Arc<AtomicU64>,
     writes: PendingWrites,
     reads: PendingReads,
-    /// Callers of the chunk that is being applied.
+    /// The callers that wait for the chunk being applied.
     decided: Vec<Decided>,
     /// The first entry of each term in the chunk that is being applied.
     terms: Vec<LogId>,
@@ -64,18 +64,18 @@ pub(crate) struct Applier {
     reclaim: Reclaim,
     checks: Option<Checks>,
     clock: Ticks,
-    /// Threads that have other work may apply.
+    /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
     pace: Pace,
     unfinished: Option<Unfinished>,
     jobs: Vec<ApplyJob>,
     failed: Option<String>,
-    /// The node has ended while the machine waited for space: the machine is sound, and is stopped as usual.
+    /// The node shut down while waiting for space. The state machine is intact, so it is flushed and stopped as usual.
     gave_up: bool,
 }
 
 impl Applier {
-    /// `applied` is the index the machine has applied already; it is kept true from here on.
+    /// `applied` holds the state machine's last applied index. The applier keeps it up to date.
     pub(crate) fn new(
         machine: Arc<dyn StateMachine>,
         log: Arc<dyn LogStore>,
@@ -85,7 +85,7 @@ impl Applier {
         snapshots: Snapshots,
         clock: Ticks,
     ) -> Self {
-        // The one thread of an application is not made to wait, however little.
+        // Never block the only thread of a single-threaded runtime, however briefly.
         let has_others = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
         Self {
             may_apply_elsewhere: has_others && machine.never_waits(),
@@ -122,12 +122,12 @@ impl Applier {
         Arc::clone(&self.recent)
     }
 
-    /// How the apply thread is to wait for what comes next.
+    /// How the apply thread should wait for the next job.
     pub(crate) fn pause(&self) -> Pause {
         let works = self.failed.is_none();
         let tick = self.clock.wait();
         let due = self.snapshots.due_in().filter(|_| works);
-        // After a failure every caller gets its reply at once.
+        // After a failure, sleep lightly so that every caller gets its error immediately.
         let sleep = if works && self.clock.leads() { Sleep::Deep } else { Sleep::Light };
         Pause { at_most: due.map_or(tick, |due| due.min(tick)), sleep }
     }
@@ -137,7 +137,7 @@ impl Applier {
         self.failed.is_none() && !self.clock.leads() && self.reads.is_empty() && self.writes.is_empty()
     }
 
-    /// Does all jobs, and what is due by time; may take long.
+    /// Runs all queued jobs and any timed work that is due. This can block for a long time.
     pub(crate) fn perform_all(&mut self, queue: &ApplyQueue, events: &EventLoop) {
         let mut jobs = self.finish(events);
         queue.take_more(&mut jobs);
@@ -145,7 +145,7 @@ impl Applier {
             let is_work = job.is_work();
             self.perform(job, true, events);
             if is_work {
-                // Not only when the queue is empty: a busy machine would never learn the time.
+                // Tick between jobs too. Otherwise a state machine that is always busy would never get a tick.
                 self.tick(events);
             }
         }
@@ -156,7 +156,7 @@ impl Applier {
         self.tick(events);
     }
 
-    /// Does the jobs if they are few; false: there is something left for the apply thread.
+    /// Runs the queued jobs if they are few and quick. Returns false if work remains for the apply thread.
     pub(crate) fn perform_few(&mut self, queue: &ApplyQueue, events: &EventLoop) -> bool {
         if self.failed.is_some() || self.unfinished.is_some() || !self.may_apply_elsewhere {
             return false;
@@ -182,7 +182,7 @@ impl Applier {
         are_taken && !self.snapshots.is_due()
     }
 
-    /// There is nothing more to apply: flushes and stops the machine.
+    /// Flushes and stops the state machine once there is nothing more to apply.
     pub(crate) fn end(mut self) {
         // Closes the view of a check before the machine stops.
         self.checks = None;
@@ -239,10 +239,10 @@ impl Applier {
         }
     }
 
-    /// Reports what became of entries `first..=last`.
+    /// Reports the outcome of applying the entries `first..=last`.
     fn report(&mut self, first: u64, last: u64, result: Result<(), Error>, events: &EventLoop) {
         match result {
-            // The callers have their replies; the consensus core only counts.
+            // The callers already have their replies. The consensus core only tracks the index.
             Ok(()) => events.report(Input::Applied { index: last }),
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
@@ -251,7 +251,7 @@ impl Applier {
             Err(error) => {
                 let why = format!("cannot apply entries {first} to {last}: {error}");
                 tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
-                // Before the replies: a caller that has one and asks again gets the cause.
+                // Report the failure before replying, so that a caller that retries sees the cause.
                 match error {
                     Error::Corrupt { indexes: Some(indexes), .. } => {
                         events.report_damage(Damage::Log { through: *indexes.end() }, why.clone());
@@ -266,7 +266,7 @@ impl Applier {
         }
     }
 
-    /// Replaces the state by a received snapshot's. A file that the machine finds bad leaves the old state.
+    /// Replaces the state with a received snapshot. If the state machine rejects the file, the old state remains.
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
         self.checks.iter_mut().for_each(Checks::interrupt);
         let (queue, runtime) = (Arc::clone(&self.snapshots.queue), self.runtime.clone());
@@ -286,7 +286,7 @@ impl Applier {
             Ok(()) => true,
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
-                // The next start goes on with it.
+                // The installation resumes at the next start.
                 return self.fail(format!("the node shut down while waiting to install a snapshot: {error}"));
             }
             Err(error @ (Error::Io { .. } | Error::Poisoned { .. } | Error::Backend(_))) => {
@@ -325,7 +325,7 @@ impl Applier {
     }
 }
 
-/// Answers the callers of a chunk that failed: the fate of their commands is not known.
+/// Replies to the callers of a failed chunk. Unless its entry was replaced, a command's outcome is unknown.
 fn refuse(decided: Vec<Decided>, why: &str) {
     for decided in decided {
         match decided {

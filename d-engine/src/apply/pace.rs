@@ -1,18 +1,18 @@
-//! Whether a thread that has other work may apply a few entries: the state machine must have been quick so far.
+//! Estimates the cost of applying entries, to decide whether a thread other than the apply thread may do it.
 
 use std::time::Duration;
 
-/// What applying may cost a thread that has other work: about as much as waking the apply thread. With four times as much, puts of a
-/// hundred callers were slower by 7 %.
+/// The maximum time that another thread may spend applying, which is about the cost of waking the apply thread. With a
+/// limit four times as high, puts from 100 callers were 7% slower.
 const COST_MAX: Duration = Duration::from_micros(25);
-/// Taken for the cost of an entry until one is measured.
+/// The assumed cost of an entry until one has been measured.
 const UNKNOWN: Duration = Duration::from_millis(10);
 
-/// The cost of one entry. It rises at once and falls slowly: after one chunk that took long, a few dozen quick ones are needed.
+/// The estimated cost per entry. It rises immediately and decays slowly: one slow chunk takes a few dozen quick ones to offset.
 pub(crate) struct Pace {
     entry: Duration,
     cost_max: Duration,
-    /// The machine has waited for something; the next time it may wait for long.
+    /// An `apply` call has returned `Pending` before, so a later one could wait for a long time.
     has_waited: bool,
 }
 
@@ -27,7 +27,7 @@ impl Pace {
         Self { cost_max, ..Self::new() }
     }
 
-    /// Notes the time that some entries took.
+    /// Records how long it took to apply `entries` entries.
     pub(crate) fn took(&mut self, entries: usize, time: Duration) {
         if let Some(entry) = time.checked_div(u32::try_from(entries).unwrap_or(u32::MAX)) {
             self.entry = entry.max(self.entry * 7 / 8);
@@ -38,7 +38,7 @@ impl Pace {
         self.has_waited = true;
     }
 
-    /// Whether applying these entries costs less than waking a thread for them.
+    /// Whether applying this many entries costs less than waking the apply thread.
     pub(crate) fn is_quick(&self, entries: usize) -> bool {
         let entries = u32::try_from(entries).unwrap_or(u32::MAX);
         !self.has_waited && self.entry.checked_mul(entries).is_some_and(|cost| cost <= self.cost_max)

@@ -10,10 +10,10 @@ use crate::util::threads::spawn;
 
 /// Less than this is not worth returning.
 const BYTES_MIN: u64 = 16 << 20;
-/// Ticks between two decisions, which makes 2 s.
+/// The number of ticks between checks (2 s).
 const TICKS_PER_CHECK: u32 = 20;
 
-/// Follows the memory that the state occupies. A state machine that does not report it is left alone.
+/// Tracks the memory that the state occupies. Does nothing if the state machine does not report it.
 pub(super) struct Reclaim {
     sizes: Sizes,
     releasing: Option<JoinHandle<()>>,
@@ -86,7 +86,7 @@ struct Sizes {
 }
 
 impl Sizes {
-    /// Takes the size at one tick. `is_busy`: a snapshot or a release is in progress, and may still hold deleted data.
+    /// Records the size at one tick. `is_busy` means that a snapshot or release is in progress and may still hold deleted data.
     fn observe(&mut self, bytes: u64, is_busy: bool) -> Step {
         (self.peak, self.untrimmed) = (self.peak.max(bytes), self.untrimmed.max(bytes));
         self.ticks = (self.ticks + 1) % TICKS_PER_CHECK;

@@ -1,7 +1,7 @@
-//! When a node makes a snapshot of its state, and how. Runs on the apply thread.
+//! Decides when to take a snapshot, and builds or installs it. Runs on the apply thread.
 //!
-//! A state machine with views goes on applying while another thread writes the snapshot; any other machine waits until it is
-//! written. What may be purged afterwards is the driver's decision.
+//! A state machine that offers views keeps applying entries while another thread writes the snapshot. Any other state
+//! machine is blocked until the snapshot is written. Consensus decides which log entries to purge afterwards.
 
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -21,26 +21,26 @@ use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::util::clock::milliseconds;
 use crate::util::threads::{catch, spawn};
 
-/// After a build that failed, the policy begins none for this time.
+/// The delay before the next automatic snapshot after a failed build.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The share of the memory limit, in per cent, above which no entries are applied during a build.
+/// The percentage of the memory limit above which applying pauses during a build.
 pub(super) const PAUSE_PERCENT: u64 = 85;
 
-/// What became of a build.
+/// The outcome of a snapshot build.
 pub(crate) struct Built {
     at: LogId,
     result: Result<(), Error>,
 }
 
-/// A point in the log, and the configuration as of it.
+/// A log position and the configuration in effect there.
 #[derive(Clone, Default)]
 pub(crate) struct Label {
     pub(crate) at: LogId,
     pub(crate) configuration: Option<Arc<Configuration>>,
 }
 
-/// The snapshots of the own state.
+/// Builds and installs the snapshots of this node's state.
 pub(crate) struct Snapshots {
     pub(crate) node: u64,
     pub(crate) machine: Arc<dyn StateMachine>,
@@ -49,28 +49,28 @@ pub(crate) struct Snapshots {
     pub(crate) runtime: Handle,
     /// Where a finished build is reported.
     pub(crate) queue: Arc<ApplyQueue>,
-    /// The driver learns of a new snapshot at once: applying may be waiting for the very space that a purge frees.
+    /// Notifies consensus of a new snapshot directly, because the apply thread may be waiting for the space that a purge frees.
     pub(crate) events: Weak<EventLoop>,
     pub(crate) progress: Progress,
     pub(crate) work: Arc<Work>,
 }
 
-/// How far the state has gone since the last snapshot.
+/// The progress of the state since the last snapshot.
 pub(crate) struct Progress {
-    /// The last command that was applied, which is what a snapshot is labelled with: the machine sees nothing else.
+    /// The last applied command. Snapshots are labelled with it, because the state machine sees no other entries.
     label: Label,
-    /// The same with the entries that are being applied.
+    /// The value of `label` once the current chunk is applied.
     next_label: Label,
     newest_configuration: Option<Arc<Configuration>>,
     bytes: u64,
-    /// Of the last snapshot.
+    /// The index, size and time of the last snapshot.
     last_at: u64,
     last_size: u64,
     last_made: Instant,
     building: Option<JoinHandle<()>>,
-    /// Who asked before the present build began.
+    /// The callers that requested a snapshot before the current build began.
     served: Vec<ReplySender<LogId>>,
-    /// Who asked since.
+    /// The callers that requested one after it began.
     waiting: Vec<ReplySender<LogId>>,
     not_before: Option<Instant>,
     is_supported: bool,
@@ -79,7 +79,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A node starts: its machine is at `label`, and the log has nothing newer that is applied.
+    /// The progress of a starting node, whose last applied command is `label`.
     pub(crate) fn new(label: Label, store: &SnapshotStore) -> Self {
         let last = store.newest();
         Self {
@@ -109,7 +109,7 @@ impl Snapshots {
         &self.store
     }
 
-    /// These entries, committed and in order, are about to be applied.
+    /// Records committed entries that are about to be applied, in log order.
     pub(crate) fn see(&mut self, entries: &[Entry]) {
         let progress = &mut self.progress;
         progress.bytes += entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
@@ -122,7 +122,7 @@ impl Snapshots {
                     is_moved = true;
                 }
                 EntryKind::Membership => {
-                    // As of the commands before it the old configuration holds.
+                    // The commands before this entry belong to the old configuration.
                     if std::mem::take(&mut is_moved) {
                         progress.next_label.configuration.clone_from(&progress.newest_configuration);
                     }
@@ -141,12 +141,12 @@ impl Snapshots {
         }
     }
 
-    /// What was seen is applied.
+    /// Records that the entries passed to `see` have been applied.
     pub(crate) fn applied(&mut self) {
         self.progress.label = self.progress.next_label.clone();
     }
 
-    /// When to ask [`maybe_begin`](Snapshots::maybe_begin) again although nothing is applied.
+    /// The time until [`maybe_begin`](Snapshots::maybe_begin) must be called again, even if nothing is applied.
     pub(crate) fn due_in(&self) -> Option<Duration> {
         let progress = &self.progress;
         if progress.building.is_some() || !progress.is_supported || !progress.is_behind() {
@@ -203,10 +203,10 @@ impl Snapshots {
         }
     }
 
-    /// A caller wants a snapshot now.
+    /// Handles a caller's request for a snapshot.
     pub(crate) fn request(&mut self, reply: ReplySender<LogId>, events: &EventLoop) {
         if self.progress.building.is_none() && !self.progress.is_behind() {
-            // The last one may have been found damaged.
+            // The last snapshot may have been discarded as damaged.
             let last = self.store.newest().filter(|newest| newest.at().index >= self.progress.last_at);
             match last {
                 Some(newest) => return reply.send(Ok(newest.at())),
@@ -217,7 +217,7 @@ impl Snapshots {
                 }
             }
         }
-        // One that is being built may be older than what the caller has just written: it gets the next.
+        // A build in progress may predate the caller's latest write, so the caller waits for the next one.
         self.progress.waiting.push(reply);
         if self.progress.building.is_none() {
             self.begin(events);
@@ -243,7 +243,7 @@ impl Snapshots {
         }
     }
 
-    /// Writes what the view holds, on another thread.
+    /// Writes the view's contents on a background thread.
     fn write_on_thread(&mut self, view: Box<dyn SnapshotView>, label: Label) -> Result<(), Error> {
         let at = view.last_applied();
         if at != label.at {
@@ -254,7 +254,7 @@ impl Snapshots {
         }
         let (store, queue, panicked) = (Arc::clone(&self.store), Arc::clone(&self.queue), Arc::clone(&self.queue));
         let report = move |queue: &ApplyQueue, result| {
-            // A node that ends needs no snapshot any more.
+            // The queue is closed only at shutdown, when the result no longer matters.
             let _ = queue.push(ApplyJob::Built(Built { at, result }));
         };
         let events = Weak::clone(&self.events);
@@ -274,18 +274,18 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Writes the present state while nothing is applied.
+    /// Writes the current state on this thread. No entries are applied meanwhile.
     fn write_now(&self, label: Label) -> Result<(), Error> {
         let dir = self.store.begin_build()?;
         let sum = self.runtime.block_on(self.machine.generate_snapshot_data(dir, label.at))?;
         self.store.keep_built(label.at, configuration_of(&label)?, sum)
     }
 
-    /// A build has ended.
+    /// Handles the outcome of a build.
     pub(crate) fn built(&mut self, built: Built, events: &EventLoop) {
         let Built { at, result } = built;
         if let Some(thread) = self.progress.building.take() {
-            // It has nothing left to do but to end; a panic was reported in its place.
+            // The thread is about to exit. If it panicked, `result` already reports that.
             let _ = thread.join();
         }
         let served = std::mem::take(&mut self.progress.served);
@@ -301,7 +301,7 @@ impl Snapshots {
                 self.store.abandon_build();
                 self.progress.is_supported = !matches!(error, Error::Unsupported { .. });
                 self.progress.not_before = Instant::now().checked_add(RETRY);
-                // The node goes on without; its log grows until one succeeds.
+                // The node keeps running, and its log grows until a snapshot succeeds.
                 tracing::warn!(node = self.node, %error, "failed to take a snapshot");
                 let why = format!("failed to take a snapshot: {error}");
                 served.into_iter().for_each(|reply| reply.send(Err(unavailable(why.clone()))));
@@ -320,7 +320,7 @@ impl Snapshots {
         progress.last_size = self.store.newest().map_or(0, |record| record.metadata.size);
     }
 
-    /// Lets the machine take over the marked snapshot.
+    /// Loads the received snapshot that is marked for installation into the state machine.
     pub(crate) fn install(&mut self, at: LogId, runtime: &Handle) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
         let (record, path) =
@@ -340,7 +340,7 @@ impl Snapshots {
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
         tracing::info!(node = self.node, index = at.index, installing_ms, "the received snapshot is installed");
-        // A received snapshot does not say which entry its configuration is: its last one stands for that.
+        // A received snapshot does not record the index of its configuration, so use its last included index.
         let configuration = Configuration { index: at.index, membership: record.metadata.membership.clone() };
         let label = Label { at, configuration: Some(Arc::new(configuration)) };
         self.progress.newest_configuration.clone_from(&label.configuration);
@@ -350,7 +350,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// The node ends: waits for what is being written.
+    /// Waits at shutdown for the build in progress.
     pub(crate) fn finish(&mut self) {
         if let Some(thread) = self.progress.building.take() {
             let _ = thread.join();

@@ -1,4 +1,4 @@
-//! The machine gets its ticks although it is busy.
+//! Tests that a busy state machine still gets its ticks.
 
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::util::clock::Clock;
 use crate::util::test_hooks::{HookedMachine, MachineHooks};
 use crate::view::Leadership;
 
-/// Goes on only while something is applied.
+/// A clock that advances only while the state machine works.
 #[derive(Default)]
 struct WorkClock(AtomicU64);
 
@@ -28,7 +28,7 @@ impl Clock for WorkClock {
     }
 }
 
-/// Takes 600 ms for each chunk, and counts how often it is asked what is due.
+/// Takes 600 ms for each chunk, and counts the calls to `due`.
 struct Slow {
     clock: Arc<WorkClock>,
     looks: AtomicUsize,

@@ -1,4 +1,4 @@
-//! Tells the state machine the time and whether this node leads, and proposes what it finds due.
+//! Periodically gives the state machine the time and the leadership status, and proposes the commands that are due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::util::clock::Clock;
 use crate::util::threads::catch;
 use crate::view::Leadership;
 
-/// Between two ticks.
+/// The interval between ticks.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a tick that panicked, which keeps the log readable.
 const INTERVAL_AFTER_PANIC: Duration = Duration::from_secs(1);
 
-/// The machine gets its ticks between two chunks.
+/// Delivers ticks to the state machine, always between chunks.
 pub(crate) struct Ticks {
     node: NodeId,
     clock: Arc<dyn Clock>,
     leadership: watch::Receiver<Leadership>,
-    /// The term of the last entry that was applied.
+    /// The term of the last applied entry.
     applied_term: u64,
     next: Duration,
 }
@@ -37,30 +37,30 @@ impl Ticks {
         self.next.saturating_sub(self.clock.now())
     }
 
-    /// Whether this node leads, as callers see it.
+    /// Whether this node is the leader, according to the status published to callers.
     pub(crate) fn leads(&self) -> bool {
         self.leadership.borrow().leader == Some(self.node)
     }
 
-    /// An entry of this term has been applied.
+    /// Records that an entry of `term` has been applied.
     pub(crate) fn applied(&mut self, term: u64) {
         self.applied_term = term;
     }
 
-    /// Tells the machine, if it is time, and proposes what it finds due. The machine proposes again what was refused or lost.
-    /// Returns whether the machine got a tick.
+    /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. The state machine
+    /// itself reissues commands that were rejected or lost. Returns whether it got a tick.
     pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
         if now < self.next {
             return false;
         }
         self.next = now + INTERVAL;
-        // None: it has failed.
+        // `None` means that the state machine has failed.
         let Some(machine) = machine else { return false };
         let Leadership { term, leader } = *self.leadership.borrow();
-        // Once an entry of this leader's term has applied, every entry of earlier leaders has.
+        // Once an entry of this leader's term is applied, so is every committed entry of earlier leaders.
         let leads = leader == Some(self.node) && term == self.applied_term;
-        // Neither call changes the replicated state. If a panic stopped this node, it would stop each next leader too.
+        // Neither call changes the replicated state. If a panic stopped this node, it would stop every later leader too.
         let due = catch(|| {
             machine.leadership(leads, now);
             if leads { machine.due(now) } else { Vec::new() }

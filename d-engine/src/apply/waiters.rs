@@ -9,19 +9,19 @@ use d_engine_raft::Rejection;
 use crate::event_loop::{Applied, Pruning, Refusal, ReplySender};
 use crate::util::spans;
 
-/// Callers whose command has a place in the log, in the order of the places.
+/// Callers whose commands have been appended to the log, ordered by index.
 pub(crate) struct PendingWrites {
     waiting: VecDeque<(LogId, ReplySender<Applied>)>,
     pruning: Pruning,
 }
 
-/// What the application of a chunk decides for a caller.
+/// The outcome for a caller when a chunk is applied.
 pub(crate) enum Decided {
-    /// The caller's own entry is in the chunk: its response is the answer.
+    /// The caller's entry is in the chunk, so the caller gets that entry's response.
     Applied(LogId, ReplySender<Applied>),
-    /// Another entry is at the place: the command certainly has no effect.
+    /// A different entry was committed at that index, so the command definitely had no effect.
     Replaced(ReplySender<Applied>),
-    /// The place was passed without being seen.
+    /// The index was applied before this chunk, so the command's result is unknown.
     Passed(ReplySender<Applied>),
 }
 
@@ -30,10 +30,11 @@ impl PendingWrites {
         Self { waiting: VecDeque::new(), pruning: Pruning::new() }
     }
 
-    /// A caller begins to wait for `at`.
+    /// Registers a caller that waits for the entry `at`.
     ///
-    /// After a truncation a place is given again while an earlier caller still waits for it. Both wait on: the earlier
-    /// entry may live on another node, and only what is applied there decides.
+    /// After a truncation, an index can be reassigned while an earlier caller still waits for it. Both keep waiting:
+    /// the earlier entry may survive on another node, so only the entry that is applied at that index decides the
+    /// outcome.
     pub(crate) fn insert(&mut self, at: LogId, reply: ReplySender<Applied>) {
         if self.waiting.back().is_none_or(|(last, _)| last.index < at.index) {
             self.waiting.push_back((at, reply));
@@ -51,7 +52,7 @@ impl PendingWrites {
         self.waiting.is_empty()
     }
 
-    /// Takes out the callers that the application of `entries` decides.
+    /// Moves the callers whose outcome `entries` determine into `decided`.
     pub(crate) fn decide(&mut self, entries: &[Entry], decided: &mut Vec<Decided>) {
         for entry in entries {
             while let Some((at, _)) = self.waiting.front() {
@@ -73,7 +74,7 @@ impl PendingWrites {
         }
     }
 
-    /// Answers callers with the results that another node got for consecutive committed entries from `first`.
+    /// Replies to callers with the results that another node computed for consecutive committed entries from `first`.
     pub(crate) fn answer_relayed(&mut self, first: LogId, responses: &[Bytes]) {
         let start = self.waiting.partition_point(|(at, _)| at.index < first.index);
         let end = first.index.saturating_add(responses.len() as u64);
@@ -86,7 +87,7 @@ impl PendingWrites {
         }
     }
 
-    /// Entries up to `index` came with a snapshot: the results of commands among them are not known.
+    /// Fails the callers up to `index`. A snapshot covered their entries, so the results are unknown.
     pub(crate) fn pass(&mut self, index: u64) {
         while let Some((_, reply)) = self.waiting.pop_front_if(|(at, _)| at.index <= index) {
             reply.send(Err(Refusal::Unknown(
@@ -97,14 +98,14 @@ impl PendingWrites {
         }
     }
 
-    /// Nothing will be applied any more: the fate of these commands is not known.
+    /// Fails all callers with an unknown outcome, because nothing more will be applied.
     pub(crate) fn fail(&mut self, why: &str) {
         for (_, reply) in self.waiting.drain(..) {
             reply.send(Err(Refusal::Unknown(why.to_owned())));
         }
     }
 
-    /// The node stops.
+    /// Tells all callers that the node is stopping.
     pub(crate) fn stop(&mut self) {
         for (_, reply) in self.waiting.drain(..) {
             reply.send(Err(Refusal::Stopping));
@@ -112,7 +113,7 @@ impl PendingWrites {
     }
 }
 
-/// Tells a caller that its command has no effect because this node did not stay leader.
+/// Tells a caller that its command had no effect because this node lost leadership.
 pub(crate) fn not_leader(reply: ReplySender<Applied>) {
     reply.send(Err(Refusal::Rejected(Rejection::NotLeader { leader: None })));
 }
@@ -129,7 +130,7 @@ impl PendingReads {
         Self { waiting: BTreeMap::new(), len: 0, pruning: Pruning::new() }
     }
 
-    /// A reader begins to wait for `index`.
+    /// Registers a reader that waits for `index`.
     pub(crate) fn insert(&mut self, index: u64, reply: ReplySender<()>) {
         self.waiting.entry(index).or_default().push(reply);
         self.len += 1;
@@ -147,7 +148,7 @@ impl PendingReads {
         self.waiting.is_empty()
     }
 
-    /// Answers the readers that wait for `applied` or less.
+    /// Releases the readers whose index is at most `applied`.
     pub(crate) fn release(&mut self, applied: u64) {
         while let Some(first) = self.waiting.first_entry() {
             if *first.key() > applied {
@@ -161,7 +162,7 @@ impl PendingReads {
         }
     }
 
-    /// Nothing will be applied any more.
+    /// Fails all readers, because nothing more will be applied.
     pub(crate) fn fail(&mut self, why: &str) {
         self.len = 0;
         for reply in std::mem::take(&mut self.waiting).into_values().flatten() {
@@ -195,7 +196,7 @@ mod tests {
         let mut kept = Vec::new();
         for index in 0..10 * Pruning::MIN as u64 {
             let answer = events.propose_unbounded(Bytes::new()).unwrap();
-            // One in a thousand stays.
+            // One caller in a thousand keeps waiting.
             kept.extend((index % 1000 == 0).then_some(answer));
             events.take_proposals(&mut taken, 0);
             let mut read = Vec::new();

@@ -1,8 +1,8 @@
-//! Which thread applies committed entries: the apply thread, or for a moment the thread that has committed them.
+//! Chooses the thread that applies committed entries: the apply thread or, briefly, the thread that committed them.
 //!
-//! One thread at a time has the [`Applier`], and takes jobs only while it has it, so that they are done in their order
-//! ([`Combiner`]). A few entries are applied at once if the state machine is quick ([`Pace`](super::pace::Pace)); everything that
-//! could take long is left to the apply thread.
+//! Only one thread holds the [`Applier`] at a time, and it dequeues jobs only while holding it, so jobs run in order
+//! ([`Combiner`]). A few entries are applied inline if the state machine is fast ([`Pace`](super::pace::Pace)).
+//! Anything that could be slow is left to the apply thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -16,9 +16,9 @@ use crate::event_loop::{Apply, EventLoop};
 use crate::util::combiner::Combiner;
 use crate::util::threads::catch;
 
-/// How long a follower gathers what it applies: a chunk costs less than its entries one by one, and wakes one thread.
+/// How long a follower collects entries before applying them. One chunk is cheaper than single entries, and needs one wake-up.
 const GATHER: Duration = Duration::from_millis(2);
-/// Turns that a thread takes which has committed entries, before the apply thread goes on.
+/// The maximum number of turns that a committing thread takes before it hands over to the apply thread.
 const TURNS_MAX: usize = 2;
 
 pub(crate) struct ApplyWorker {
@@ -57,7 +57,7 @@ impl ApplyWorker {
         }
     }
 
-    /// Lets the applier work. A panic ends this node's part, and not the thread, which may be a caller's.
+    /// Runs `work` on the applier. A panic fails the node but does not unwind the thread, which may belong to a caller.
     fn turn<T>(
         &self,
         applier: &mut Option<Applier>,
@@ -71,7 +71,7 @@ impl ApplyWorker {
                     what,
                     "the state machine panicked; this node is no longer participating in the cluster"
                 );
-                // Before the calls in the queue are dropped: a caller that asks again gets the cause.
+                // Report the failure before dropping the queued requests, so that a caller that retries sees the cause.
                 events.report(Input::StorageFailed { why: format!("its state machine panicked: {what}") });
                 *applier = None;
                 self.queue.abandon();
@@ -83,7 +83,7 @@ impl ApplyWorker {
 
 impl Apply for ApplyWorker {
     fn run(&self, events: &EventLoop) {
-        // `None` if there is something left for the apply thread.
+        // Returns `None` if work remains for the apply thread.
         let turn = |applier: &mut Option<Applier>| {
             let are_done = self.turn(applier, events, |applier| applier.perform_few(&self.queue, events));
             are_done.filter(|are_done| *are_done)

@@ -1,6 +1,6 @@
-//! Which events wait so that they share a turn of the loop, its writes and its messages with others, and for how long.
+//! Batching rules: which events are delayed, and for how long, to share a loop turn, a disk write and messages with others.
 //!
-//! Every rule of batching is here. A rule is kept for its measured effect.
+//! All of the loop's batching rules are here, and each is justified by a measured effect.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 
 use crate::metrics::Work;
 
-/// What may wait, as the last turn has left it.
+/// Which events may be delayed, as decided by the last turn.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Hold {
-    /// Proposals wait until there are this many,
+    /// Proposals wait until this many are queued.
     pub(crate) proposals_min: usize,
-    /// or until then.
+    /// The time at which proposals stop waiting, however few there are.
     pub(crate) proposals_until: Option<Instant>,
     /// Reads wait, because they cannot join the confirmation round in flight. Unlike proposals, they do not wait for each other, which
     /// would cost 100 clients a fifth of their throughput.
     pub(crate) reads: bool,
-    /// When the next round may start although that one is still in flight.
+    /// When the next round may start even if the current one is still in flight.
     pub(crate) reads_until: Option<Instant>,
-    /// Reports of applied entries wait: nothing more is to be handed to the state machine.
+    /// Reports of applied entries wait, because there are no more entries to pass to the state machine.
     pub(crate) applied: bool,
-    /// When to take a turn although nothing has come.
+    /// When to run a turn even if no event has arrived.
     pub(crate) next_turn: Option<Instant>,
 }
 
 impl Hold {
-    /// Nothing waits.
+    /// Delays no event.
     pub(super) const NONE: Self = Self {
         proposals_min: 0,
         proposals_until: None,
@@ -38,13 +38,13 @@ impl Hold {
     };
 }
 
-/// With this many calls in flight, the first caller that could run the loop yields once, so that the callers about to call join
-/// its batch. In closed loops of ten and of a hundred callers puts were a tenth faster.
+/// With at least this many calls in flight, the first caller that could run the loop yields once, so that other ready
+/// callers can join its batch. This made puts 10% faster in closed loops of 10 and of 100 callers.
 pub(super) const YIELD_FROM: usize = 8;
-/// A batch leaves when it holds one in this many of the calls in flight. Waiting for all of them would leave other threads idle.
+/// A batch is processed once it holds 1/`BATCH_SHARE` of the calls in flight. Waiting for all would leave other threads idle.
 const BATCH_SHARE: usize = 2;
-/// A caller that has yielded comes back within this time, or the loop's own thread does its part: its task may not be polled, or
-/// its thread be busy with something else.
+/// If a caller that yielded does not resume within this time, the loop thread processes its batch. The caller's task
+/// may never be polled again, or its thread may be busy.
 const YIELD_MAX: Duration = Duration::from_millis(1);
 
 /// Calls that wait for the caller that has yielded.
@@ -55,14 +55,14 @@ struct Batch {
     until: Instant,
 }
 
-/// What a caller does whose call could be handled now. A caller of several calls does the greatest.
+/// What a caller does when its call is ready to be handled. A caller with several calls takes the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     /// Another caller runs the loop.
     Waits,
-    /// It yields, and then runs the loop for the batch of this number.
+    /// The caller yields, and then runs the loop for the batch with this number.
     Yields(u64),
-    /// It runs the loop.
+    /// The caller runs the loop now.
     Runs,
 }
 
@@ -70,12 +70,12 @@ pub(super) enum Part {
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     open: Option<Batch>,
-    /// How many have been opened.
+    /// The number of batches opened so far.
     opened: u64,
 }
 
 impl Batches {
-    /// A call that could be handled now joins the open batch, or opens one.
+    /// Adds a call that is ready to be handled to the open batch, or opens a new one.
     pub(super) fn join(&mut self, in_flight: usize) -> Part {
         if in_flight < YIELD_FROM {
             return Part::Runs;
@@ -93,40 +93,41 @@ impl Batches {
         Part::Waits
     }
 
-    /// The caller that opened a batch has come back.
+    /// Closes batch `number`, if it is still open, when the caller that opened it resumes.
     pub(super) fn close(&mut self, number: u64) {
         self.open.take_if(|batch| batch.number == number);
     }
 
-    /// A turn takes all calls.
+    /// Closes the open batch, because a turn is taking all calls.
     pub(super) fn clear(&mut self) {
         self.open = None;
     }
 
-    /// Until when the open batch may wait.
+    /// The deadline of the open batch.
     pub(super) fn open_until(&self) -> Option<Instant> {
         self.open.map(|batch| batch.until)
     }
 }
 
-/// Groups of proposals that are replicated at once; the others wait meanwhile, and make a larger group. A group costs three
-/// syncs and their messages, for one proposal as for a hundred. With one group at a time, puts of ten callers were slower by a quarter;
-/// with four, no faster, for more syncs.
+/// The maximum number of proposal groups being replicated at once. Later proposals wait and form a larger group. On
+/// three nodes, a group costs three fsyncs and their messages, whether it has one proposal or 100. With a limit of one,
+/// puts from ten callers were 25% slower; with four, they were no faster and needed more fsyncs.
 const GROUPS_MAX: usize = 2;
-/// With this many proposals under way no other group leaves: they share the cost among enough.
+/// With this many proposals in flight, no further group is sent: they already amortise the cost well enough.
 const GROUP_LEN: usize = 32;
-/// But no proposal waits longer than this, so that a distant quorum does not set the pace.
+/// The maximum time that a proposal waits for a group, so that a distant quorum does not limit throughput.
 const GROUP_INTERVAL: Duration = Duration::from_millis(2);
-/// If a commit takes this long, the network or the disk is the bottleneck rather than the CPU, so waiting for a larger group gains
-/// little. Groups then leave at a fraction of the commit time, unless more messages could fill a follower's window.
+/// If a commit takes this long, the network or the disk is the bottleneck rather than the CPU, so waiting for a larger
+/// group gains little. Groups are then sent at a fraction of the commit time, unless more messages could fill a
+/// follower's window.
 const SLOW_COMMIT: Duration = Duration::from_millis(16);
 const GROUPS_PER_SLOW_COMMIT: u32 = 32;
 
-/// The groups of proposals that no majority has yet.
+/// The groups of proposals that are not committed yet.
 pub(crate) struct Groups {
-    /// Last index of each, and when it left.
+    /// The last index of each group, and when it was sent.
     under_way: VecDeque<(u64, Instant)>,
-    /// When the last one left.
+    /// When the latest group was sent.
     latest: Instant,
     /// How long the last committed group took.
     commit_time: Duration,
@@ -138,7 +139,7 @@ impl Groups {
         Self { under_way: VecDeque::new(), latest: Instant::now(), commit_time: Duration::ZERO, work }
     }
 
-    /// `tail`: last index and commit index, while this node leads.
+    /// Updates the groups from `tail`, which holds the last index and the commit index if this node is the leader.
     pub(crate) fn note(&mut self, tail: Option<(u64, u64)>) {
         let Some((last, commit)) = tail else { return self.under_way.clear() };
         while let Some((_, since)) = self.under_way.pop_front_if(|(end, _)| *end <= commit) {
@@ -151,7 +152,8 @@ impl Groups {
         }
     }
 
-    /// How many proposals make the next group, and from when on fewer do; `tail` as in [`note`](Groups::note).
+    /// Returns the minimum size of the next group, and the time after which a smaller one may be sent. `tail` is as in
+    /// [`note`](Groups::note).
     pub(crate) fn next(
         &self,
         tail: Option<(u64, u64)>,

@@ -1,21 +1,21 @@
-//! How many calls are in flight, and how many bytes they hold.
+//! Counts and limits the calls in flight and the bytes that they hold.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{Bounds, NotAccepted};
 
-/// Bits of the counter that count bytes; the others count calls.
+/// The low bits of a counter hold the bytes, and the remaining bits hold the number of calls.
 const BYTES_BITS: u32 = 40;
 const BYTES_MASK: u64 = (1 << BYTES_BITS) - 1;
 
-/// What a call wants.
+/// The kind of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Write,
     Other,
 }
 
-/// Lets a call be in flight until it is dropped.
+/// Counts a call as in flight until the permit is dropped.
 pub(crate) struct Permit<'a> {
     calls: &'a AtomicU64,
     amount: u64,
@@ -27,8 +27,8 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// Calls and their bytes in one word, since every call changes both twice. Writes have a word of their own, so that they are counted
-/// at no cost.
+/// Each counter packs calls and bytes into one word, because every call updates both twice. Writes have their own word,
+/// so counting them separately costs nothing.
 #[derive(Default)]
 pub(super) struct InFlight {
     writes: AtomicU64,
@@ -36,7 +36,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// Adds `count` calls of `bytes` together, unless that is too much.
+    /// Admits `count` calls with `bytes` bytes in total, unless that would exceed `bounds`.
     pub(super) fn admit(
         &self,
         kind: Kind,
@@ -44,7 +44,7 @@ impl InFlight {
         bytes: usize,
         bounds: &Bounds,
     ) -> Result<Permit<'_>, NotAccepted> {
-        // Half of what fits, so that calls that are about to be refused fit as well.
+        // Use only half of each field, leaving headroom for calls that are counted briefly and then rejected.
         let bytes_max = (bounds.bytes as u64).min(BYTES_MASK / 2);
         let calls_max = (bounds.calls as u64).min((u64::MAX >> BYTES_BITS) / 2);
         let (count, bytes) = (count as u64, bytes as u64);
@@ -56,7 +56,7 @@ impl InFlight {
             Kind::Write => (&self.writes, &self.others),
             Kind::Other => (&self.others, &self.writes),
         };
-        // Of two that come at the same time, one at least sees the other.
+        // `SeqCst` ensures that at least one of two concurrent calls sees the other.
         let before = calls.fetch_add(amount, Ordering::SeqCst) + others.load(Ordering::SeqCst);
         let permit = Permit { calls, amount };
         let fits = (before >> BYTES_BITS) + count <= calls_max && (before & BYTES_MASK) + bytes <= bytes_max;

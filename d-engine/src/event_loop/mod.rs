@@ -1,15 +1,15 @@
-//! The event loop of a node: calls, messages of peers and results of its threads on their way to the [`Consensus`](crate::consensus::Consensus).
+//! A node's event loop, which passes calls, peer messages and worker results to [`Consensus`](crate::consensus::Consensus).
 //!
-//! The thread that adds an event also runs the loop, unless another thread already does ([`Combiner`]): no thread is woken to take
-//! it. The loop's own thread takes the turns that no event brings, such as timeouts. What may wait for an event that is near
-//! ([`batching`]) waits for it, and shares its writes and messages.
+//! The thread that adds an event also runs the loop, unless another thread is already running it ([`Combiner`]), so no
+//! thread has to be woken. The loop thread runs the turns that no event triggers, such as timeouts. Some events are
+//! delayed briefly ([`batching`]), so that they share disk writes and messages with later ones.
 //!
-//! Each kind of event has its bound. Calls beyond theirs, in number or in bytes, are refused as busy at once; messages beyond
-//! theirs are dropped; results need none, since each belongs to a command of the consensus core.
+//! Each kind of event is bounded. Calls that exceed the count or byte limit are rejected immediately as busy, and
+//! excess messages are dropped. Results need no limit, because each one corresponds to a command of the consensus core.
 //!
-//! A call is in flight from its beginning to its end, whether it waits for a leader, for another node or here. A call that has
-//! ended without a reply is in flight no more, although consensus may decide its command much later. What is kept for it then
-//! is bounded by what the consensus core keeps, and cleared by [`Pruning`].
+//! A call is in flight from start to finish, whether it is waiting for a leader, for another node or for this one. A
+//! call that ends without a reply is no longer in flight, although consensus may decide its command much later. The
+//! state left behind for it is bounded by what the consensus core retains, and is cleared by [`Pruning`].
 
 pub(crate) mod batching;
 mod in_flight;
@@ -38,9 +38,9 @@ use queue::Queue;
 pub(crate) use reply::{Applied, Refusal, ReplyReceiver, ReplySender};
 use submitted::{BatchLead, Submitted};
 
-/// One thing for consensus. Most events are calls, which are small: what is large is boxed.
+/// An input to consensus. Most events are calls, which are small, so large variants are boxed.
 pub(crate) enum Event {
-    /// A result or a report of the node's own threads, for the consensus core.
+    /// A result or report from one of the node's threads, for the consensus core.
     Core(Box<CoreEvent>),
     Message {
         from: NodeId,
@@ -50,7 +50,7 @@ pub(crate) enum Event {
         command: Bytes,
         reply: ReplySender<Applied>,
     },
-    /// Asks for a read index; the reply comes once it is applied here.
+    /// Requests a read index. The reply is sent once this node has applied that index.
     Read {
         by_lease: bool,
         reply: ReplySender<()>,
@@ -90,42 +90,42 @@ impl Event {
     }
 }
 
-/// What takes the turns of the loop.
+/// The code that runs in each turn of the loop.
 pub(crate) trait LoopBody: Send {
-    /// Handles the events that have come; never waits.
+    /// Handles the pending events. Must not block.
     fn turn(&mut self) -> Committed;
 
-    /// A turn has panicked: the node has failed.
+    /// Fails the node after a turn has panicked.
     fn fail(&self, why: String);
 
-    /// The loop has ended.
+    /// Called when the loop exits normally.
     fn end(self: Box<Self>);
 }
 
-/// What a turn leaves to the thread that has run it, for when other threads may run the loop.
+/// Work that the thread that ran a turn does after it has released the loop to other threads.
 pub(crate) struct Committed {
-    /// `None`: nothing is to be applied that cannot wait.
+    /// `None` if no entries need to be applied urgently.
     pub(crate) apply: Option<Arc<dyn Apply>>,
-    /// The disk thread has something to do.
+    /// Writes are queued for the disk thread.
     pub(crate) writes_wait: bool,
 }
 
 /// Applies committed entries.
 pub(crate) trait Apply: Send + Sync {
-    /// Applies them on this thread, if they are few and the state machine is quick, else on the apply thread.
+    /// Applies them on this thread if they are few and the state machine is fast, and otherwise on the apply thread.
     fn run(&self, events: &EventLoop);
 
-    /// Lets the apply thread do it.
+    /// Wakes the apply thread to apply them.
     fn wake(&self);
 }
 
-/// Says when to look for calls that have ended: whenever twice as many wait as were left the last time.
+/// Decides when to prune abandoned calls: whenever the number of waiters has doubled since the last pruning.
 pub(crate) struct Pruning {
     at: usize,
 }
 
 impl Pruning {
-    /// With fewer it is not worth looking.
+    /// Pruning is not worthwhile with fewer waiters than this.
     pub(crate) const MIN: usize = 1 << 12;
 
     pub(crate) fn new() -> Self {
@@ -144,38 +144,38 @@ impl Pruning {
 /// Bounds of an [`EventLoop`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
-    /// Calls in flight.
+    /// The maximum number of calls in flight.
     pub(crate) calls: usize,
-    /// Bytes of their commands and queries.
+    /// The maximum total size of their commands and queries.
     pub(crate) bytes: usize,
-    /// Messages of peers that wait.
+    /// The maximum number of queued peer messages.
     pub(crate) messages: usize,
 }
 
-/// Why a call was not accepted; it has no effect.
+/// Why a call was not accepted. Such a call has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotAccepted {
-    /// As many calls are in flight as may be.
+    /// The limit on calls or bytes has been reached.
     Busy,
     /// The node has stopped, or is stopping.
     Closed,
 }
 
-/// Between two looks for expired calls after the loop's end.
+/// Bounds on the interval between checks for expired calls after the loop has exited.
 const EXPIRE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const EXPIRE_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// Whose thread runs the loop.
+/// The kind of thread that runs the loop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Runner {
-    /// A caller's or a socket's.
+    /// The thread of a caller or a connection.
     Guest,
-    /// The disk's or the apply thread, which have work of their own.
+    /// The disk thread or the apply thread, which has its own work to do.
     Worker,
 }
 
 impl Runner {
-    /// Turns that it takes for others before the loop's own thread goes on.
+    /// The maximum number of turns that it runs before it hands over to the loop thread.
     const fn turns_max(self) -> usize {
         match self {
             Self::Guest => 8,
@@ -186,7 +186,7 @@ impl Runner {
 
 pub(crate) struct EventLoop {
     queue: Mutex<Queue>,
-    /// Wakes the loop's own thread.
+    /// Wakes the loop thread.
     wake: Condvar,
     body: Combiner<Box<dyn LoopBody>>,
     bounds: Bounds,
@@ -228,27 +228,27 @@ impl EventLoop {
         self.report(d_engine_raft::Input::StorageFailed { why });
     }
 
-    /// Lets a call of `bytes` be in flight.
+    /// Admits one call of `bytes` bytes.
     pub(crate) fn admit(&self, kind: Kind, bytes: usize) -> Result<Permit<'_>, NotAccepted> {
         self.admit_several(kind, 1, bytes)
     }
 
-    /// Lets `count` calls of `bytes` together be in flight.
+    /// Admits `count` calls with `bytes` bytes in total.
     pub(crate) fn admit_several(&self, kind: Kind, count: usize, bytes: usize) -> Result<Permit<'_>, NotAccepted> {
         self.in_flight.admit(kind, count, bytes, &self.bounds)
     }
 
-    /// How many calls are in flight.
+    /// The number of calls in flight.
     pub(crate) fn calls(&self) -> usize {
         self.in_flight.count()
     }
 
-    /// How many of them are writes.
+    /// The number of writes in flight.
     pub(crate) fn writes(&self) -> usize {
         self.in_flight.writes()
     }
 
-    /// Whether callers are served. A node that ends still hands leadership over when it serves them no more.
+    /// Whether the node accepts calls. During shutdown it stops accepting them, but still transfers leadership.
     pub(crate) fn takes_calls(&self) -> bool {
         self.takes_calls.load(Ordering::Acquire)
     }
@@ -257,7 +257,7 @@ impl EventLoop {
         self.takes_calls.store(false, Ordering::Release);
     }
 
-    /// Proposes a command; the reply comes once it is applied here.
+    /// Proposes a command. The reply is sent once this node has applied it.
     pub(crate) fn propose(
         &self,
         command: Bytes,
@@ -270,7 +270,7 @@ impl EventLoop {
         })
     }
 
-    /// [`propose`](EventLoop::propose) of all commands or none, under one lock. They get consecutive places in the log.
+    /// Like [`propose`](EventLoop::propose), but queues all commands or none under one lock, so they get consecutive indexes.
     pub(crate) fn propose_all(
         &self,
         commands: Vec<Bytes>,
@@ -288,12 +288,12 @@ impl EventLoop {
         })
     }
 
-    /// [`propose`](EventLoop::propose) without a deadline, in no batch.
+    /// Like [`propose`](EventLoop::propose), but without a deadline and without joining a batch.
     pub(crate) fn propose_unbounded(&self, command: Bytes) -> Result<ReplyReceiver<Applied>, NotAccepted> {
         self.submit(|reply| Event::Propose { command, reply })
     }
 
-    /// Asks for a read index, which a leader may give by its lease if `by_lease`.
+    /// Requests a read index. If `by_lease` is set, the leader may rely on its lease instead of a confirmation round.
     pub(crate) fn read(
         &self,
         by_lease: bool,
@@ -305,7 +305,7 @@ impl EventLoop {
         })
     }
 
-    /// [`read`](EventLoop::read) for tests: within a minute, and without joining a batch.
+    /// Like [`read`](EventLoop::read), for tests: has a one-minute deadline, and does not wait for a batch.
     #[cfg(test)]
     pub(crate) fn read_alone(&self, by_lease: bool) -> Result<ReplyReceiver<()>, NotAccepted> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
@@ -339,7 +339,8 @@ impl EventLoop {
         Ok(receiver)
     }
 
-    /// Adds `count` calls of `bytes` together; `add` says what their caller is to do, given how many calls are in flight.
+    /// Queues `count` calls with `bytes` bytes in total. `add` receives the number of calls in flight, and returns what
+    /// the caller must do.
     fn submit_to_batch<R>(
         &self,
         count: usize,
@@ -358,7 +359,7 @@ impl EventLoop {
         Ok(Submitted { receiver, batch })
     }
 
-    /// Takes a peer's messages, in order, and drops those beyond the bound; false: the loop has ended.
+    /// Queues a peer's messages in order, and drops those that exceed the limit. Returns false if the loop is closed.
     pub(crate) fn deliver(&self, from: NodeId, mut messages: Vec<Message>) -> bool {
         let (count, max) = (messages.len(), self.bounds.messages);
         let fitting = |waiting: usize| count.min(max.saturating_sub(waiting));
@@ -385,7 +386,7 @@ impl EventLoop {
 
     /// Reports a result of the node's own threads to the consensus core.
     pub(crate) fn report(&self, event: impl Into<CoreEvent>) {
-        // After the loop's end the result does not matter.
+        // Once the loop is closed, the result no longer matters.
         self.add([Event::Core(Box::new(event.into()))], Runner::Worker);
     }
 
@@ -394,13 +395,13 @@ impl EventLoop {
         if queue.closed {
             return false;
         }
-        // For what else is urgent, the thread that has added it runs the loop.
+        // Only these events count here: any other urgent event is handled by the thread that added it.
         let is_urgent = events.into_iter().fold(false, |urgent, event| queue.add(event) | urgent);
         self.run_or_wake(queue, is_urgent, runner);
         true
     }
 
-    /// Runs the loop if that is urgent; otherwise wakes its own thread, if that sleeps longer than the events may wait.
+    /// Runs the loop if `is_urgent`. Otherwise, wakes the loop thread if it would sleep past the time when an event is due.
     fn run_or_wake(&self, mut queue: MutexGuard<'_, Queue>, is_urgent: bool, runner: Runner) {
         let must_wake = !is_urgent && queue.must_wake();
         drop(queue);
@@ -411,11 +412,11 @@ impl EventLoop {
         }
     }
 
-    /// Runs the loop on this thread for what is urgent, unless another thread already does.
+    /// Handles urgent events on this thread, unless another thread is already running the loop.
     fn run(&self, runner: Runner) {
         let has_more = |Committed { apply, writes_wait }| {
             match apply {
-                // The next writes come before applying the last ones.
+                // Pending disk writes take priority over applying entries.
                 Some(apply) if runner == Runner::Worker && writes_wait => apply.wake(),
                 Some(apply) => apply.run(self),
                 None => {}
@@ -428,14 +429,15 @@ impl EventLoop {
         }
     }
 
-    /// One turn. A panic ends the node, and not the thread, which may be a caller's. `None`: the loop has not begun, or has ended.
+    /// Runs one turn. A panic fails the node but does not unwind the thread, which may belong to a caller. Returns
+    /// `None` if the loop has not started or has exited.
     fn turn(&self, body: &mut Option<Box<dyn LoopBody>>) -> Option<Committed> {
         let running = body.as_mut()?;
         match catch(|| running.turn()) {
             Ok(committed) => Some(committed),
             Err(what) => {
                 tracing::error!(what, "the consensus loop panicked");
-                // Its state is not looked at again.
+                // The body may be inconsistent after the panic, so it never runs again.
                 if let Some(body) = body.take() {
                     body.fail(format!("the consensus loop panicked: {what}"));
                 }
@@ -445,14 +447,14 @@ impl EventLoop {
         }
     }
 
-    /// The loop's own thread: takes the turns that no event brings, until the loop is closed and empty.
+    /// The loop thread: runs the turns that no event triggers, until the queue is closed and empty.
     pub(crate) fn serve(&self, body: Box<dyn LoopBody>) {
         *self.body.wait() = Some(body);
         loop {
             let mut state = self.body.wait();
             let Some(committed) = self.turn(&mut state) else { return };
             if let Some(apply) = committed.apply {
-                // Heartbeats wait for no state machine.
+                // Never apply on this thread, so that the state machine cannot delay heartbeats.
                 apply.wake();
             }
             let queue = lock(&self.queue);
@@ -469,7 +471,7 @@ impl EventLoop {
         }
     }
 
-    /// Waits until the loop's own thread has something to do.
+    /// Blocks the loop thread until it has work.
     fn sleep(&self) {
         let mut queue = lock(&self.queue);
         loop {
@@ -489,7 +491,7 @@ impl EventLoop {
         }
     }
 
-    /// Says after a turn what may wait.
+    /// Sets which events may be delayed. Called after each turn.
     pub(crate) fn set_hold(&self, hold: Hold) {
         let mut queue = lock(&self.queue);
         queue.set_hold(hold);
@@ -500,13 +502,13 @@ impl EventLoop {
         }
     }
 
-    /// Takes no events from now on.
+    /// Stops accepting events.
     pub(crate) fn close(&self) {
         lock(&self.queue).closed = true;
         self.wake.notify_one();
     }
 
-    /// The loop has ended by a fault: drops all events, which gives their callers an error.
+    /// Closes the loop after a fatal error, and drops all events so that their callers get an error.
     pub(crate) fn abandon(&self) {
         let mut queue = lock(&self.queue);
         queue.closed = true;
@@ -523,7 +525,7 @@ impl EventLoop {
         self.messages.fetch_sub(messages, Ordering::Relaxed);
     }
 
-    /// Moves the proposals into `into` if there are at least `min`, or no more will come.
+    /// Moves the proposals into `into` if there are at least `min`, or if the loop is closed.
     pub(crate) fn take_proposals(&self, into: &mut Vec<Event>, min: usize) {
         let mut queue = lock(&self.queue);
         if queue.proposals.len() >= min || queue.closed {
@@ -531,7 +533,7 @@ impl EventLoop {
         }
     }
 
-    /// Ends the calls whose deadline has passed, whichever thread has them; false: no call waits.
+    /// Times out the calls whose deadline has passed, whichever thread holds them. Returns false if no call is waiting.
     pub(crate) fn expire_calls(&self) -> bool {
         let mut callers = Vec::new();
         let some_wait = lock(&self.queue).expire(Instant::now(), &mut callers);
@@ -539,7 +541,8 @@ impl EventLoop {
         some_wait
     }
 
-    /// After the loop's end: ends the calls that still wait at their deadlines, should the thread that has them hang.
+    /// Keeps enforcing the deadlines of the remaining calls after the loop has exited, in case the thread that holds
+    /// them hangs.
     pub(crate) fn expire_remaining_calls(&self) {
         let mut pause = EXPIRE_INTERVAL_MIN;
         loop {

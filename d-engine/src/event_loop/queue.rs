@@ -1,4 +1,4 @@
-//! The events that wait for a turn of the loop, and which of them are urgent.
+//! The queue of events for the next turn of the loop, and the rules that make an event urgent.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -11,33 +11,33 @@ use super::reply::{Applied, Replies, ReplyReceiver, ReplySender};
 use super::{Bounds, Event, NotAccepted};
 use crate::util::queue::move_all;
 
-/// By the clock of the application's runtime, which tests may stop.
+/// Uses the clock of the application's runtime, which tests may pause.
 type Deadline = tokio::time::Instant;
 
-/// Between two looks for expired calls.
+/// The minimum interval between checks for expired calls.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Queue {
     events: Vec<Event>,
     pub(super) proposals: Vec<Event>,
-    /// How many calls are among both, and how many bytes their commands have.
+    /// The number of calls in both lists, and the total size of their commands.
     calls: usize,
     bytes: usize,
-    /// Calls that wait for their reply, in this queue or elsewhere.
+    /// The calls that are waiting for a reply, whether or not they are still in this queue.
     writes: Replies<Applied>,
     reads: Replies<()>,
-    /// The earliest deadline of these, and when to look for it.
+    /// Their earliest deadline, and when to check it.
     expires: Option<(Deadline, Instant)>,
-    /// Among `events` are some that may wait.
+    /// Whether `events` contains reads or reports of applied entries, both of which may be delayed.
     has_reads: bool,
     has_applied: bool,
-    /// There is something to be handled now.
+    /// An event must be handled now.
     pub(super) is_urgent: bool,
     batches: Batches,
     hold: Hold,
-    /// While the loop's own thread sleeps: until when.
+    /// `Some` while the loop thread sleeps. The inner value is its wake-up time, if it has one.
     pub(super) sleeps_until: Option<Option<Instant>>,
-    /// The loop's own thread is to take a turn.
+    /// The loop thread has been asked to run a turn.
     pub(super) is_called: bool,
     pub(super) closed: bool,
 }
@@ -63,8 +63,8 @@ impl Queue {
         }
     }
 
-    /// Whether `count` more calls of `bytes` fit. The bound on calls in flight is not enough: calls may end, and others begin,
-    /// faster than the loop takes what they leave.
+    /// Checks that `count` more calls with `bytes` bytes in total fit. The limit on calls in flight is not enough:
+    /// calls can be abandoned and replaced faster than the loop drains their events.
     pub(super) fn check_room(&self, count: usize, bytes: usize, bounds: &Bounds) -> Result<(), NotAccepted> {
         if self.closed {
             return Err(NotAccepted::Closed);
@@ -73,7 +73,7 @@ impl Queue {
         if fits { Ok(()) } else { Err(NotAccepted::Busy) }
     }
 
-    /// Adds an event; true: it is to be handled now.
+    /// Adds an event, and returns whether it must be handled now.
     pub(super) fn add(&mut self, event: Event) -> bool {
         self.calls += usize::from(event.is_call());
         self.bytes += event.command_len();
@@ -90,11 +90,12 @@ impl Queue {
         match event {
             Event::Propose { .. } => {
                 let Hold { proposals_min, proposals_until, .. } = self.hold;
-                // The loop's own thread takes a turn at that time. A look at the clock only spares the first one its wake-up.
+                // The loop thread runs a turn at that time anyway. Reading the clock only saves a wake-up for the first
+                // proposal.
                 let is_late = self.proposals.is_empty() && proposals_until.is_some_and(|until| Instant::now() >= until);
                 self.proposals.len() + 1 < proposals_min && !is_late
             }
-            // By a lease it may be answered at once.
+            // A lease read is never delayed, because it may be served immediately.
             Event::Read { by_lease, .. } => {
                 let is_first = !std::mem::replace(&mut self.has_reads, true);
                 let is_late = is_first && self.hold.reads_until.is_some_and(|until| Instant::now() >= until);
@@ -108,7 +109,7 @@ impl Queue {
         }
     }
 
-    /// Adds a call that may share a turn with others, while `in_flight` calls are.
+    /// Adds a call that may share a turn with others. `in_flight` is the number of calls in flight.
     pub(super) fn add_to_batch(&mut self, call: Event, in_flight: usize) -> Part {
         let may_share = matches!(call, Event::Propose { .. } | Event::Read { by_lease: false, .. });
         let was_urgent = self.is_urgent;
@@ -122,7 +123,7 @@ impl Queue {
         part
     }
 
-    /// The caller that opened a batch has come back from its yield; true: something is urgent.
+    /// Closes a batch when the caller that opened it resumes. Returns whether an event is urgent.
     pub(super) fn close_batch(&mut self, number: u64) -> bool {
         self.batches.close(number);
         let is_late = self.hold.proposals_until.is_some_and(|until| Instant::now() >= until);
@@ -131,7 +132,7 @@ impl Queue {
         self.is_urgent
     }
 
-    /// A turn takes everything but the proposals.
+    /// Moves all events except the proposals into `into`.
     pub(super) fn take_events(&mut self, into: &mut Vec<Event>) {
         self.calls -= self.events.iter().filter(|event| event.is_call()).count();
         move_all(&mut self.events, into);
@@ -139,14 +140,14 @@ impl Queue {
         self.batches.clear();
     }
 
-    /// A turn takes the proposals.
+    /// Moves the proposals into `into`.
     pub(super) fn take_proposals(&mut self, into: &mut Vec<Event>) {
         self.calls -= self.proposals.len();
         self.bytes = 0;
         move_all(&mut self.proposals, into);
     }
 
-    /// After a turn: what has waited so far may wait no longer.
+    /// Sets the hold, and marks the queue as urgent if it has events that may no longer be delayed.
     pub(super) fn set_hold(&mut self, hold: Hold) {
         self.hold = hold;
         let proposals = self.proposals.len();
@@ -156,7 +157,7 @@ impl Queue {
             || self.has_applied && !hold.applied;
     }
 
-    /// When the loop's own thread takes its next turn.
+    /// When the loop thread must run its next turn.
     pub(super) fn next_turn(&self) -> Option<Instant> {
         let proposals_until = self.hold.proposals_until.filter(|_| !self.proposals.is_empty());
         let reads_until = self.hold.reads_until.filter(|_| self.has_reads);
@@ -167,7 +168,7 @@ impl Queue {
             .min()
     }
 
-    /// Whether the loop's own thread sleeps longer than the events may wait; says so once, since that thread then looks itself.
+    /// Whether the loop thread would sleep past its next turn. Returns true once per sleep, since the thread then rechecks.
     pub(super) fn must_wake(&mut self) -> bool {
         let next_turn = self.next_turn();
         let is_earlier = |until: Option<Instant>| match (next_turn, until) {
@@ -182,7 +183,7 @@ impl Queue {
         self.events.is_empty() && self.proposals.is_empty()
     }
 
-    /// Takes out everything that waits.
+    /// Removes and returns all queued events.
     pub(super) fn clear(&mut self) -> Vec<Event> {
         self.events.append(&mut self.proposals);
         std::mem::take(&mut self.events)
@@ -209,19 +210,19 @@ impl Queue {
         }
     }
 
-    /// Ends the calls whose deadline has passed, if it is time to look; adds the wakers of their callers. False: no call waits.
+    /// If a check is due, times out the expired calls and adds their wakers to `callers`. Returns false if no call is waiting.
     pub(super) fn expire(&mut self, now: Instant, callers: &mut Vec<Waker>) -> bool {
         if self.expires.is_some_and(|(_, at)| at <= now) {
             let clock = Deadline::now();
             let next = [self.writes.expire(clock, callers), self.reads.expire(clock, callers)];
             let next = next.into_iter().flatten().min();
-            // Of many deadlines close to each other, some are found together.
+            // Deadlines that are close together are handled in one check.
             self.expires = next.map(|next| (next, now + next.saturating_duration_since(clock).max(EXPIRE_INTERVAL)));
         }
         self.expires.is_some()
     }
 
-    /// Lets the next [`expire`](Queue::expire) look, whatever the earliest deadline is.
+    /// Makes the next [`expire`](Queue::expire) check the calls, regardless of the earliest deadline.
     pub(super) fn expire_now(&mut self, now: Instant) {
         self.expires = self.expires.map(|(deadline, at)| (deadline, at.min(now)));
     }

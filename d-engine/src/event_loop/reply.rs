@@ -1,8 +1,9 @@
-//! Replies to calls, and the end of calls that get none in time.
+//! One-shot reply channels for calls, and their timeouts.
 //!
-//! Calls have no timers: setting and clearing one costs more than all the rest of waiting. All calls that wait are kept
-//! together instead ([`Replies`]), and the loop's own thread expires them at the earliest deadline. That works without the
-//! caller's runtime, and while the disk or the apply thread hangs. Slots are reused, so that waiting allocates nothing.
+//! Calls have no individual timers, because setting and cancelling one costs more than the rest of the wait. Instead,
+//! all waiting calls are kept together ([`Replies`]), and the loop thread checks them at the earliest deadline. This
+//! works without the caller's runtime, and while the disk or the apply thread hangs. Slots are reused, so waiting does
+//! not allocate.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +18,7 @@ use tracing::Span;
 
 use crate::util::sync::{lock, unpoisoned};
 
-/// With fewer calls than this it is not worth looking for those that have ended.
+/// Sweeping for finished calls is not worthwhile with fewer slots than this.
 const SWEEP_MIN: usize = 64;
 
 /// The reply to a proposal.
@@ -27,24 +28,24 @@ pub(crate) struct Applied {
     pub(crate) response: Bytes,
 }
 
-/// How a call ended without success.
+/// Why a call failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Certainly without effect.
+    /// The call definitely had no effect.
     Rejected(Rejection),
-    /// With or without effect; the reason in plain words.
+    /// The call may or may not have had an effect. Holds a human-readable reason.
     Unknown(String),
-    /// The node stops; a proposal may have had an effect.
+    /// The node is stopping. A proposal may have had an effect.
     Stopping,
     /// There was no reply before the deadline; a proposal may have had an effect.
     TimedOut,
 }
 
-/// Answers a call. Dropping it unanswered says that the node stops.
+/// Sends the reply to a call. Dropping it without a reply tells the caller that the node is stopping.
 pub(crate) struct ReplySender<T> {
-    /// Until it is answered.
+    /// `None` once the reply has been sent.
     slot: Option<Arc<Slot<T>>>,
-    /// Whether the slot has a span. Asking the slot would fetch its memory from the caller's processor.
+    /// Whether the slot has a span. Checking the slot itself would pull its cache line from the caller's CPU.
     is_followed: bool,
 }
 
@@ -56,19 +57,19 @@ impl<T> ReplySender<T> {
         }
     }
 
-    /// The span of what the call is at, if somebody follows it.
+    /// The span of the call's current stage, if the call is traced.
     pub(crate) fn span(&self) -> Option<Span> {
         self.slot.as_ref().filter(|_| self.is_followed)?.span.as_ref().map(|span| lock(span).clone())
     }
 
-    /// A call that somebody follows has come to its next stage.
+    /// Moves a traced call to the span of its next stage.
     pub(crate) fn set_span(&self, span: Span) {
         if let Some(slot) = &self.slot {
             slot.set_span(span);
         }
     }
 
-    /// Whether the caller waits for the reply no more.
+    /// Whether the caller has stopped waiting for the reply.
     pub(crate) fn is_closed(&self) -> bool {
         self.slot.as_ref().is_none_or(|slot| !lock(&slot.stage).is_open())
     }
@@ -94,13 +95,13 @@ impl<T> Future for ReplyReceiver<T> {
     type Output = Result<T, Refusal>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // A caller whose calls are all answered at once lets the other tasks of its thread run now and then.
+        // Use tokio's cooperative budget, so that a caller whose replies are always ready does not starve other tasks.
         let budget = ready!(poll_proceed(context));
         let mut stage = lock(&self.slot.stage);
         if let Stage::Open(waker) = &mut *stage {
             if waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
                 let before = waker.replace(context.waker().clone());
-                // Dropping a waker may run code of the caller's runtime: not under the lock.
+                // Dropping a waker may run code of the caller's runtime, so release the lock first.
                 drop(stage);
                 drop(before);
             }
@@ -119,7 +120,7 @@ impl<T> Future for ReplyReceiver<T> {
 
 #[cfg(test)]
 impl<T> ReplyReceiver<T> {
-    /// Waits on this thread.
+    /// Blocks the current thread until the reply arrives.
     pub(crate) fn wait(mut self) -> Result<T, Refusal> {
         struct Unpark(std::thread::Thread);
         impl std::task::Wake for Unpark {
@@ -145,7 +146,7 @@ impl<T> Drop for ReplyReceiver<T> {
     fn drop(&mut self) {
         if !self.has_ended {
             let before = std::mem::replace(&mut *lock(&self.slot.stage), Stage::Closed);
-            // Without the lock.
+            // Dropped after the lock is released.
             drop(before);
         }
     }
@@ -155,17 +156,17 @@ impl<T> Drop for ReplyReceiver<T> {
 struct Slot<T> {
     deadline: Option<Instant>,
     stage: Mutex<Stage<T>>,
-    /// Only of a call that somebody follows.
+    /// Present only if the call is traced.
     span: Option<Mutex<Span>>,
 }
 
 #[derive(Debug)]
 enum Stage<T> {
-    /// There is no reply; the waker of the receiver once it has asked.
+    /// No reply yet. Holds the receiver's waker once it has been polled.
     Open(Option<Waker>),
-    /// The receiver has not asked since.
+    /// The reply is ready, but the receiver has not taken it yet.
     Ended(Result<T, Refusal>),
-    /// The receiver has its reply, or is gone.
+    /// The receiver has taken the reply, or has been dropped.
     Closed,
 }
 
@@ -180,7 +181,7 @@ impl<T> Slot<T> {
         Self { deadline, stage: Mutex::new(Stage::Open(None)), span: None }
     }
 
-    /// The span before ends here, without the lock.
+    /// Replaces the span, and drops the previous one outside the lock.
     fn set_span(&self, span: Span) {
         if let Some(current) = &self.span {
             let before = std::mem::replace(&mut *lock(current), span);
@@ -188,7 +189,7 @@ impl<T> Slot<T> {
         }
     }
 
-    /// Ends an open call, and wakes its receiver.
+    /// Completes the call if it is still open, and wakes its receiver.
     fn end(&self, reply: Result<T, Refusal>) {
         if let Some(waker) = self.end_quietly(reply) {
             waker.wake();
@@ -204,7 +205,7 @@ impl<T> Slot<T> {
     }
 }
 
-/// Both ends of a call without a deadline.
+/// Creates the sender and receiver for a call without a deadline.
 pub(super) fn unbounded<T>() -> (ReplySender<T>, ReplyReceiver<T>) {
     ends(Arc::new(Slot::new(None)))
 }
@@ -216,11 +217,11 @@ fn ends<T>(slot: Arc<Slot<T>>) -> (ReplySender<T>, ReplyReceiver<T>) {
 
 /// Calls of one kind that have a deadline.
 pub(super) struct Replies<T> {
-    /// Those that wait, and at most as many that have ended.
+    /// The slots of waiting calls, and of finished calls that have not been swept yet.
     begun: Vec<Arc<Slot<T>>>,
-    /// Length of `begun` at which those that have ended are taken out.
+    /// The length of `begun` that triggers the next sweep.
     sweep_at: usize,
-    /// For the next calls.
+    /// Slots that are ready for reuse.
     free: Vec<Arc<Slot<T>>>,
 }
 
@@ -229,12 +230,12 @@ impl<T> Replies<T> {
         Self { begun: Vec::new(), sweep_at: SWEEP_MIN, free: Vec::new() }
     }
 
-    /// Begins a call that [`expire`](Replies::expire) ends at its deadline.
+    /// Starts a call that [`expire`](Replies::expire) times out at its deadline.
     pub(super) fn begin(&mut self, deadline: Instant) -> (ReplySender<T>, ReplyReceiver<T>) {
         self.begin_followed(deadline, None)
     }
 
-    /// [`begin`](Replies::begin) of a call that somebody follows, if it has a span.
+    /// Like [`begin`](Replies::begin), and traces the call if `span` is set.
     pub(super) fn begin_followed(
         &mut self,
         deadline: Instant,
@@ -259,7 +260,7 @@ impl<T> Replies<T> {
         Arc::new(Slot { span, ..Slot::new(Some(deadline)) })
     }
 
-    /// Takes out the slots that both ends have left. What is kept is bounded by the number of calls that wait.
+    /// Recycles the slots whose sender and receiver are both gone. Retained memory is proportional to the waiting calls.
     fn sweep(&mut self) {
         self.free.extend(self.begun.extract_if(.., |slot| Arc::strong_count(slot) == 1));
         self.sweep_at = SWEEP_MIN.max(2 * self.begun.len());
@@ -268,7 +269,7 @@ impl<T> Replies<T> {
         self.begun.shrink_to(self.sweep_at);
     }
 
-    /// Ends the calls whose deadline has passed; adds the wakers of their callers. Gives the next deadline.
+    /// Times out the expired calls and adds their wakers to `callers`. Returns the next deadline.
     pub(super) fn expire(&mut self, now: Instant, callers: &mut Vec<Waker>) -> Option<Instant> {
         self.sweep();
         let mut next: Option<Instant> = None;

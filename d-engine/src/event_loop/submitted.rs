@@ -1,11 +1,11 @@
-//! Calls that the event loop has accepted, until their replies come.
+//! Calls that the event loop has accepted and that are waiting for their replies.
 
 use tokio::task::coop::unconstrained;
 
 use super::{EventLoop, Refusal, ReplyReceiver, Runner};
 use crate::util::sync::lock;
 
-/// Where the replies come, and the batch that the caller has opened.
+/// The receiver of the replies, and the batch that the caller opened, if any.
 pub(crate) struct Submitted<'a, R> {
     pub(super) receiver: R,
     pub(super) batch: Option<BatchLead<'a>>,
@@ -26,7 +26,7 @@ impl<T> Submitted<'_, Vec<ReplyReceiver<T>>> {
     /// Waits for all replies, at most until their deadline.
     pub(crate) async fn replies(mut self) -> Vec<Result<T, Refusal>> {
         self.gather().await;
-        // They are answered in their order, so a wait for the last one is the only one.
+        // Replies arrive in order, so awaiting the last one first means waiting only once.
         let Some(last) = self.receiver.pop() else { return Vec::new() };
         let last = last.await;
         let mut replies = Vec::with_capacity(self.receiver.len() + 1);
@@ -39,7 +39,7 @@ impl<T> Submitted<'_, Vec<ReplyReceiver<T>>> {
 }
 
 impl<R> Submitted<'_, R> {
-    /// Lets the tasks run that are ready, if the caller has opened a batch: most have just been answered, and call again.
+    /// If the caller opened a batch, yields to the ready tasks. Most of them have just received a reply and will call again.
     async fn gather(&mut self) {
         if self.batch.is_some() {
             tokio::task::yield_now().await;

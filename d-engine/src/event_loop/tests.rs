@@ -1,4 +1,4 @@
-//! Bounds, and what may wait.
+//! Tests of the event loop's limits, batching and timeouts.
 
 use super::batching::YIELD_FROM;
 use super::*;
@@ -239,7 +239,7 @@ fn the_loops_own_thread_is_woken_for_a_batch_whose_caller_may_never_come_back() 
     sleeps_until(in_ms(50_000));
     let (_first, batch) = propose(&events, later());
     assert!(batch.is_some() && is_woken(), "its caller may never come back");
-    // A turn on another thread ends the batch. The caller that comes back late does not end the next one.
+    // A turn on another thread closes the batch. A caller that resumes late must not close the next one.
     take_all(&events, &mut Vec::new());
     let (_second, next) = propose(&events, later());
     assert!(next.is_some());

@@ -1,4 +1,4 @@
-//! Who applies, and that it makes no difference.
+//! Tests of which thread applies entries, and that the results are the same on any thread.
 
 use super::*;
 use std::sync::Mutex;
@@ -24,8 +24,7 @@ use crate::util::clock::Clock;
 use crate::util::test_hooks::{HookedMachine, MachineHooks};
 use crate::view::Leadership;
 
-/// Can be stopped long before the next tick, so that no tick does what a lost
-/// wake-up has left.
+/// A clock that can be stopped long before the next tick, so that no tick hides a lost wake-up.
 struct Standing(AtomicU64);
 
 impl Clock for Standing {
@@ -39,15 +38,15 @@ const SLOW: u8 = 1;
 const WAITS: u8 = 2;
 const PANICS: u8 = 3;
 
-/// Notes what is applied, and on which thread.
+/// Records which entries are applied, and on which thread.
 struct Machine {
     mood: AtomicU8,
-    /// It has come to the gate.
+    /// Set once it is waiting at `gate`.
     waiting: AtomicBool,
     gate: Notify,
     applied: Mutex<Vec<(u64, ThreadId)>>,
     ticks: AtomicU64,
-    /// Never to wait.
+    /// Whether it promises never to wait.
     promises: bool,
 }
 
@@ -77,12 +76,12 @@ impl MachineHooks for Machine {
     }
 }
 
-/// An apply thread, and what a driver has.
+/// An apply thread, and the handles that consensus would hold.
 struct Stage {
     machine: Arc<HookedMachine<Machine>>,
     applying: Arc<ApplyWorker>,
     events: Arc<EventLoop>,
-    /// The last index that was given out; held by the thread that commits.
+    /// The last assigned index. The committing thread holds the lock.
     driver: Mutex<u64>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     _leader: watch::Sender<Leadership>,
@@ -147,7 +146,7 @@ impl Stage {
         Arc::new(Self { machine, applying, events, driver, thread, _leader: leader, _tokio: tokio, _dir: dir })
     }
 
-    /// What a round leaves that commits a caller's command.
+    /// Queues the jobs that consensus would queue when it commits a caller's command.
     fn commit(&self) -> ReplyReceiver<Applied> {
         let mut last = self.driver.lock().unwrap();
         *last += 1;
@@ -168,7 +167,7 @@ impl Stage {
         answer.wait()
     }
 
-    /// Puts until this thread applies.
+    /// Writes until an entry is applied on the current thread.
     fn warm_up(&self) {
         let me = std::thread::current().id();
         let began = std::time::Instant::now();
@@ -210,7 +209,7 @@ fn on_any_thread_each_entry_is_applied_once_in_order_and_its_caller_answered() {
             let stage = Arc::clone(&stage);
             std::thread::spawn(move || {
                 for put in 0..PUTS {
-                    // Now and then it is not quick.
+                    // Occasionally make the state machine slow.
                     let mood = if thread == 0 && put % 400 == 399 { SLOW } else { QUICK };
                     stage.machine.mood.store(mood, Ordering::SeqCst);
                     stage.put().unwrap();
@@ -230,7 +229,7 @@ fn a_slow_machine_is_left_to_the_apply_thread() {
     let stage = Stage::new(true);
     stage.warm_up();
     stage.machine.mood.store(SLOW, Ordering::SeqCst);
-    // It is found out once.
+    // The first slow entry reveals that the state machine is slow.
     stage.put().unwrap();
     let before = stage.applied().len();
     (0..50).for_each(|_| drop(stage.put().unwrap()));
@@ -246,7 +245,7 @@ fn a_machine_that_waits_keeps_no_driver_and_is_finished_before_anything_else_is_
     stage.machine.mood.store(WAITS, Ordering::SeqCst);
     let waits = stage.commit();
     stage.applying.run(&stage.events);
-    // The apply thread may have had the handler just then.
+    // The apply thread may have held the applier, and not have reached the gate yet.
     while !stage.machine.waiting.load(Ordering::SeqCst) {
         std::thread::yield_now();
     }
@@ -285,7 +284,7 @@ fn a_panic_of_the_machine_ends_the_nodes_part_and_not_the_thread_that_applies() 
 fn what_a_follower_applies_is_left_to_gather_unless_a_reader_waits() {
     let stage = Stage::new(false);
     let me = std::thread::current().id();
-    // Quick enough.
+    // Establish that the state machine is fast.
     for _ in 0..100 {
         stage.put().unwrap();
     }
@@ -302,7 +301,7 @@ fn what_a_follower_applies_is_left_to_gather_unless_a_reader_waits() {
     let began = std::time::Instant::now();
     while !by_me() {
         assert!(began.elapsed().as_secs() < 120, "no apply was short enough for this thread");
-        // Unless the apply thread has been at it.
+        // Repeat, because the apply thread may get to the entry first.
         drop(stage.commit());
         let answer = read();
         stage.applying.run(&stage.events);
