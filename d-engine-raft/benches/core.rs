@@ -1,4 +1,4 @@
-//! What one proposal costs the core of a three-node leader, without disk and network.
+//! Measures the cost of one proposal in the core of a three-node leader, without disk or network.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 

@@ -1,4 +1,4 @@
-//! Looks at every state that a small cluster can reach; `explore --help` lists the flags.
+//! Explores every state that a small cluster can reach. `explore --help` lists the flags.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
@@ -32,7 +32,7 @@ Without bounds: several scopes, one after the other. Exit code 0: every law held
   --threads N      scopes that are searched at once (one for each processor)
 ";
 
-/// Time between two lines about one scope.
+/// The time between progress lines for one scope.
 const SAID: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // Panics of nodes are broken laws, and printed as such.
+    // A panic in a node is reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let (waiting, outcomes) = (Mutex::new(scopes.iter()), Mutex::new(Vec::new()));
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     if exhausted == scopes.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// `None`: the bounds cannot be, which has been said.
+/// Returns `None`, after printing the reason, if the bounds are invalid.
 fn search(bounds: &Bounds) -> Option<Outcome> {
     let (began, mut said) = (Instant::now(), Instant::now());
     let rate = |states: usize| states as f64 / began.elapsed().as_secs_f64().max(0.001) / 1000.0;
@@ -140,7 +140,7 @@ fn parse(given: Vec<String>) -> Result<(Vec<Bounds>, usize), String> {
     Ok((scopes.into_iter().map(|scope| Bounds { states, strict, symmetry, mutant, ..scope }).collect(), threads))
 }
 
-/// Flags that a value follows.
+/// Flags that take a value.
 const VALUED: [&str; 11] = [
     "--nodes",
     "--terms",

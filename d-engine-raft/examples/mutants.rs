@@ -1,4 +1,4 @@
-//! Breaks every rule, one at a time, and shows which seed finds it; `mutants --help` lists the flags.
+//! Breaks each rule in turn, and shows which seed detects it. `mutants --help` lists the flags.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
@@ -26,14 +26,15 @@ Exit code 0: every breach is found; 1: one is not; 2: wrong arguments.
   --replay       print for each breach the command that shows it again
 ";
 
-/// What is looked for, and where. First the harm that a breach does; then the same where nothing but replication and
-/// elections goes on, which rare breaches of these need; last what must never be seen although it did no harm so far.
+/// The search modes, in order. The first looks for actual harm. The second does so with only replication and elections,
+/// which some rare violations need. The third also checks rules whose violation has done no harm yet.
 const MODES: [(&str, bool, bool); 3] = [("", false, true), ("no changes: ", false, false), ("strict: ", true, true)];
 
-/// Seeds of each mode before the rest of the first one is tried: a breach that does no harm must not take all of them.
+/// The seeds tried in each mode before the rest of the first mode, so that a harmless mutant does not use up all seeds.
 const FIRST_SEEDS: u64 = 300;
 
-/// Breaches that only delay others, or do no harm while everything else holds: demanded from the start.
+/// Mutants that only cause delays, or are harmless while all other rules hold. They are checked strictly from the
+/// start.
 const HARMLESS: [Mutant; 6] = [
     Mutant::NoCheckQuorum,
     Mutant::TransferTakesProposals,
@@ -43,7 +44,8 @@ const HARMLESS: [Mutant; 6] = [
     Mutant::OneTermPerRoundTrip,
 ];
 
-/// Breaches that take longest, first, so that no thread is left alone with one of them at the end.
+/// The mutants that take longest to detect. They run first, so that one of them does not keep a single thread busy at
+/// the end.
 const SLOW: [Mutant; 4] = [
     Mutant::CommitOldTermByCounting,
     Mutant::ReleaseHeldAcrossTerms,
@@ -58,7 +60,7 @@ struct Arguments {
     replays: bool,
 }
 
-/// How a breach was found.
+/// How a mutant was detected.
 struct Found {
     seed: u64,
     steps: u64,
@@ -79,7 +81,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // Panics of nodes are breaches, and expected here.
+    // A panic in a node is a violation, and is expected here.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     println!("{:<30} {:>6} {:>10} {:>7}  found by", "rule", "seed", "steps", "took");
@@ -89,10 +91,10 @@ fn main() -> ExitCode {
     if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Looks for every breach, several at once; how many were not found.
+/// Searches for all mutants in parallel, and returns how many went undetected.
 fn find_all(arguments: &Arguments) -> usize {
     let mut waiting = arguments.rules.clone();
-    // Taken from the end.
+    // Threads pop from the end, so sort the slow mutants last.
     waiting.sort_by_key(|rule| SLOW.contains(rule));
     let (waiting, missed) = (Mutex::new(waiting), Mutex::new(0));
     std::thread::scope(|scope| {

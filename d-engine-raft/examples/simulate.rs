@@ -1,4 +1,4 @@
-//! Runs seeds of the simulator, and makes the first one that breaks a law small; `simulate --help` lists the flags.
+//! Runs simulator seeds, and shrinks the first one that violates a law. `simulate --help` lists the flags.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
@@ -79,10 +79,10 @@ fn main() -> ExitCode {
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether panics are still news.
+/// Whether the next panic should be printed.
 static PANICS_ARE_NEWS: AtomicBool = AtomicBool::new(true);
 
-/// A panic is a broken law and printed as such; where it came from is said once.
+/// A panic is reported as a violation, so only the first one's location is printed.
 fn quieten_panics() {
     std::panic::set_hook(Box::new(|panic| {
         if PANICS_ARE_NEWS.swap(false, Ordering::Relaxed) {
@@ -91,7 +91,7 @@ fn quieten_panics() {
     }));
 }
 
-/// The violation in the smallest run that can be found, and the command that shows it again.
+/// Prints the violation in the smallest run found, and the command that replays it.
 fn show_small(violation: &Violation, options: &Options) {
     PANICS_ARE_NEWS.store(false, Ordering::Relaxed);
     let Some(small) = shrink(violation, options) else {
@@ -167,7 +167,7 @@ fn parse(given: Vec<String>) -> Result<Arguments, String> {
     Ok(parsed)
 }
 
-/// Flags that a value follows.
+/// Flags that take a value.
 const VALUED: [&str; 12] = [
     "--seeds",
     "--first",

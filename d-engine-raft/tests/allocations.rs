@@ -1,5 +1,5 @@
-//! Replication allocates for messages, not for entries: their bytes were made once, by the proposal. And what a node keeps in
-//! memory depends on the terms in its log, not on its length.
+//! Replication allocates per message, not per entry, because an entry's bytes are allocated once, when it is proposed.
+//! A node's memory usage depends on the number of terms in its log, not on its length.
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(unsafe_code, reason = "an allocator that counts is an allocator")]
 
@@ -19,22 +19,22 @@ struct Counting;
 
 thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
-    /// Bytes that are allocated and not given back.
+    /// Bytes that are currently allocated.
     static LIVE: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: everything is passed on to the system's allocator; counting neither allocates nor unwinds.
+// SAFETY: every call is forwarded to the system allocator, and counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         LIVE.set(LIVE.get().wrapping_add(layout.size()));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         LIVE.set(LIVE.get().wrapping_sub(layout.size()));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -42,7 +42,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Allocations from the answer of a follower that lacks `entries` entries until they are in messages to it.
+/// Counts the allocations from the response of a follower that lacks `entries` entries until they are sent to it.
 fn sending(entries: u64) -> usize {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
@@ -58,7 +58,7 @@ fn sending(entries: u64) -> usize {
     let peer = status.peers.iter().find(|peer| peer.node == follower).unwrap();
     assert!(!peer.replicating, "the leader waits for an answer");
     let outcome = AppendOutcome::Accepted { matched: peer.matched };
-    // Streams are numbered: one per peer and one more for each interruption.
+    // Sessions are numbered: one per peer, and one more for each interruption.
     let answer = |session| Input::Message {
         from: follower,
         message: Message {
@@ -92,7 +92,7 @@ fn entries_are_sent_without_an_allocation_for_each() {
     assert!(many <= few + 4, "{few} allocations for 10 entries, {many} for 1000");
 }
 
-/// Proposes until `count` entries are applied; a disk and a state machine answer at once.
+/// Proposes until `count` entries are applied. The disk and the state machine respond immediately.
 fn fill(driver: &mut Driver, count: u64) {
     let now = Duration::from_secs(1);
     let mut applied = 0;
@@ -112,7 +112,7 @@ fn fill(driver: &mut Driver, count: u64) {
     }
 }
 
-/// Sizes are kept of the newest entries only, so the first of these lengths reaches every bound.
+/// Only the sizes of the newest entries are kept, so the shorter log already reaches every bound.
 #[test]
 fn a_longer_log_takes_no_more_memory() {
     let config = Config { tail_bytes: 4096, ..Config::new(1, "n1:1") };

@@ -1,4 +1,4 @@
-//! A leader of three whose followers and disk answer at once; what is measured of the core is measured on it.
+//! The benchmark fixture: a three-node leader whose followers and disk respond immediately.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn restored() -> Restored {
     Restored { hard_state: Some(HardState::new(1, None, Some(identity))), log, ..Restored::default() }
 }
 
-/// A leader of three whose followers and disk answer at once.
+/// A three-node leader whose followers and disk respond immediately.
 pub(crate) struct Cluster {
     pub(crate) raft: Raft,
     now: Duration,

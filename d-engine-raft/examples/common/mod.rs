@@ -1,16 +1,16 @@
-//! What the examples of the simulator share: numbers on the command line, and how far a run has come.
+//! Helpers for the simulator's examples: argument parsing and progress output.
 #![allow(dead_code, clippy::print_stdout, reason = "a part of each command-line tool")]
 
 use std::io::{IsTerminal, Write};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How often a terminal's bar is drawn again, and how often anybody else gets a line.
+/// How often the progress bar is redrawn on a terminal. Other outputs get a line every `SAID`.
 const REDRAWN: Duration = Duration::from_millis(200);
 const SAID: Duration = Duration::from_secs(5);
 const WIDTH: usize = 24;
 
-/// How far a run of many seeds has come, on standard output.
+/// Prints the progress of a run of many seeds to standard output.
 pub(crate) struct Progress {
     of: u64,
     began: Instant,
@@ -19,13 +19,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Of a run of `of` seeds that begins now.
+    /// Starts tracking a run of `of` seeds.
     pub(crate) fn new(of: u64) -> Self {
         let began = Instant::now();
         Self { of, began, is_terminal: std::io::stdout().is_terminal(), shown: Mutex::new(began) }
     }
 
-    /// `seeds` are done, with `steps` steps and `violations`.
+    /// Shows the seeds, steps and violations so far.
     pub(crate) fn show(&self, seeds: u64, steps: u64, violations: usize) {
         let Ok(mut shown) = self.shown.lock() else { return };
         if shown.elapsed() < if self.is_terminal { REDRAWN } else { SAID } {
@@ -39,11 +39,11 @@ impl Progress {
         let full = (WIDTH as u64 * seeds / self.of.max(1)) as usize;
         let bar = "█".repeat(full) + &"░".repeat(WIDTH.saturating_sub(full));
         print!("\r{bar} {seeds} of {} seeds, {speed}, {violations} violations \x1b[K", self.of);
-        // A terminal that is gone is no reason to stop.
+        // A closed terminal is no reason to stop.
         let _ = std::io::stdout().flush();
     }
 
-    /// Seeds and steps in a second so far.
+    /// The seeds and steps per second so far.
     pub(crate) fn speed(&self, seeds: u64, steps: u64) -> String {
         let seconds = self.began.elapsed().as_secs_f64().max(0.001);
         format!("{:.0} seeds/s, {:.2} M steps/s", seeds as f64 / seconds, steps as f64 / seconds / 1e6)
@@ -54,7 +54,7 @@ impl Progress {
         self.began.elapsed()
     }
 
-    /// Takes the bar away.
+    /// Clears the progress bar.
     pub(crate) fn end(&self) {
         if self.is_terminal {
             print!("\r\x1b[K");
@@ -75,7 +75,7 @@ pub(crate) fn positive(flag: &str, text: &str) -> Result<u64, String> {
     }
 }
 
-/// As many threads as there are processors.
+/// The default number of threads: one per CPU.
 pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

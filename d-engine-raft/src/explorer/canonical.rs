@@ -1,6 +1,8 @@
-//! What a node's state leaves out, so that states which behave alike are equal; and its names under another numbering.
+//! Canonicalises a node's state, so that states that behave alike are equal, and renumbers nodes for symmetry
+//! reduction.
 //!
-//! Nothing that is forgotten here can change what the node does in a search. README.md says why for each.
+//! Nothing that is discarded here can affect the node's behaviour in a search. README.md gives the reason for each
+//! field.
 
 use d_engine_core::{HardState, Identity};
 
@@ -10,17 +12,17 @@ use crate::raft::{Raft, RoleState};
 use crate::writes::OnceDurable;
 use crate::{Body, Message, NodeId};
 
-/// Id of the data directory of a node; a search knows no other one.
+/// The incarnation of a node. In a search, each node has only one.
 pub(super) fn incarnation(node: NodeId) -> u128 {
     u128::from(node) << 64
 }
 
-/// Another numbering of the nodes.
+/// A permutation of the node ids.
 #[derive(Debug, Clone)]
 pub(super) struct Numbering(Vec<NodeId>);
 
 impl Numbering {
-    /// Every numbering of `count` nodes; the first one changes nothing.
+    /// Every permutation of `count` nodes. The first is the identity.
     pub(super) fn all(count: u64) -> Vec<Self> {
         let mut all = vec![vec![]];
         for _ in 0..count {
@@ -65,7 +67,7 @@ impl Numbering {
 }
 
 impl Raft {
-    /// Forgets times, counters and what only inputs that a search does not have would ask for.
+    /// Clears times, counters and state that matters only to inputs that a search never generates.
     pub(super) fn forget(&mut self) -> u64 {
         (self.now, self.election_at, self.heard_at) = (NOW, NOW, None);
         (self.pre_vote_round, self.verified, self.leader_session, self.elections_begun) = (0, 0, 0, 0);
@@ -97,7 +99,7 @@ impl Raft {
         self.writes.number_from_zero()
     }
 
-    /// The same node in a cluster with other names.
+    /// Applies a permutation to the node ids in this state.
     pub(super) fn renumber(&mut self, names: &Numbering) {
         self.config.node = names.of(self.config.node);
         self.identity = names.identity(self.identity);

@@ -1,4 +1,4 @@
-//! A way to a breach, for people.
+//! Formats a counterexample for humans.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use super::replica::{Event, Replica};
 use super::search::{Search, State, Transition};
 use crate::simulator::in_words;
 
-/// One step in a line: what happens to whom, and what follows from it.
+/// Describes one step in a line: the node, the event and its effects.
 pub(super) fn step(search: &Search, state: &State, transition: &Transition) -> String {
     let before = search.all(state).nth(transition.at);
     let Some(before) = before else { return String::new() };
@@ -67,7 +67,7 @@ fn consequences(line: &mut String, before: &Replica, after: &Replica) {
     }
 }
 
-/// A node in a line.
+/// Describes a node in one line.
 pub(super) fn node(replica: &Replica) -> String {
     let (term, ..) = replica.raft.leadership();
     let commit = replica.raft.commit;

@@ -1,4 +1,4 @@
-//! A message on its way.
+//! A message in flight.
 
 use super::canonical::Numbering;
 use super::replica::Replica;
@@ -16,21 +16,21 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Whether `receiver` has no use for the message, now and for ever.
+    /// Whether the message can never have any effect on `receiver`.
     pub(super) fn is_void_for(&self, receiver: &Replica) -> bool {
         let (term, raft) = (self.message.term, &receiver.raft);
-        // Terms only grow, in memory and on disk. Whom an old message would tell of a newer term can learn of it anyway.
+        // Terms only increase, in memory and on disk. The sender can learn the newer term without this message.
         if term < raft.term && term < receiver.hard_state.term {
             return true;
         }
         let asks_no_more = term <= raft.term && term <= receiver.hard_state.term;
         match (&self.message.body, &raft.role) {
-            // A candidate may lose heart at any time, and anybody may learn of a newer term.
+            // A candidate can give up at any time, and any node can learn of a newer term.
             (Body::VoteReply { granted: false }, _) => true,
             (Body::AppendReply(reply), _) if matches!(reply.outcome, AppendOutcome::Pending | AppendOutcome::Stale) => {
                 true
             }
-            // Nobody campaigns in the same term twice.
+            // No node campaigns twice in the same term.
             (Body::VoteReply { .. }, RoleState::Candidate(ballot)) => {
                 asks_no_more && ballot.granted.contains(&self.from)
             }
@@ -43,7 +43,7 @@ impl Envelope {
     }
 }
 
-/// Streams never come back, and what matches never goes back.
+/// Whether a reply can never advance progress. Sessions are never reused, and the match index never decreases.
 fn is_void(reply: &AppendReply, progress: &Progress) -> bool {
     let is_current = reply.session == progress.session;
     let is_news = match (reply.outcome, progress.flow) {

@@ -1,16 +1,17 @@
-//! What has happened and may not be seen in any node any more: who led, and what committed.
+//! Facts that the nodes may no longer show: which terms had a leader, and which entries were
+//! committed.
 
 use d_engine_core::Entry;
 
 use super::canonical::Numbering;
 use super::store::Renumber;
 
-/// What the laws remember.
+/// The history that the laws are checked against.
 #[derive(Debug, Clone)]
 pub(super) struct History {
     /// The terms that had a leader.
     pub(super) led: Vec<u64>,
-    /// The committed log, with the term of the node that first knew each entry committed.
+    /// The committed log. Each entry has the term of the node that first saw it committed.
     pub(super) chosen: Vec<(Entry, u64)>,
 }
 

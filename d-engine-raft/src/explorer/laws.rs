@@ -1,4 +1,4 @@
-//! What must hold: inside a node whenever it acts, and between the nodes after every step (Figure 3).
+//! The invariants, checked within a node whenever it acts, and across nodes after every step (Figure 3).
 
 use d_engine_core::{Entry, HardState};
 
@@ -7,7 +7,7 @@ use super::replica::Replica;
 use crate::simulator::Breach;
 use crate::{AppendOutcome, Body, Message, NodeId, Raft, Role};
 
-/// Between two moments of one life.
+/// Checks two states of a node with no restart in between.
 pub(super) fn one_life(before: &Replica, after: &Replica) -> Result<(), Breach> {
     let (was, is, node) = (&before.raft, &after.raft, after.node());
     if is.term < was.term {
@@ -28,7 +28,7 @@ pub(super) fn one_life(before: &Replica, after: &Replica) -> Result<(), Breach> 
     Ok(())
 }
 
-/// A hard state is saved over another.
+/// Checks a hard state that overwrites another.
 pub(super) fn never_goes_back(node: NodeId, old: &HardState, new: &HardState) -> Result<(), Breach> {
     let vote_changes = old.term == new.term && old.voted_for.is_some() && new.voted_for != old.voted_for;
     if new.term < old.term || vote_changes || new.identity != old.identity {
@@ -41,7 +41,7 @@ pub(super) fn never_goes_back(node: NodeId, old: &HardState, new: &HardState) ->
     Ok(())
 }
 
-/// A node removes entries of its log from `from` on.
+/// Checks a truncation of the log at `from`.
 pub(super) fn may_truncate(raft: &Raft, commit: u64, from: u64) -> Result<(), Breach> {
     if raft.role() == Role::Leader {
         let detail = format!("leader {} of term {} truncates its log from {from}", raft.config.node, raft.term);
@@ -54,7 +54,7 @@ pub(super) fn may_truncate(raft: &Raft, commit: u64, from: u64) -> Result<(), Br
     Ok(())
 }
 
-/// The vote or the entries that a message confirms are on the sender's disk when it leaves.
+/// Checks that the vote or entries that a message confirms are durable when it is sent.
 pub(super) fn sending(replica: &Replica, to: NodeId, message: &Message) -> Result<(), Breach> {
     let (node, saved) = (replica.node(), &replica.hard_state);
     let candidate = match &message.body {
@@ -81,7 +81,7 @@ pub(super) fn sending(replica: &Replica, to: NodeId, message: &Message) -> Resul
     Ok(())
 }
 
-/// What the core counts on is on its disk.
+/// Checks that the core's persisted index is really on disk.
 pub(super) fn disk_speaks_first(replica: &Replica) -> Result<(), Breach> {
     let persisted = replica.raft.writes.persisted_index();
     if !holds_on_disk(replica, persisted) {
@@ -96,8 +96,8 @@ fn holds_on_disk(replica: &Replica, index: u64) -> bool {
     replica.durable.get(at).is_some_and(|entry| replica.visible.get(at) == Some(entry))
 }
 
-/// A node has taken a step from `before`; `replicas` are all nodes as they are now. Answers what is to be remembered, if
-/// that has changed.
+/// Checks a node's step from `before` against the current state of all `replicas`. Returns the history if it has
+/// changed.
 pub(super) fn between(
     history: &History,
     before: &Replica,
@@ -161,7 +161,7 @@ fn logs_match(a: &Replica, b: &Replica) -> Result<(), Breach> {
     }
 }
 
-/// State Machine Safety, and a durable quorum behind every commit.
+/// State Machine Safety, and that every committed entry is durable on a quorum.
 fn committed(history: &mut History, from: u64, by: &Replica, replicas: &[&Replica]) -> Result<(), Breach> {
     let node = by.node();
     for index in from..by.raft.commit {
@@ -184,7 +184,7 @@ fn committed(history: &mut History, from: u64, by: &Replica, replicas: &[&Replic
     Ok(())
 }
 
-/// Nobody removes what is committed.
+/// No node removes a committed entry.
 fn still_there(entry: &Entry, before: &Replica, after: &Replica) -> Result<(), Breach> {
     let at = entry.index as usize - 1;
     if before.durable.get(at) == Some(entry) && after.durable.get(at) != Some(entry) {
@@ -194,7 +194,7 @@ fn still_there(entry: &Entry, before: &Replica, after: &Replica) -> Result<(), B
     Ok(())
 }
 
-/// A majority holds the committed entry on disk: when it commits, and ever after.
+/// A committed entry is durable on a majority, from the moment it commits.
 fn durable_quorum(entry: &Entry, replicas: &[&Replica]) -> Result<(), Breach> {
     let at = entry.index as usize - 1;
     let holders = replicas.iter().filter(|replica| replica.durable.get(at) == Some(entry)).count();

@@ -1,8 +1,8 @@
-//! The small-scope exhaustive check: every state that a small cluster can reach, breadth first.
+//! A bounded model checker: a breadth-first search of every state that a small cluster can reach.
 //!
-//! The nodes are real: each is a [`Raft`](crate::Raft) core with a simulated disk, and each step hands the core one of its
-//! own inputs. What the search adds is the choice: which message arrives next, if at all; whose timer fires; whose disk
-//! completes its next write; who loses power, and how much of what was not synced survives.
+//! Each node is a real [`Raft`](crate::Raft) core with a simulated disk, and each step gives one core an input. The
+//! search enumerates the choices: which message arrives next, if any; whose timer fires; whose disk completes its next
+//! write; which node loses power, and how much of its unsynced data survives.
 #![doc = include_str!("README.md")]
 
 mod canonical;
@@ -21,35 +21,37 @@ use crate::Mutant;
 
 pub use search::explore;
 
-/// Nodes of a search, at most.
+/// The maximum number of nodes in a search.
 pub const MAX_NODES: u64 = 5;
-/// Messages in flight, at most.
+/// The maximum number of messages in flight.
 pub const MAX_MESSAGES: usize = 8;
 
-/// How far a search goes. Within these bounds it leaves nothing out.
+/// The bounds of a search, within which it is exhaustive.
 #[derive(Debug, Clone)]
 pub struct Bounds {
-    /// Voters; all of them are formed before the search begins.
+    /// The number of voters. All are formed before the search starts.
     pub nodes: u64,
-    /// Terms in which somebody may campaign.
+    /// The number of terms in which a node may campaign.
     pub terms: u64,
-    /// Commands that clients propose. The no-op of each leader comes on top.
+    /// The number of commands that clients propose, in addition to each leader's no-op.
     pub entries: u8,
     /// Crashes, each with a restart.
     pub crashes: u8,
-    /// Messages in flight. Whatever more is sent takes the place of one that is then lost.
+    /// The maximum number of messages in flight. Sending more causes others to be lost.
     pub messages: usize,
     /// Messages that arrive twice.
     pub duplicates: u8,
-    /// Disks that lag behind at once; the others are quick.
+    /// The number of disks that may lag at the same time. The others complete writes immediately.
     pub lagging: usize,
-    /// Replication streams that a leader may open after its first one: how often it may find that a follower's log differs.
+    /// The replication sessions that a leader may open after its first, which bounds how often it can find a log
+    /// mismatch.
     pub streams: u64,
     /// States after which the search gives up.
     pub states: usize,
-    /// Also demand what has no consequence yet: that votes and acknowledgements leave once the disk holds them.
+    /// Also check rules whose violation may not have done harm yet: votes and acknowledgements are sent only once
+    /// durable.
     pub strict: bool,
-    /// Take states that differ only by the names of the nodes for one.
+    /// Treat states that differ only in their node ids as equal.
     pub symmetry: bool,
     /// The rule to break; needs the feature `mutants`.
     pub mutant: Mutant,
@@ -75,8 +77,8 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Scopes that together look at elections, replication, slow disks, crashes, delayed and doubled messages, each
-    /// small enough to be exhausted in a minute.
+    /// Bounds that together cover elections, replication, slow disks, crashes, and delayed and duplicated messages.
+    /// Each is small enough to exhaust in a minute.
     pub fn scopes() -> Vec<Self> {
         let base = Self::default;
         vec![
@@ -100,15 +102,15 @@ impl fmt::Display for Bounds {
     }
 }
 
-/// How far a search has come.
+/// The progress of a search.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
     /// Distinct states.
     pub states: usize,
-    /// Steps from one state to another, or to itself.
+    /// Transitions, including those that leave the state unchanged.
     pub steps: u64,
-    /// Steps from the beginning to the states that are looked at now.
+    /// The number of steps from the initial state to the states that are being explored.
     pub depth: usize,
     /// Distinct states of a single node.
     pub replicas: usize,
@@ -120,15 +122,15 @@ pub struct Progress {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// How far it came.
+    /// The final progress.
     pub progress: Progress,
-    /// Whether every state within the bounds was looked at.
+    /// Whether every state within the bounds was explored.
     pub is_exhausted: bool,
-    /// The shortest way to a state that breaks a law.
+    /// The shortest path to a state that violates a law.
     pub counterexample: Option<Counterexample>,
 }
 
-/// A way to a state that breaks a law; none is shorter.
+/// A shortest path to a state that violates a law.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Counterexample {
@@ -154,5 +156,5 @@ impl fmt::Display for Counterexample {
     }
 }
 
-/// A moment of every node's clock; time is a matter of choice here, and never passes by itself.
+/// The time on every node's clock. It never advances, because the search chooses when timers fire.
 const NOW: Duration = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! One node: the core, its disk, and what both make of an event.
+//! One node: the core, its disk, and how they react to an event.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,39 +23,39 @@ const BOOT: Boot = Boot { seed: 0, incarnation: 0, cluster: 0 };
 #[derive(Debug, Clone)]
 pub(super) struct Replica {
     pub(super) raft: Raft,
-    /// What a loss of power leaves.
+    /// The state that survives a power loss.
     pub(super) hard_state: HardState,
     pub(super) durable: Vec<Entry>,
-    /// Writes that the core has handed out and that are not synced, in order.
+    /// Writes that the core has issued but that are not durable yet, in order.
     pub(super) pending: VecDeque<Write>,
-    /// The log with what is pending.
+    /// The log, including pending writes.
     pub(super) visible: Vec<Entry>,
 }
 
-/// What may happen to a node.
+/// An event at a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Event {
-    /// A message, by its number, arrives.
+    /// The message with this number arrives.
     Arrive(u32),
-    /// The election timer fires, and a quorum would vote for it.
+    /// The election timer fires, and the node wins its pre-vote.
     Campaign,
-    /// The election timer fires, and that is all: it follows nobody any more.
+    /// The election timer fires, and the node only forgets its leader.
     LoseLeader,
     /// A leader's timer fires.
     Heartbeat,
-    /// A leader's timer fires, and nobody has answered for an election timeout.
+    /// A leader's timer fires, and no follower has responded for an election timeout.
     LoseQuorum,
-    /// Somebody's answer tells it of a newer term.
+    /// The node learns of a newer term from a response.
     Learn(u64),
-    /// A client proposes its command of this number.
+    /// A client proposes the command with this number.
     Propose(u8),
     /// The disk completes the next write.
     Persist,
-    /// It loses power and starts again; this many of the unsynced steps have reached the disk.
+    /// The node loses power and restarts. This many of its unsynced steps have reached the disk.
     Crash(u8),
 }
 
-/// Steps of a write that a loss of power may fall between.
+/// A step of a write. Power may be lost between any two steps.
 enum Step<'a> {
     HardState(HardState),
     Truncate(u64),
@@ -63,7 +63,7 @@ enum Step<'a> {
 }
 
 impl Replica {
-    /// A voter of a cluster that was formed and has done nothing since.
+    /// A voter in a newly formed cluster.
     pub(super) fn formed(node: NodeId, bounds: &Bounds) -> Result<Self, Breach> {
         let members =
             (1..=bounds.nodes).map(|node| Member::new(node, incarnation(node), "", MemberKind::Voter)).collect();
@@ -74,7 +74,7 @@ impl Replica {
         Self::start(config(node, bounds), hard_state, durable)
     }
 
-    /// A start with what the disk holds. The state machine starts empty, as in Figure 2.
+    /// Starts a node from the contents of its disk. The state machine starts empty, as in Figure 2.
     fn start(config: Config, hard_state: HardState, durable: Vec<Entry>) -> Result<Self, Breach> {
         let refused =
             |error: String| Breach::new("An Honest Disk Is Accepted", format!("node {}: {error}", config.node));
@@ -97,17 +97,17 @@ impl Replica {
         (self.raft.role() == Role::Leader).then_some(self.raft.term)
     }
 
-    /// Whether its disk has something to do.
+    /// Whether its disk has pending writes.
     pub(super) fn lags(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// Steps that a loss of power may cut off.
+    /// The number of steps that a power loss may discard.
     pub(super) fn unsynced_steps(&self) -> u8 {
         self.pending.iter().map(|write| steps(write).len() as u8).sum()
     }
 
-    /// What may happen to the node by itself. Crashes and commands are up to the search.
+    /// The events that the node can generate itself. The search adds crashes and commands.
     pub(super) fn own_events(&self, bounds: &Bounds) -> Vec<Event> {
         let mut events = Vec::new();
         match &self.raft.role {
@@ -128,9 +128,9 @@ impl Replica {
         events
     }
 
-    /// The node after an event, and what it sends. A panic inside it is a breach.
+    /// The node's state after an event, and the messages that it sends. A panic is a violation.
     ///
-    /// `syncs`: its disk is quick, and has done everything before anything else happens.
+    /// If `syncs` is set, the disk completes all writes before anything else happens.
     pub(super) fn after(
         &self,
         event: Event,
@@ -185,7 +185,8 @@ impl Replica {
         Ok(reaction)
     }
 
-    /// The election timer fires. Pre-votes bind nobody (§9.6), so whether they are granted is a matter of choice.
+    /// Fires the election timer and grants the pre-votes. Pre-votes are not binding (§9.6), so the search may choose
+    /// the result.
     fn win_pre_vote(&mut self) {
         self.raft.handle(NOW, Input::Timeout);
         let others = self.raft.others();
@@ -199,7 +200,7 @@ impl Replica {
         }
     }
 
-    /// Any answer in `term` will do: one that refuses a vote does nothing else.
+    /// Any response in `term` would do. A vote refusal has no other effect.
     fn hear_of(&mut self, term: u64) {
         let Some(from) = self.raft.others().first().copied() else { return };
         let message =
@@ -207,7 +208,7 @@ impl Replica {
         self.raft.handle(NOW, Input::Message { from, message });
     }
 
-    /// The next write is durable, and the core learns it.
+    /// Makes the next write durable, and reports it to the core.
     fn persist(&mut self) -> Result<(), Breach> {
         let Some(write) = self.pending.pop_front() else { return Ok(()) };
         for step in steps(&write) {
@@ -241,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// The core has decided to write.
+    /// Applies a newly issued write to the visible log.
     fn show(&mut self, write: &Write, commit: u64) -> Result<(), Breach> {
         if let Some(from) = write.replace_from.filter(|from| *from <= self.visible.len() as u64) {
             laws::may_truncate(&self.raft, commit, from)?;
@@ -251,7 +252,7 @@ impl Replica {
     }
 }
 
-/// What a node has become, and what it sends.
+/// A node's new state, and the messages that it sends.
 #[derive(Debug)]
 pub(super) struct Reaction {
     pub(super) replica: Replica,
@@ -259,8 +260,7 @@ pub(super) struct Reaction {
 }
 
 impl Reaction {
-    /// Does what the core wants done. What is to be applied is applied at once.
-    /// `commit`: its commit index before.
+    /// Performs the core's actions, and applies entries immediately. `commit` is the commit index before the event.
     fn settle(&mut self, commit: u64, strict: bool) -> Result<(), Breach> {
         while let Some(action) = self.replica.raft.poll_action() {
             match action {
@@ -268,7 +268,7 @@ impl Reaction {
                     self.replica.show(&write, commit)?;
                     self.replica.pending.push_back(write);
                 }
-                // A formed node drops a welcome; pre-votes have been answered.
+                // A formed node ignores a welcome, and the pre-votes have already been granted.
                 Action::Send { message: Message { body: Body::Welcome { .. } | Body::PreVote { .. }, .. }, .. } => {}
                 Action::Send { to, message } => self.send(to, message, strict)?,
                 Action::SendEntries { to, term, mut append, entries_term, last } => {
@@ -303,7 +303,7 @@ impl Reaction {
             laws::sending(&self.replica, to, &message)?;
         }
         if let Body::Append(append) = &mut message.body {
-            // What the receiver is reminded of, the laws look at on its disk.
+            // The laws check the receiver's disk directly, so the match index is not needed.
             append.matched = 0;
         }
         self.sent.push(Envelope { from: self.replica.node(), to, message });

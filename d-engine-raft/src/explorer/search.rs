@@ -1,4 +1,4 @@
-//! The search: breadth first, so that the first breach found is one of the nearest.
+//! The search. It is breadth first, so the first violation found has a shortest path.
 
 use std::collections::HashMap;
 
@@ -13,12 +13,12 @@ use super::{Bounds, Counterexample, MAX_MESSAGES, MAX_NODES, Outcome, Progress};
 use crate::Mutant;
 use crate::simulator::Breach;
 
-/// A state of the whole cluster: numbers of what the stores hold, and what is left to happen.
+/// A state of the whole cluster: references into the stores, and the remaining budget of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct State {
     /// Replicas, by node.
     replicas: [u32; PLACES],
-    /// Messages in flight, in ascending order; two equal ones are one.
+    /// Messages in flight, in ascending order and without duplicates.
     pub(super) network: Few,
     history: u32,
     crashes: u8,
@@ -33,7 +33,7 @@ impl State {
     }
 }
 
-/// A few numbers in ascending order, none twice.
+/// A small sorted set of numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Few {
     len: u8,
@@ -52,31 +52,31 @@ impl Few {
     }
 }
 
-/// One step from a state: what happens to which node, and what is in flight afterwards.
+/// One step from a state: the node, the event and the resulting state.
 #[derive(Debug, Clone)]
 pub(super) struct Transition {
     /// Index of the node.
     pub(super) at: usize,
     pub(super) event: Event,
-    /// Its disk has done everything before the next step.
+    /// The node's disk completes all writes before the next step.
     pub(super) syncs: bool,
-    /// The message that arrives stays in flight, too.
+    /// The message that arrives also stays in flight.
     pub(super) is_duplicated: bool,
     pub(super) next: Result<State, Breach>,
 }
 
-/// What an event makes of a replica; worked out once.
+/// The memoised result of an event at a replica.
 #[derive(Debug, Clone, Copy)]
 enum Reaction {
-    /// Another replica, and what it sends. `matters`: to laws between nodes.
+    /// The new replica and the messages that it sends. `matters` is whether the laws across nodes must be checked.
     Done { replica: u32, sent: Few, matters: bool },
-    /// It would leave the bounds.
+    /// The result would exceed the bounds.
     Beyond,
-    /// Number of a breach.
+    /// An index into `Search::breaches`.
     Broken(usize),
 }
 
-/// A search and everything it has met.
+/// A search and everything that it has visited.
 pub(super) struct Search {
     bounds: Bounds,
     numberings: Vec<Numbering>,
@@ -87,16 +87,16 @@ pub(super) struct Search {
     breaches: Vec<Breach>,
     own_events: Vec<Vec<Event>>,
     visited: Fingerprints,
-    /// By state: the state it was first reached from, and by which of its transitions.
+    /// For each state: the state from which it was first reached, and the ordinal of that transition.
     parents: Vec<(u32, u32)>,
     scratch: Vec<u32>,
 }
 
-/// Looks at every state within `bounds`, or at as many as it takes to find a broken law. Calls `watch` after each of some
-/// thousand states.
+/// Explores every state within `bounds`, and stops at the first violation. Calls `watch` periodically with the
+/// progress.
 ///
 /// # Errors
-/// The bounds contradict themselves; the text says how.
+/// The bounds are invalid. The message says why.
 pub fn explore(bounds: &Bounds, mut watch: impl FnMut(&Progress)) -> Result<Outcome, String> {
     if !(1..=MAX_NODES).contains(&bounds.nodes) || !(1..=MAX_MESSAGES).contains(&bounds.messages) {
         return Err(format!("a search has 1 to {MAX_NODES} nodes and 1 to {MAX_MESSAGES} messages in flight"));
@@ -106,7 +106,7 @@ pub fn explore(bounds: &Bounds, mut watch: impl FnMut(&Progress)) -> Result<Outc
     search.run(first, &mut watch)
 }
 
-/// Places for nodes in a state.
+/// The number of node slots in a state.
 const PLACES: usize = MAX_NODES as usize;
 
 /// States between two calls of the watcher.
@@ -200,14 +200,14 @@ impl Search {
         progress.messages = self.envelopes.len();
     }
 
-    /// The same for states that differ by the names of the nodes only.
+    /// A fingerprint that is equal for states that differ only in their node ids.
     fn fingerprint(&self, state: &State) -> Fingerprint {
         let count = self.numberings.len();
         let left = u128::from(state.crashes) | u128::from(state.entries) << 8 | u128::from(state.duplicates) << 16;
         let left = left.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         let replicas = &state.replicas[..self.bounds.nodes as usize];
         let of = |numbering: usize| {
-            // Fingerprints are random, so their sum stands for the set.
+            // Fingerprints are pseudorandom, so their sum identifies the set.
             let mut sum = left.wrapping_add(self.histories.prints(state.history, count)[numbering]);
             for replica in replicas {
                 sum = sum.wrapping_add(self.replicas.prints(*replica, count)[numbering]);
@@ -251,7 +251,7 @@ impl Search {
         }
     }
 
-    /// An event at a node, with a disk that is quick, and with one that lags if another one may.
+    /// Adds the transitions for an event at a node: with a fast disk, and with a lagging one if the bounds allow it.
     fn happen(&mut self, state: &State, at: usize, event: Event, is_duplicated: bool, found: &mut Vec<Transition>) {
         let step = Transition { at, event, is_duplicated, syncs: true, next: Ok(*state) };
         let lags = |at: usize| self.replicas.get(state.replicas[at]).lags();
@@ -280,7 +280,7 @@ impl Search {
         };
         let was_late = self.replicas.get(before).lags();
         if !syncs && !was_late && !self.replicas.get(replica).lags() {
-            // Nothing was written: the same as with a quick disk.
+            // Nothing was written, so the result is the same as with a fast disk.
             return;
         }
         let mut next = *state;
@@ -330,7 +330,7 @@ impl Search {
         reaction
     }
 
-    /// The laws between nodes; what is to be remembered from now on.
+    /// Checks the laws across nodes, and returns the number of the new history.
     fn judge(&mut self, next: &State, before: u32, at: usize) -> Result<u32, Breach> {
         let replicas: Vec<_> = self.all(next).collect();
         let history = self.histories.get(next.history);
@@ -344,8 +344,8 @@ impl Search {
         state.replicas[..self.bounds.nodes as usize].iter().map(|number| self.replicas.get(*number))
     }
 
-    /// Every network that may follow. A message is lost only when another one takes its place: until then a lost one and
-    /// one that never arrives are the same.
+    /// Visits every possible next set of messages in flight. A message is lost only when another displaces it, because
+    /// until then a lost message is indistinguishable from a delayed one.
     fn deliver(&mut self, next: State, at: usize, arrived: Option<u32>, sent: Few, mut visit: impl FnMut(Few)) {
         let mut all = std::mem::take(&mut self.scratch);
         all.clear();
@@ -370,7 +370,7 @@ impl Search {
         self.scratch = all;
     }
 
-    /// The way from the beginning to transition `ordinal` of state `id`, in words.
+    /// Describes the path from the initial state to transition `ordinal` of state `id`.
     fn tell(&mut self, first: State, id: u32, ordinal: usize, breach: Breach) -> Counterexample {
         let mut path = vec![ordinal];
         let mut at = id;
@@ -394,7 +394,7 @@ impl Search {
     }
 }
 
-/// Every choice of `room` of `all`, each in order.
+/// Visits every combination of `room` elements of `all`, preserving their order.
 fn choose(all: &[u32], room: usize, chosen: &mut Vec<u32>, visit: &mut impl FnMut(Few)) {
     if room == 0 {
         return visit(Few::from(chosen));

@@ -1,4 +1,4 @@
-//! Everything that occurs in states, once each: a state is then a few small numbers.
+//! Interns the parts of a state, so that a state is only a few small numbers.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::{Debug, Write};
@@ -6,20 +6,20 @@ use std::hash::{BuildHasherDefault, DefaultHasher, Hasher};
 
 use super::canonical::Numbering;
 
-/// Something that names nodes.
+/// A value that contains node ids.
 pub(super) trait Renumber: Clone + Debug {
-    /// The same under other names.
+    /// Applies a permutation to the node ids.
     fn renumber(&mut self, names: &Numbering);
 }
 
-/// 128 bits that stand for a value: two that differ share them about never.
+/// A 128-bit hash of a value. Collisions are negligible.
 pub(super) type Fingerprint = u128;
 
-/// A set of fingerprints, and a map from them. They are random enough to be their own hashes.
+/// A set of fingerprints. They are random enough to serve as their own hashes.
 pub(super) type Fingerprints = HashSet<Fingerprint, BuildHasherDefault<Itself>>;
 pub(super) type ByFingerprint<T> = HashMap<Fingerprint, T, BuildHasherDefault<Itself>>;
 
-/// A hasher for what is random already.
+/// A hasher for keys that are already hashes.
 #[derive(Debug, Default)]
 pub(super) struct Itself(u64);
 
@@ -43,7 +43,7 @@ impl Hasher for Itself {
     }
 }
 
-/// Values by number, each with its fingerprint under every numbering of the nodes.
+/// Interned values, each with its fingerprint under every permutation of the node ids.
 #[derive(Debug)]
 pub(super) struct Store<T> {
     values: Vec<T>,
@@ -70,7 +70,7 @@ impl<T: Renumber> Store<T> {
         &self.prints[number as usize * numberings..][..numberings]
     }
 
-    /// The number of a value. The first of `numberings` changes nothing.
+    /// Interns a value, and returns its number. The first of `numberings` must be the identity.
     pub(super) fn number(&mut self, value: T, numberings: &[Numbering]) -> u32 {
         let own = self.fingerprint(&value);
         if let Some(number) = self.numbers.get(&own) {
@@ -88,7 +88,8 @@ impl<T: Renumber> Store<T> {
         number
     }
 
-    /// Derived formatting shows every field, so that a new one cannot be forgotten.
+    /// Hashes the derived `Debug` output, which includes every field, so that a new field cannot be
+    /// overlooked.
     fn fingerprint(&mut self, value: &T) -> Fingerprint {
         self.text.clear();
         // Writing to a string does not fail.

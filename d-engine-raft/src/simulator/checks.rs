@@ -1,4 +1,4 @@
-//! The laws of Raft (Figure 3), checked over all nodes at once, in constant time for each thing that changes.
+//! Raft's safety properties (Figure 3), checked across all nodes, in constant time per change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::quorum::Configurations;
 use crate::message::{AppendOutcome, Body, Message};
 use crate::{NodeId, Role, Write};
 
-/// What a node looks like after a step.
+/// A summary of a node's state after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Glance {
     pub(super) role: Role,
@@ -26,7 +26,7 @@ pub(super) struct Glance {
     pub(super) purged: LogId,
 }
 
-/// What was seen of a node in its present life.
+/// What has been observed of a node since it last started.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     term: u64,
@@ -34,36 +34,37 @@ struct Seen {
     leads: u64,
 }
 
-/// An entry as it first appeared anywhere, and the term of the one before it.
+/// An entry as it first appeared in any log, and the term of its predecessor.
 #[derive(Debug)]
 struct Known {
     entry: Entry,
     previous: u64,
 }
 
-/// Everything the checks remember.
+/// The state of the checks.
 #[derive(Debug)]
 pub(super) struct Checks {
-    /// Also demand what has no consequence yet: replies only once the disk holds them, commits by the leader's own term.
+    /// Also check rules whose violation may not have done harm yet: replies wait for the disk, and leaders commit only
+    /// by entries of their own term.
     pub(super) strict: bool,
-    /// By index: every entry that any log ever held there.
+    /// For each index, every entry that any log has ever held there.
     known: Vec<Vec<Known>>,
     /// The committed log.
     chosen: Vec<Entry>,
     /// In which term each entry of `chosen` was first seen committed.
     chosen_in: Vec<u64>,
-    /// By term: the node that led it, and in which of its lives.
+    /// For each term, its leader and the life in which that node led.
     leaders: BTreeMap<u64, (NodeId, u32)>,
-    /// Votes as they left: by term, voter and data directory.
+    /// The votes that were sent, by term, voter and incarnation.
     votes: BTreeMap<(u64, NodeId, u128), NodeId>,
-    /// Every data directory that a configuration has ever named, committed or not.
+    /// Every incarnation that has ever appeared in a configuration, committed or not.
     named: BTreeSet<(NodeId, u128)>,
     seen: [Seen; MAX_NODES + 1],
     pub(super) configurations: Configurations,
     pub(super) elections: u64,
     /// Snapshots made.
     pub(super) snapshots: u64,
-    /// Snapshots of a leader installed.
+    /// Snapshots installed from a leader.
     pub(super) installed: u64,
     /// Purges of damaged entries by running nodes.
     pub(super) damage_purges: u64,
@@ -99,13 +100,13 @@ impl Checks {
         &self.chosen
     }
 
-    /// A node begins a life with what its disk kept.
+    /// Records that a node has started from the contents of its disk.
     pub(super) fn started(&mut self, node: NodeId, hard_state: &Option<HardState>) {
         let term = hard_state.map_or(0, |state| state.term);
         self.seen[node as usize] = Seen { term, commit: 0, leads: 0 };
     }
 
-    /// A node hands out a write, which its log does not show yet.
+    /// Checks a write that a node has issued, before it is visible in the log.
     pub(super) fn writing(&mut self, by: &Node, role: Role, write: &Write) -> Result<(), Breach> {
         let (node, log) = (by.id, &by.disk.visible);
         let seen = self.seen[node as usize];
@@ -128,7 +129,7 @@ impl Checks {
             (None, _) => return Ok(()),
         };
         for entry in &write.entries {
-            // The founder of a cluster may lose its first entry and make another: nobody has heard of the first one.
+            // A founder may lose its first entry and create another, because no other node has seen the first.
             if entry.index > 1 {
                 self.appear(entry, previous)?;
             }
@@ -137,7 +138,7 @@ impl Checks {
         Ok(())
     }
 
-    /// What is purged is committed, and in a snapshot that a restart would find.
+    /// Purged entries must be committed, and covered by a durable snapshot.
     fn purging(&self, by: &Node, up_to: LogId) -> Result<(), Breach> {
         let snapshot = by.shelf.newest.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
         if up_to.index > snapshot.index || self.id_of(up_to.index) != up_to {
@@ -155,7 +156,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Log Matching, by induction: an id stands for one entry and for one predecessor.
+    /// Log Matching, by induction: a log id determines both the entry and its predecessor.
     fn appear(&mut self, entry: &Entry, previous: u64) -> Result<(), Breach> {
         let at = entry.index as usize;
         if self.known.len() <= at {
@@ -186,7 +187,7 @@ impl Checks {
         }
     }
 
-    /// The first `steps` steps of a write reach a disk that held `hard_state` and `log` before.
+    /// Checks the first `steps` steps of a write as they reach a disk that holds `hard_state` and `log`.
     pub(super) fn landing(
         &mut self,
         node: NodeId,
@@ -232,7 +233,7 @@ impl Checks {
         }
     }
 
-    /// A message leaves a node.
+    /// Checks a message that a node sends.
     pub(super) fn sending(&mut self, node: &Node, to: NodeId, message: &Message) -> Result<(), Breach> {
         let saved = node.disk.hard_state.map_or(0, |state| state.term);
         if self.strict && message.term < saved && matches!(message.body, Body::VoteReply { .. } | Body::AppendReply(_))
@@ -273,7 +274,7 @@ impl Checks {
         }
     }
 
-    /// Whom a data directory voted for.
+    /// The candidate that an incarnation voted for in `term`.
     pub(super) fn vote_of(&self, term: u64, voter: NodeId, incarnation: u128) -> Option<NodeId> {
         self.votes.get(&(term, voter, incarnation)).copied()
     }
@@ -314,7 +315,7 @@ impl Checks {
         }
     }
 
-    /// A node has taken a step and its writes are visible in its log.
+    /// Checks a node after a step, once its writes are visible in its log.
     pub(super) fn observe(
         &mut self,
         node: &Node,
@@ -352,7 +353,8 @@ impl Checks {
             );
             return Err(Breach::new("Purged ≤ Snapshot ≤ Applied", detail));
         }
-        // A failed node counts on nothing; its machine may still install what was under way, which a restart purges for.
+        // Skip a failed node. Its state machine may still finish installing a snapshot, for which a restart purges the
+        // log.
         if glance.role != Role::Failed && !is_secured(node, glance.persisted) {
             let held = node.disk.durable.last();
             let detail = format!("node {id} counts on index {}, its disk holds {held}", glance.persisted);
@@ -371,8 +373,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Leader Completeness: what was committed in earlier terms is in the new leader's log. By Log Matching it is enough
-    /// to look at the last such entry.
+    /// Leader Completeness: a new leader's log has every entry that was committed in an earlier term. By Log Matching,
+    /// it is enough to check the last such entry.
     fn leader_completeness(&self, node: NodeId, term: u64, log: &Log) -> Result<(), Breach> {
         let earlier = self.chosen_in.partition_point(|committed_in| *committed_in < term);
         match self.chosen[..earlier].last() {
@@ -390,7 +392,7 @@ impl Checks {
         }
     }
 
-    /// State Machine Safety, and a durable quorum behind every commit.
+    /// State Machine Safety, and that every committed entry is durable on a quorum.
     fn committed(
         &mut self,
         node: &Node,
@@ -482,7 +484,7 @@ impl Checks {
         }
     }
 
-    /// The whole of every log against the committed one; slow, for the end of a run.
+    /// Compares every whole log with the committed log. This is slow, and meant for the end of a run.
     pub(super) fn whole_logs(&self, nodes: &[Node]) -> Result<(), Breach> {
         for node in nodes.iter().filter(|node| node.driver.is_some()) {
             let commit = self.seen[node.id as usize].commit as usize;
@@ -497,7 +499,7 @@ impl Checks {
     }
 }
 
-/// Whether the disk holds what the log shows at `index`. Below the purge boundary the log shows nothing.
+/// Whether the visible entry at `index` is durable. Indexes below the purge boundary always pass.
 fn is_secured(node: &Node, index: u64) -> bool {
     let visible = &node.disk.visible;
     index < visible.purged().index || node.secures(LogId::new(visible.term(index), index))

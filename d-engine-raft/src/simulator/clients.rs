@@ -1,4 +1,4 @@
-//! Requests of clients, their answers, and which later answers these allow.
+//! Client requests, their responses, and the constraints that these put on later responses.
 
 use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, LogId, MemberKind, Membership};
@@ -8,27 +8,27 @@ use super::Breach;
 use super::report::roll;
 use crate::{Change, NodeId};
 
-/// Registers of the simulated state machine.
+/// The number of registers in the simulated state machine.
 pub(super) const KEYS: usize = 8;
 
 /// What a client knows of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// No answer yet, or never: the node may have crashed.
+    /// There is no response yet. There may never be one, because the node may have crashed.
     Unknown,
-    /// A proposal has a place in the log.
+    /// A proposal was appended to the log.
     Accepted(LogId),
-    /// A proposal was applied at this index, or a read was answered from the state after it.
+    /// A proposal was applied at this index, or a read was served from the state at this index.
     Done(u64),
-    /// Refused, without effect.
+    /// The request was rejected, and had no effect.
     Rejected,
-    /// Another entry stands in the proposal's place, so it was not applied.
+    /// Another entry overwrote the proposal, so it was not applied.
     Replaced,
-    /// A membership change may still take effect; its leader has lost its leadership.
+    /// The leader stepped down during a membership change, which may still take effect.
     Lost,
 }
 
-/// What was asked for.
+/// The kind of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Kind {
     Write,
@@ -82,7 +82,7 @@ impl Goal {
 #[derive(Debug)]
 struct Request {
     kind: Kind,
-    /// A read that only waits for its node to apply.
+    /// The read has its read index, and only waits for its node to apply it.
     is_ready: bool,
     key: usize,
     outcome: Outcome,
@@ -90,13 +90,13 @@ struct Request {
     floor: u64,
     /// Index of the newest acknowledged write to `key` at that time.
     written: u64,
-    /// Where the command was chosen.
+    /// The index at which the command was committed.
     chosen_at: u64,
-    /// The node that was asked, and in which of its lives; it owes an answer as long as it lives.
+    /// The node that received the request, and its life at the time. It must respond unless it crashes.
     asked: (NodeId, u32),
 }
 
-/// All requests of a run. A request's number is its place here.
+/// All requests of a run, indexed by request id.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     requests: Vec<Request>,
@@ -108,12 +108,12 @@ pub(super) struct Clients {
     pub(super) reads: u64,
     pub(super) changes: u64,
     pub(super) transfers: u64,
-    /// Membership changes without an answer.
+    /// Membership changes that have no response yet.
     open_changes: Vec<u64>,
 }
 
 impl Clients {
-    /// A new command and its number.
+    /// Creates a command, and returns it with its request id.
     pub(super) fn propose(&mut self, rng: &mut Rng, padding: usize) -> (u64, Bytes) {
         let id = self.begin(Kind::Write, rng.usize(..KEYS));
         let mut command = vec![0; 16 + padding];
@@ -122,19 +122,19 @@ impl Clients {
         (id, command.into())
     }
 
-    /// The number of a new read.
+    /// Creates a read, and returns its request id.
     pub(super) fn read(&mut self, rng: &mut Rng) -> u64 {
         self.begin(Kind::Read, rng.usize(..KEYS))
     }
 
-    /// The number of a new membership change.
+    /// Creates a membership change, and returns its request id.
     pub(super) fn change(&mut self, goal: Goal) -> u64 {
         let id = self.begin(Kind::Change(goal), 0);
         self.open_changes.push(id);
         id
     }
 
-    /// The number of a new transfer of leadership.
+    /// Creates a leadership transfer, and returns its request id.
     pub(super) fn transfer(&mut self) -> u64 {
         self.begin(Kind::Transfer, 0)
     }
@@ -158,8 +158,8 @@ impl Clients {
         self.requests[id as usize].asked = (node, life);
     }
 
-    /// Every node must have answered what it was asked in its present life; whether an accepted proposal keeps its place
-    /// is another matter.
+    /// Checks that every node has responded to the requests of its current life. An accepted proposal need not have
+    /// committed.
     pub(super) fn all_answered(&self, lives: impl Fn(NodeId, u32) -> bool) -> Result<(), Breach> {
         let is_open = |request: &Request| {
             request.outcome == Outcome::Unknown
@@ -177,7 +177,7 @@ impl Clients {
         }
     }
 
-    /// Whether a node may still begin a membership change, or be at it.
+    /// Whether a membership change may still start or be in progress.
     pub(super) fn has_open_change(&self, lives: impl Fn(NodeId) -> u32) -> bool {
         self.open_changes.iter().any(|id| {
             let request = &self.requests[*id as usize];
@@ -219,7 +219,7 @@ impl Clients {
         Ok(())
     }
 
-    /// The leader says the change is done, `membership` being what is committed at `index`.
+    /// Checks a change that the leader reports as done. `membership` is the one committed at `index`.
     pub(super) fn changed(&mut self, id: u64, index: u64, membership: Option<&Membership>) -> Result<(), Breach> {
         let request = &mut self.requests[id as usize];
         let is_met = match (&request.kind, membership) {
@@ -239,7 +239,7 @@ impl Clients {
         Ok(())
     }
 
-    /// The leader of a change has lost its leadership.
+    /// Records that the leader stepped down during a change.
     pub(super) fn lost(&mut self, id: u64) -> Result<(), Breach> {
         self.end(id, Outcome::Lost)
     }
@@ -311,7 +311,7 @@ impl Clients {
         Ok(())
     }
 
-    /// The node allows read `id` to be answered from `index` on.
+    /// Checks the read index that the node returned for read `id`.
     pub(super) fn read_ready(&mut self, id: u64, index: u64) -> Result<(), Breach> {
         let request = &mut self.requests[id as usize];
         if request.kind != Kind::Read || request.outcome != Outcome::Unknown || request.is_ready {
@@ -327,7 +327,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Read `id` is answered from the state after `applied`, in which index `written[key]` wrote each key last.
+    /// Checks read `id`, served from the state at `applied`. `written[key]` is the index of the last write to each key.
     pub(super) fn read_done(&mut self, id: u64, applied: u64, written: &[u64; KEYS]) -> Result<(), Breach> {
         let request = &mut self.requests[id as usize];
         if written[request.key] < request.written {
@@ -344,7 +344,7 @@ impl Clients {
     }
 }
 
-/// Number and key of a command.
+/// The request id and key of a command.
 pub(super) fn decode(entry: &Entry) -> Option<(u64, usize)> {
     if entry.kind != EntryKind::Command {
         return None;

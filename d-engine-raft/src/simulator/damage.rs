@@ -69,7 +69,8 @@ impl World {
         }
     }
 
-    /// The node stops at once. Until a check finds a wrong state, a real node may serve it, which no law could allow.
+    /// Stops the node immediately. A real node may serve a wrong state until a check detects it, but no law could allow
+    /// that.
     fn damage_state(&mut self, id: NodeId, damage: Damage) -> Result<(), Breach> {
         self.stop_for_repair(id, damage)?;
         let node = self.node_mut(id);
@@ -110,7 +111,7 @@ impl Node {
         self.damaged_entry().filter(|id| entries.iter().any(|entry| entry.id() == *id)).map(|id| id.index)
     }
 
-    /// Whether this data directory may have to be given up.
+    /// Whether this data directory may have to be discarded.
     pub(super) fn is_damaged(&self) -> bool {
         self.damaged_entry().is_some() || !matches!(self.repair, None | Some(Stage::Rejoining { .. }))
     }

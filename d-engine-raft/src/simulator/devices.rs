@@ -1,4 +1,4 @@
-//! What a node's disk and state machine do with their work, and when.
+//! Schedules and performs the work of a node's disk and state machine.
 
 use d_engine_core::Entry;
 
@@ -12,7 +12,7 @@ use super::world::World;
 use crate::{Event, Input, NodeId};
 
 impl World {
-    /// Begins to sync the pending writes, unless a sync is under way.
+    /// Starts to sync the pending writes, unless a sync is in progress.
     pub(super) fn begin_sync(&mut self, id: NodeId) {
         let usual = self.profile.sync_time(&mut self.rng);
         let after = self.node(id).sync_time.or(self.extremes.sync_time.map(|slow| slow + usual)).unwrap_or(usual);
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// A stalled disk goes on.
+    /// Resumes a stalled disk.
     pub(super) fn unstall(&mut self, id: NodeId) -> Result<(), Breach> {
         if self.node(id).loss.is_some() {
             return Ok(());
@@ -58,7 +58,7 @@ impl World {
         if disk.is_syncing() { self.synced(id) } else { Ok(()) }
     }
 
-    /// There is space again: what was refused is written now.
+    /// Frees space on a full disk, so that the refused writes proceed.
     pub(super) fn free_disk(&mut self, id: NodeId) -> Result<(), Breach> {
         if self.node(id).loss.is_some() {
             return Ok(());
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// The node tells its state machine to apply.
+    /// Queues entries for the node's state machine.
     pub(super) fn order(&mut self, id: NodeId, first: u64, last: u64, entries: Vec<Entry>) -> Result<(), Breach> {
         self.trace.note(id, What::Applying, &[first, last]);
         self.checks.applying(self.node(id), last)?;
@@ -127,7 +127,7 @@ impl World {
         self.schedule(after, Scheduled::Apply { node: id, life });
     }
 
-    /// The machine carries out its next order.
+    /// Runs the state machine's next task.
     pub(super) fn obey(&mut self, id: NodeId) -> Result<(), Breach> {
         let orders = &mut self.node_mut(id).machine.orders;
         let Some(order) = orders.pop_front() else { return Ok(()) };
@@ -166,7 +166,7 @@ impl World {
         self.give(id, Input::Applied { index: last })
     }
 
-    /// Answers the clients whose index has been applied.
+    /// Responds to the clients whose index has been applied.
     pub(super) fn answer(&mut self, id: NodeId) -> Result<(), Breach> {
         let node = &mut self.nodes[id as usize - 1];
         let machine = &node.machine;

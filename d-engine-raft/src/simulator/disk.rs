@@ -1,4 +1,4 @@
-//! A node's disk: writes in order, group commit, and what a loss of power leaves.
+//! A simulated disk: ordered writes, group commit and power loss.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Log {
         self.purged.index + self.entries.len() as u64
     }
 
-    /// Everything behind the purge boundary.
+    /// The entries after the purge boundary.
     pub(super) fn entries(&self) -> &[Entry] {
         &self.entries
     }
@@ -46,7 +46,8 @@ impl Log {
         self.entry(index).map_or(0, |entry| entry.term)
     }
 
-    /// Whether the log vouches for an entry. What lies before the purge boundary is in a snapshot, which is committed.
+    /// Whether the log covers an entry. Entries before the purge boundary count, because they are in a snapshot and
+    /// committed.
     pub(super) fn holds(&self, id: LogId) -> bool {
         id.index < self.purged.index || self.term(id.index) == id.term && id.index <= self.last_index()
     }
@@ -61,7 +62,7 @@ impl Log {
         self.memberships.iter().filter(move |(at, _)| *at >= index).map(|(_, membership)| membership)
     }
 
-    /// Drops everything up to `up_to`; what follows stays only if the log holds that very entry.
+    /// Purges up to `up_to`. Later entries are kept only if the log contains exactly that entry.
     pub(super) fn purge(&mut self, up_to: LogId) {
         if up_to.index <= self.purged.index {
             return;
@@ -103,17 +104,17 @@ impl Log {
 /// The disk of one node.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// What a loss of power leaves at least.
+    /// The state that is certain to survive a power loss.
     pub(super) hard_state: Option<HardState>,
     pub(super) durable: Log,
-    /// What the log shows: the durable one with every pending write.
+    /// The durable log with all pending writes applied.
     pub(super) visible: Log,
     pending: VecDeque<Write>,
-    /// How many of `pending` the sync under way covers; 0: none is under way.
+    /// How many of `pending` the sync in progress covers, or 0 if there is none.
     syncing: usize,
-    /// No write completes; those that come wait.
+    /// No write completes, and new ones queue up.
     pub(super) stalled: bool,
-    /// There is no space for entries; what comes behind them waits with them.
+    /// Whether there is space for entries. If not, later writes wait behind them.
     space: Space,
     /// A write failed: nothing more is written until the node restarts.
     failed: bool,
@@ -121,7 +122,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// The node has decided to write: its log shows it from now on.
+    /// Applies a newly issued write to the visible log.
     pub(super) fn show(&mut self, write: &Write) -> Result<(), Breach> {
         if self.last_seq != 0 && write.seq != self.last_seq + 1 {
             let detail = format!("write {} follows write {}", write.seq, self.last_seq);
@@ -137,7 +138,7 @@ impl Disk {
         self.visible.append(&write.entries)
     }
 
-    /// Purges before the node starts: an installation of a snapshot that a crash interrupted goes on.
+    /// Purges the log before the node starts, to finish a snapshot installation that a crash interrupted.
     pub(super) fn resume_purge(&mut self, up_to: LogId) {
         self.durable.purge(up_to);
         self.visible = self.durable.clone();
@@ -149,40 +150,40 @@ impl Disk {
         self.visible = self.durable.clone();
     }
 
-    /// Takes a write that is shown already; it becomes durable later.
+    /// Queues a write that is already visible. It becomes durable later.
     pub(super) fn queue(&mut self, write: Write) {
         if !self.failed {
             self.pending.push_back(write);
         }
     }
 
-    /// Whether writes wait and no sync is under way.
+    /// Whether writes are waiting and no sync is in progress.
     pub(super) fn wants_sync(&self) -> bool {
         self.syncing == 0 && self.writable() > 0 && !self.failed
     }
 
-    /// How many of the writes that wait there is space for.
+    /// The number of pending writes for which there is space.
     fn writable(&self) -> usize {
         match self.space {
             Space::Free => self.pending.len(),
-            // The reserve takes hard states.
+            // Hard states fit in the reserved space.
             Space::Full | Space::Refused => self.pending.iter().take_while(|write| write.entries.is_empty()).count(),
         }
     }
 
-    /// Begins to sync everything that waits and that there is space for.
+    /// Starts to sync all pending writes for which there is space.
     pub(super) fn begin_sync(&mut self) {
         self.syncing = self.writable();
     }
 
-    /// There is no space any more.
+    /// Makes the disk full.
     pub(super) fn fill(&mut self) {
         if self.space == Space::Free {
             self.space = Space::Full;
         }
     }
 
-    /// Whether a write has to be refused for want of space now; true once until there is space again.
+    /// Whether a write must now be refused for lack of space. Returns true only once until space is freed.
     pub(super) fn refuses(&mut self) -> bool {
         let waits = self.syncing == 0 && self.writable() < self.pending.len() && !self.failed;
         let refuses = waits && self.space == Space::Full;
@@ -192,12 +193,12 @@ impl Disk {
         refuses
     }
 
-    /// Whether a write that was refused waits.
+    /// Whether a refused write is waiting.
     pub(super) fn is_refusing(&self) -> bool {
         self.space == Space::Refused
     }
 
-    /// There is space again; whether a write was refused meanwhile.
+    /// Frees space, and returns whether a write was refused meanwhile.
     pub(super) fn free(&mut self) -> bool {
         std::mem::take(&mut self.space) == Space::Refused
     }
@@ -206,8 +207,8 @@ impl Disk {
         self.syncing > 0
     }
 
-    /// The sync under way completes: calls `on_write` before each write, with the number of
-    /// its steps that will be performed, and returns the last one's number.
+    /// Completes the sync in progress, and returns the sequence number of its last write. Calls `on_write` before each
+    /// write, with the number of steps that will be performed.
     pub(super) fn complete_sync(
         &mut self,
         mut on_write: impl FnMut(&Write, usize, &Option<HardState>, &Log) -> Result<(), Breach>,
@@ -247,7 +248,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Steps that have not reached the disk for certain.
+    /// The number of steps that may not have reached the disk.
     pub(super) fn unsynced_steps(&self) -> usize {
         self.pending.len() * STEPS
     }
@@ -275,7 +276,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The next sync fails: what it covered may be anywhere between the page cache and nowhere, and nothing follows.
+    /// Fails the disk. Any part of the pending writes may be lost, and no further write completes.
     pub(super) fn fail(&mut self) {
         self.failed = true;
         self.syncing = 0;
@@ -285,7 +286,7 @@ impl Disk {
         self.failed
     }
 
-    /// The shape of the durable log, as a log store tells it at start.
+    /// A summary of the durable log, as a log store reports it at startup.
     pub(super) fn summary(&self) -> LogSummary {
         let mut summary = LogSummary::new(self.durable.purged());
         for entry in self.durable.entries() {
@@ -294,7 +295,7 @@ impl Disk {
         summary
     }
 
-    /// What the log shows for `first..=last`, ending early at `max_bytes`; the first entry whatever its size.
+    /// Reads `first..=last` from the visible log. Stops at `max_bytes`, but the first entry is always included.
     pub(super) fn read(&self, first: u64, last: u64, max_bytes: usize) -> Vec<Entry> {
         let mut out = Vec::new();
         let mut bytes = 0;
@@ -316,7 +317,7 @@ enum Space {
     #[default]
     Free,
     Full,
-    /// Full, and the node has been told.
+    /// Full, and the node has been notified.
     Refused,
 }
 

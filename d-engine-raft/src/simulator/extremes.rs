@@ -1,6 +1,6 @@
-//! What a seed does beyond faults that pass: nodes that are lost for good, slow disks, and settings at their limits.
+//! Conditions beyond transient faults: permanently lost nodes, slow disks and extreme settings.
 //!
-//! Drawn apart from everything else: a seed that draws nothing here is the world that it would be without this file.
+//! They use a separate random number generator, so a seed that draws none of them is unaffected by this module.
 
 use std::time::Duration;
 
@@ -9,23 +9,23 @@ use fastrand::Rng;
 use super::faults::{Profile, log_uniform};
 use crate::Config;
 
-/// How long a read of the log takes at most, in microseconds, unless reads are slow.
+/// The maximum duration of a log read in microseconds, unless reads are slow.
 const READ_MAX: u64 = 2_000;
 /// The longest fsync of uniformly slow disks, in microseconds.
 const SYNC_MAX: u64 = 2_000_000;
 
-/// What one seed's world is like at its edges. Times are in microseconds.
+/// The extreme conditions of one seed. Times are in microseconds.
 #[derive(Debug, Clone)]
 pub(super) struct Extremes {
-    /// Nodes die, or their disks hang or are full, for good.
+    /// Nodes die, or their disks stall or fill up, permanently.
     pub(super) loses_nodes: bool,
-    /// Every node starts with different settings, and with others after a restart.
+    /// Every node starts with different settings, which change again when it restarts.
     pub(super) changes_settings: bool,
-    /// The first entry of the cluster often does not reach its founders, and some go away before it comes.
+    /// The cluster's first entry is often lost in transit, and some founders crash before it arrives.
     pub(super) loses_formation: bool,
-    /// When AppendEntries begin to be lost, all of them, and for how long.
+    /// The start and duration of a period in which every AppendEntries is lost.
     pub(super) silence: Option<(u64, u64)>,
-    /// How long a read of the log takes at most.
+    /// The maximum duration of a log read.
     pub(super) log_read_max: u64,
     /// How much longer every fsync on every disk takes, even after the faults have stopped.
     pub(super) sync_time: Option<u64>,
@@ -36,7 +36,7 @@ pub(super) struct Extremes {
 }
 
 impl Extremes {
-    /// Nothing of it.
+    /// No extreme conditions.
     pub(super) const NONE: Self = Self {
         loses_nodes: false,
         changes_settings: false,
@@ -48,14 +48,14 @@ impl Extremes {
         hold_interval: None,
     };
 
-    /// What `seed` draws; it changes the settings and the profile that were drawn before.
+    /// Draws the conditions for `seed`, and adjusts the previously drawn settings and profile.
     pub(super) fn draw(seed: u64, config: &mut Config, profile: &mut Profile) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x6c62_272e_07bb_0142);
         let mut one_in = |count: u8| rng.u8(..count) == 0;
         let (loses_nodes, changes_settings, loses_formation) = (one_in(3), one_in(4), one_in(4));
         let (has_cold_reads, is_narrow, is_silent, reads_slowly) = (one_in(6), one_in(10), one_in(16), one_in(8));
         if has_cold_reads {
-            // A message of entries that have left the memory is larger than one read of them.
+            // A message of evicted entries can be larger than one configured log read.
             config.cold_read_bytes = [100, 500, 2_000][rng.usize(..3)];
             config.max_message_bytes = [2_000, 1 << 20][rng.usize(..2)];
             config.tail_bytes = [0, 300][rng.usize(..2)];
@@ -67,7 +67,7 @@ impl Extremes {
             profile.be_even();
         }
         let silence = is_silent.then(|| {
-            // Leaders come and go, and each leaves a term on its own disk alone.
+            // Leaders come and go, and each leaves a term that is only on its own disk.
             profile.be_quiet();
             let timeout = config.election_timeout_max.as_micros() as f64;
             (
@@ -76,7 +76,7 @@ impl Extremes {
             )
         });
         let log_read_max = if reads_slowly {
-            // Entries leave the memory, and the log, while they are read.
+            // Entries are evicted from memory, and purged from the log, while they are being read.
             (config.tail_bytes, config.max_entries_behind_snapshot) = (0, 0);
             profile.make_snapshots_often();
             log_uniform(&mut rng, 100_000.0, 10_000_000.0) as u64
@@ -111,13 +111,13 @@ impl Extremes {
         }
     }
 
-    /// No more faults: what is lost stays lost, and slow disks stay slow.
+    /// Stops the faults. Lost nodes stay lost, and slow disks stay slow.
     pub(super) fn stop_faults(&mut self) {
         *self = Self { sync_time: self.sync_time, ..Self::NONE };
     }
 }
 
-/// The shortest upper bound of election timeouts that the configuration takes with its lower one.
+/// The smallest `election_timeout_max` that is valid with the configured minimum.
 fn narrowest(config: &Config) -> Duration {
     let min = config.election_timeout_min;
     let is_taken = |spread: u64| {
@@ -132,7 +132,7 @@ fn narrowest(config: &Config) -> Duration {
     min + Duration::from_millis(taken)
 }
 
-/// Other settings for a node that starts; what all members must share stays as it is.
+/// Draws new settings for a starting node. Settings that all members must share are unchanged.
 pub(super) fn draw_other_settings(rng: &mut Rng, config: &Config, fresh: Config) -> Config {
     let min = config.heartbeat_interval * rng.u32(3..8);
     let other = Config {

@@ -1,11 +1,11 @@
-//! Which faults there are, and how a seed chooses among them.
+//! The kinds of faults, and how a seed chooses among them.
 
 use std::fmt;
 use std::ops::AddAssign;
 
 use fastrand::Rng;
 
-/// What can go wrong in a world.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// A message is lost.
@@ -16,11 +16,11 @@ pub enum Fault {
     Late,
     /// A broken connection is noticed.
     Unreachable,
-    /// Two groups cannot talk.
+    /// The network is partitioned into two groups.
     Partition,
     /// A node, or one link, is cut in one direction only.
     OneWay,
-    /// Two groups that one node connects.
+    /// The network is partitioned, except for one node that reaches both groups.
     Bridge,
     /// A node loses power.
     Crash,
@@ -28,7 +28,7 @@ pub enum Fault {
     CrashMidStep,
     /// All nodes lose power at once.
     PowerLoss,
-    /// A node stops for a while, and runs on.
+    /// A node is paused for a while, and then resumes.
     Pause,
     /// A disk completes nothing for a while.
     DiskStall,
@@ -38,21 +38,21 @@ pub enum Fault {
     DiskError,
     /// A read of the log fails.
     ReadError,
-    /// A reply arrives from another data directory under the same node id.
+    /// A reply arrives from a different incarnation with the same node id.
     Stranger,
     /// A node loses its disk and comes back empty, or its stored data is damaged.
     Wipe,
-    /// A snapshot does not arrive, or nobody hears that it did.
+    /// A snapshot, or the report of its installation, is lost.
     SnapshotLost,
-    /// Leadership is challenged while the leader hears nobody, or sleeps.
+    /// Another node campaigns while the leader is paused or receives no messages.
     Coup,
-    /// A node dies for good.
+    /// A node dies permanently.
     Death,
-    /// A disk completes nothing any more, or has no space, for good.
+    /// A disk stalls or fills up permanently.
     DiskDeath,
-    /// A node starts with other settings than before.
+    /// A node restarts with different settings.
     Settings,
-    /// No AppendEntries arrives for a while; votes do.
+    /// Every AppendEntries is lost for a while, but votes still arrive.
     Silence,
 }
 
@@ -84,7 +84,7 @@ pub const FAULTS: [Fault; 23] = [
 ];
 
 impl Fault {
-    /// What it is called in reports.
+    /// Its name in reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Loss => "loss",
@@ -154,7 +154,7 @@ impl fmt::Display for FaultCounts {
     }
 }
 
-/// What one seed's world is like. Times are in microseconds, chances in 1/1024.
+/// The fault rates and timings of one seed. Times are in microseconds, and probabilities in units of 1/1024.
 #[derive(Debug, Clone)]
 pub(super) struct Profile {
     enabled: u32,
@@ -166,36 +166,36 @@ pub(super) struct Profile {
     read_error: u32,
     stranger: u32,
     snapshot_lost: u32,
-    /// Chance of a snapshot after an application.
+    /// The probability of a snapshot after entries are applied.
     snapshot: u32,
-    /// How long a snapshot travels at most.
+    /// The maximum duration of a snapshot transfer.
     transfer_max: u64,
-    /// Mean time between what the operator does; `None`: there is none.
+    /// The mean time between operator actions, or `None` if there is no operator.
     pub(super) operator_interval: Option<u64>,
     /// Nodes may come back with newer software.
     pub(super) upgrades: bool,
-    /// New leaders are crashed soon, again and again (Figure 8).
+    /// New leaders are repeatedly crashed soon after their election (Figure 8).
     pub(super) storms: bool,
-    /// Messages of one link may overtake each other.
+    /// Messages on one link may be reordered.
     pub(super) reorders: bool,
     pub(super) delay_min: u64,
     pub(super) delay_max: u64,
     pub(super) sync_min: u64,
     pub(super) sync_max: u64,
-    /// Chance that an event waits for others before the node wakes up.
+    /// The probability that an event is batched with later ones before the node wakes up.
     pub(super) batching: u32,
     /// Mean time between faults.
     pub(super) fault_interval: u64,
-    /// How long crashes, pauses and partitions last at most.
+    /// The maximum duration of crashes, pauses and partitions.
     pub(super) outage_max: u64,
     /// Mean time between client requests.
     pub(super) client_interval: u64,
-    /// Requests of a client burst, at most.
+    /// The maximum number of requests in a client burst.
     pub(super) client_burst: u64,
     /// Clocks run fast or slow by at most this much, in parts per million.
     pub(super) drift_ppm: u64,
     pub(super) padding_max: usize,
-    /// Every message and every sync takes the same time, in peace too.
+    /// All messages take the same time, and so do all syncs, even after the faults have stopped.
     is_even: bool,
 }
 
@@ -233,8 +233,8 @@ impl Profile {
         }
     }
 
-    /// What this seed draws, swarm style: about half of the faults, each as hard as it comes. `permille` scales how
-    /// often faults happen.
+    /// Draws a profile for swarm testing: about half of the faults, each at a random intensity. `permille` scales their
+    /// rates.
     pub(super) fn swarm(rng: &mut Rng, permille: u32) -> Self {
         if permille == 0 {
             return Self::calm();
@@ -284,7 +284,7 @@ impl Profile {
         }
     }
 
-    /// No more faults, and no delay is long.
+    /// Stops the faults, and caps the delays.
     pub(super) fn stop_faults(&mut self) {
         (self.enabled, self.storms) = (0, false);
         (self.loss, self.duplicate, self.late, self.unreachable) = (0, 0, 0, 0);
@@ -303,28 +303,28 @@ impl Profile {
         (self.operator_interval, self.snapshot, self.upgrades) = (None, 0, false);
     }
 
-    /// Few requests: replication one message at a time would fall behind for minutes.
+    /// Lowers the request rate. Otherwise, replicating one message at a time would fall minutes behind.
     pub(super) fn be_patient(&mut self) {
         self.client_interval = self.client_interval.max(20_000);
         self.client_burst = 1;
     }
 
-    /// Commands of up to `padding_max` bytes more than they need.
+    /// Pads commands with up to `padding_max` bytes.
     pub(super) fn write_large(&mut self, padding_max: usize) {
         self.padding_max = padding_max;
     }
 
-    /// Hardly anything else happens, so that time passes quickly.
+    /// Suppresses most other activity, so that virtual time passes quickly.
     pub(super) fn be_quiet(&mut self) {
         *self = Self { client_interval: 2_000_000, ..Self::calm() };
     }
 
-    /// Every tenth application or more is followed by a snapshot.
+    /// Takes a snapshot after at least about one in ten applied batches.
     pub(super) fn make_snapshots_often(&mut self) {
         self.snapshot = self.snapshot.max(100);
     }
 
-    /// Chance decides about no delay: nodes that do the same at the same time go on doing so.
+    /// Makes all delays constant, so that nodes that act in lockstep stay in lockstep.
     pub(super) fn be_even(&mut self) {
         (self.is_even, self.reorders, self.batching, self.drift_ppm) = (true, false, 0, 0);
         (self.delay_max, self.sync_max) = (self.delay_min, self.sync_min);
@@ -362,7 +362,7 @@ impl Profile {
         hits(rng, self.snapshot)
     }
 
-    /// How long a snapshot is on its way.
+    /// The duration of a snapshot transfer.
     pub(super) fn transfer_time(&self, rng: &mut Rng) -> u64 {
         rng.u64(1_000..=self.transfer_max)
     }
@@ -392,7 +392,7 @@ impl Profile {
         rng.u64(1..=self.outage_max)
     }
 
-    /// One of the faults that are injected from outside, among those that are on.
+    /// Draws one of the enabled faults that are injected from outside.
     pub(super) fn draw_fault(&self, rng: &mut Rng) -> Option<Fault> {
         const INJECTED: [Fault; 15] = [
             Fault::Partition,
@@ -420,8 +420,8 @@ fn hits(rng: &mut Rng, chance: u32) -> bool {
     chance != 0 && rng.u32(..1024) < chance
 }
 
-/// Between `min` and `max`, each order of magnitude equally likely. By square roots, which every machine rounds alike;
-/// powers it may not.
+/// Draws from a log-uniform distribution between `min` and `max`. It uses square roots, which round identically on
+/// every machine, unlike powers.
 pub(super) fn log_uniform(rng: &mut Rng, min: f64, max: f64) -> f64 {
     let (mut drawn, mut root) = (min, max / min);
     let bits = rng.u16(..);

@@ -1,4 +1,4 @@
-//! What the seed does to the world: faults from outside, and client requests.
+//! Injects faults and client requests, as the seed decides.
 
 use super::Breach;
 use super::faults::{Fault, log_uniform};
@@ -33,7 +33,7 @@ impl World {
         }
     }
 
-    /// One fault, if the one drawn is on, and the time of the next.
+    /// Injects a fault if the drawn one is enabled, and schedules the next.
     pub(super) fn inject_fault(&mut self) -> Result<(), Breach> {
         if self.is_settling {
             return Ok(());
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// Somebody is made to challenge a leader that cannot hear of it.
+    /// Makes a node campaign against a leader that cannot notice it.
     fn coup(&mut self, victim: NodeId) -> Result<(), Breach> {
         let Some(leader) = self.leader() else { return Ok(()) };
         let (timeout, beat) = {
@@ -101,7 +101,7 @@ impl World {
                 (self.profile.delay_max * 4, false)
             }
             1 => {
-                // Between a heartbeat and its answers, which then wait until the leader wakes up.
+                // Pause between a heartbeat and its responses, which then wait until the leader resumes.
                 let due = self.node(leader).driver.as_ref().and_then(crate::Driver::poll_timeout);
                 let due = due.map_or(0, |due| self.node(leader).clock.global(due).saturating_sub(self.now));
                 let after = due + self.rng.u64(1..=self.profile.delay_max);
@@ -120,7 +120,7 @@ impl World {
         Ok(())
     }
 
-    /// A node has become leader: a quick operator may ask it at once, and in a storm it soon loses power.
+    /// Reacts to a new leader: the operator may send it a request immediately, and in a storm it soon loses power.
     pub(super) fn somebody_leads(&mut self, node: NodeId) {
         self.maybe_lose_soon(Some(node), 4, 8 * self.profile.delay_max);
         if self.profile.operator_interval.is_some() && self.rng.u8(..4) == 0 {
@@ -131,7 +131,7 @@ impl World {
             return;
         }
         let life = self.node(node).life;
-        // Between the first entry of its term and what a quorum says to it.
+        // Crash between the first entry of its term and a quorum's acknowledgement.
         let after = log_uniform(&mut self.rng, 200.0, 8.0 * self.profile.delay_max as f64) as u64;
         self.schedule(after, Scheduled::Depose { node, life });
         for _ in 0..self.rng.u8(..4) {
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// A new leader loses power, and comes back in time for the election after the next.
+    /// Crashes a new leader, and restarts it in time for the election after next.
     pub(super) fn depose(&mut self, node: NodeId) -> Result<(), Breach> {
         if self.is_settling || !self.occurs(Fault::Crash) {
             return Ok(());
@@ -154,7 +154,7 @@ impl World {
         Ok(())
     }
 
-    /// A founder goes away, perhaps until the others have purged the first entry when it comes back.
+    /// Crashes a founder, possibly for long enough that the others purge the first entry.
     pub(super) fn leave(&mut self, node: NodeId) -> Result<(), Breach> {
         let is_formed = self.role(node) != Some(Role::Unformed);
         if self.is_settling || is_formed || !self.occurs(Fault::Crash) {
@@ -168,7 +168,8 @@ impl World {
         Ok(())
     }
 
-    /// Leaders reach nobody from now on, and are elected all the same: each leaves a term in its own log alone.
+    /// Drops every AppendEntries for a while. Leaders are still elected, and each leaves a term that is only in its own
+    /// log.
     pub(super) fn fall_silent(&mut self, lasts: u64) {
         if self.is_settling || !self.occurs(Fault::Silence) {
             return;
@@ -178,14 +179,14 @@ impl World {
         self.silent_until = self.now + lasts;
     }
 
-    /// The node stops, for longer than its followers wait.
+    /// Pauses the node for longer than its followers' election timeouts.
     pub(super) fn sleep(&mut self, node: NodeId, life: u32, wakes_after: u64) {
         self.trace.note(node, What::Injected(Fault::Pause), &[]);
         self.node_mut(node).is_paused = true;
         self.schedule(wakes_after, Scheduled::Resume { node, life });
     }
 
-    /// The leader hears nobody from now on; clients go on asking it, and everybody else.
+    /// Cuts all links to the leader. Clients keep sending requests to it, and to the other nodes.
     pub(super) fn deafen(&mut self, node: NodeId, but: NodeId, restarts: bool) -> Result<(), Breach> {
         if self.is_settling {
             return Ok(());
@@ -212,7 +213,7 @@ impl World {
         Ok(())
     }
 
-    /// Clients may be back as soon as their node is, while answers to its former life still travel.
+    /// Clients may return as soon as their node does, while responses to its previous life are still in flight.
     pub(super) fn maybe_ask_at_once(&mut self, node: NodeId) {
         if self.options.fault_permille == 0 || self.is_settling || self.rng.u8(..3) != 0 {
             return;
@@ -224,7 +225,7 @@ impl World {
         }
     }
 
-    /// A read at a given node, or a write where it is likely to be taken.
+    /// Sends a read to `node`, or a write to the leader if `node` is `None`.
     pub(super) fn ask(&mut self, node: Option<NodeId>) -> Result<(), Breach> {
         match (node, self.leader()) {
             _ if self.is_settling => Ok(()),
@@ -234,12 +235,12 @@ impl World {
         }
     }
 
-    /// A time around `mean`.
+    /// A random duration with this mean.
     pub(super) fn around(&mut self, mean: u64) -> u64 {
         self.rng.u64(0..=mean.saturating_mul(2))
     }
 
-    /// Any node, often one that leads.
+    /// A random node, biased towards leaders.
     pub(super) fn draw_victim(&mut self) -> NodeId {
         let leaders: Vec<_> = (1..=self.size()).filter(|node| self.role(*node) == Some(Role::Leader)).collect();
         if !leaders.is_empty() && self.rng.bool() {
@@ -275,7 +276,7 @@ impl World {
         self.schedule(after, Scheduled::Heal { partition });
     }
 
-    /// A crash now and a restart later.
+    /// Crashes the node, and schedules its restart.
     pub(super) fn crash_for_a_while(&mut self, node: NodeId) -> Result<(), Breach> {
         self.crash_node(node, None)?;
         let after = if self.rng.u8(..3) == 0 { 0 } else { self.profile.outage(&mut self.rng) };
@@ -298,7 +299,7 @@ impl World {
         self.schedule(after, Scheduled::Unstall { node, life });
     }
 
-    /// The disk has no space, for a while.
+    /// Fills the disk for a while.
     fn fill_disk(&mut self, node: NodeId) {
         if self.node(node).driver.is_none() {
             return;
@@ -320,7 +321,7 @@ impl World {
         self.give(node, Input::StorageFailed { why: "the simulated disk failed to sync".to_owned() })
     }
 
-    /// A burst of requests at random nodes, and the time of the next.
+    /// Sends a burst of requests to random nodes, and schedules the next.
     pub(super) fn request(&mut self) -> Result<(), Breach> {
         if self.is_settling {
             return Ok(());
@@ -341,7 +342,7 @@ impl World {
         Ok(())
     }
 
-    /// A proposal at `node`; its number.
+    /// Proposes a command at `node`, and returns the request id.
     pub(super) fn request_write(&mut self, node: NodeId) -> Result<u64, Breach> {
         let padding = self.rng.usize(..=self.profile.padding_max);
         let (id, command) = self.clients.propose(&mut self.rng, padding);
@@ -351,7 +352,7 @@ impl World {
         Ok(id)
     }
 
-    /// A read at `node`; its number.
+    /// Sends a read to `node`, and returns the request id.
     pub(super) fn request_read(&mut self, node: NodeId) -> Result<u64, Breach> {
         let id = self.clients.read(&mut self.rng);
         self.trace.note(node, What::Asked, &[id]);

@@ -1,4 +1,4 @@
-//! Checks of a leader: it hears a quorum, sends to everybody, refuses what it must, and ignores old answers.
+//! Checks that a leader hears from a quorum, sends to every peer, rejects what it must, and ignores stale responses.
 
 use d_engine_core::Membership;
 
@@ -10,31 +10,31 @@ use crate::progress::{Flow, Progress};
 use crate::raft::{Raft, RoleState};
 use crate::{Answer, Command, Event, Input, Message, NodeId, Role};
 
-/// What a node has sent and received while it led.
+/// What a node has sent and received as the leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderChecks {
-    /// When each peer was last heard, in true time.
+    /// When it last heard from each peer, in true time.
     heard: [u64; MAX_NODES + 1],
     /// When each peer was last sent an AppendEntries, in true time.
     told: [u64; MAX_NODES + 1],
-    /// Since when it has run without a pause.
+    /// When it last resumed from a pause.
     awake_since: u64,
     /// Rejections of each peer since its last acknowledgement.
     refused: [u32; MAX_NODES + 1],
-    /// Since when it leads its present configuration.
+    /// When its current leadership or configuration began.
     since: u64,
-    /// The term that it led after its last step.
+    /// The term in which it was the leader after its last step.
     led: Option<u64>,
     /// Whether it has just handled a timeout.
     is_due: bool,
-    /// Proposals that came while it handed over.
+    /// Proposals that arrived during a leadership transfer.
     must_refuse: Vec<u64>,
 }
 
-/// Rejections of one follower before the place is found where its log agrees: whole terms are skipped, many at a time.
+/// The maximum rejections from one follower before the logs match. Probes skip whole terms, many at a time.
 const REFUSALS_MAX: u32 = 20;
 
-/// A follower's progress before an answer that must not move it.
+/// A follower's progress before a response that must not change it.
 pub(super) struct Stale {
     from: NodeId,
     was: (u64, u64, u64),
@@ -50,7 +50,7 @@ fn position(progress: &Progress) -> (u64, u64, u64) {
 }
 
 impl LeaderChecks {
-    /// Another leadership or configuration begins.
+    /// Records the start of a new leadership or configuration.
     pub(super) fn begin(&mut self, now: u64) {
         self.since = now;
         self.refused = [0; MAX_NODES + 1];
@@ -61,7 +61,7 @@ impl LeaderChecks {
         self.led = None;
     }
 
-    /// It runs on after a pause.
+    /// Records that the node has resumed from a pause.
     pub(super) fn wake_up(&mut self, now: u64) {
         self.awake_since = now;
     }
@@ -93,7 +93,7 @@ impl LeaderChecks {
     }
 
     fn count_refusal(&mut self, raft: &Raft, from: NodeId, incarnation: u128, reply: &AppendReply) {
-        // Another directory under the id of a member is none, and is refused for good.
+        // Ignore other incarnations with a member's id. They are not members, and reject every probe.
         let is_of_member =
             |progress: &&Progress| progress.session == reply.session && progress.incarnation == incarnation;
         let Some(progress) = progress(raft, from).filter(is_of_member) else { return };
@@ -107,7 +107,7 @@ impl LeaderChecks {
         }
     }
 
-    /// The node has taken its step. `limit`: how long it may lead unheard, in true time.
+    /// Checks the node after its step. `limit` is how long it may lead without hearing from a quorum, in true time.
     pub(super) fn after(
         &mut self,
         id: NodeId,
@@ -162,7 +162,7 @@ impl LeaderChecks {
 }
 
 impl Stale {
-    /// Answers of older streams move nothing.
+    /// Checks that a response from an older session has not changed the progress.
     pub(super) fn check(self, id: NodeId, raft: &Raft) -> Result<(), Breach> {
         match progress(raft, self.from).map(position) {
             Some(is) if is != self.was => {

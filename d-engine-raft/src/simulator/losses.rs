@@ -1,4 +1,4 @@
-//! Nodes that are lost for good: dead, or with a disk that takes nothing more. A majority of the voters always stays.
+//! Permanently lost nodes: dead, or with a disk that accepts no more entries. A majority of the voters always remains.
 
 use d_engine_core::Membership;
 
@@ -23,7 +23,7 @@ pub(super) enum Loss {
 }
 
 impl World {
-    /// Someone may be lost for good around now.
+    /// Possibly schedules the permanent loss of a node.
     pub(super) fn maybe_lose_soon(&mut self, node: Option<NodeId>, one_in: u8, within: u64) {
         if !self.extremes.loses_nodes || self.is_settling || self.rng.u8(..one_in) != 0 {
             return;
@@ -32,7 +32,7 @@ impl World {
         self.schedule(after, Scheduled::Lose { node });
     }
 
-    /// A node is lost for good, if the voters that stay can go on without it.
+    /// Loses a node permanently, if the remaining voters can continue without it.
     pub(super) fn lose(&mut self, node: Option<NodeId>) -> Result<(), Breach> {
         let victim = node.unwrap_or_else(|| self.draw_victim());
         let loss = [Loss::Dead, Loss::Dead, Loss::Hung, Loss::Full][self.rng.usize(..4)];
@@ -50,7 +50,7 @@ impl World {
         Ok(())
     }
 
-    /// A disk that was lost stays so, whatever happens to its node.
+    /// Keeps a lost disk stalled or full, whatever happens to its node.
     pub(super) fn keep_lost(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         match node.loss {
@@ -60,10 +60,10 @@ impl World {
         }
     }
 
-    /// Whether every configuration that may be acted on keeps a majority of healthy voters without `lost`, and one of them
-    /// that can tell the others which cluster they belong to.
+    /// Whether every configuration that may still be in use keeps a majority of healthy voters without `lost`,
+    /// including a formed one that can tell the others which cluster they belong to.
     pub(super) fn may_lose(&self, lost: NodeId) -> bool {
-        // What a leader makes of these is in no log yet.
+        // These requests may lead to configurations that are not in any log yet.
         let is_asked = |event: &Event| matches!(event, Event::Input(Input::ChangeMembership { .. }));
         let is_changing = |node: &Node| {
             let holds = node.driver.as_ref().is_some_and(|driver| driver.raft().is_holding_change());
@@ -86,13 +86,13 @@ impl World {
             })
     }
 
-    /// Whether the data directory is there and its node can still be of use.
+    /// Whether this incarnation exists, and is neither lost nor damaged.
     pub(super) fn is_healthy(&self, node: NodeId, incarnation: u128) -> bool {
         let found = self.nodes.get((node as usize).wrapping_sub(1));
         found.is_some_and(|node| node.loss.is_none() && !node.is_damaged() && node.incarnation() == Some(incarnation))
     }
 
-    /// Whether a change would let a lost directory vote that never held an entry: its leader must refuse.
+    /// Whether a change would promote a lost node that has never stored an entry. The leader must reject it.
     pub(super) fn promotes_the_empty(&self, current: &Membership, target: &Membership) -> bool {
         target.voters().filter(|node| !current.is_voter(*node)).any(|node| {
             let (member, node) = (target.member(node), self.node(node));
@@ -101,7 +101,7 @@ impl World {
         })
     }
 
-    /// What a cluster without faults lacks, if it does not do what it must.
+    /// Describes the liveness violation of a cluster that makes no progress although the faults have stopped.
     pub(super) fn standstill(&self, what: &'static str, seconds: u64) -> Breach {
         let healthy = self.members().into_iter().filter(|node| self.node(*node).loss.is_none()).collect::<Vec<_>>();
         let leader = self.leader().filter(|leader| healthy.contains(leader)).and_then(|leader| self.status(leader));
@@ -120,7 +120,7 @@ impl World {
         )
     }
 
-    /// A member in a few words: part, log, settings and the configuration that it follows.
+    /// Summarises a member's role, log, settings and configuration.
     fn describe(&self, id: NodeId) -> String {
         let Some(status) = self.status(id) else { return format!("node {id} is down") };
         let config = &self.node(id).config;

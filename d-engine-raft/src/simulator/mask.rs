@@ -1,4 +1,4 @@
-//! Which disturbances a run keeps. What is left out does not happen; the rest happens at the very same times.
+//! Selects the disturbances that a run keeps. Omitting some does not change when the others happen.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,12 +6,12 @@ use std::str::FromStr;
 
 use super::faults::{FAULTS, Fault};
 
-/// Something that a seed does to its cluster and that a run may leave out.
+/// Something that a seed does to its cluster, and that a run may omit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Disturbance {
     /// A fault.
     Fault(Fault),
-    /// Requests of clients.
+    /// Client requests.
     Request,
     /// The operator does something.
     Operator,
@@ -26,7 +26,7 @@ impl From<Fault> for Disturbance {
 }
 
 impl Disturbance {
-    /// What it is called in commands.
+    /// Its name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Fault(fault) => fault.name(),

@@ -1,8 +1,9 @@
-//! The deterministic simulator: drivers on simulated disks, networks and clocks, all in one seeded world.
+//! The deterministic simulator: drivers on simulated disks, networks and clocks, in one seeded world.
 //!
-//! A seed decides everything: which faults are on and how hard, every delay, every crash. The same seed always gives the
-//! same trace. After each step the laws of Raft are checked over all nodes at once ([`Simulation::run`]); at the end the
-//! faults stop, and the cluster must agree and serve again. [`World`] can also be driven by hand, for scenarios.
+//! The seed determines everything: which faults are enabled, their intensity, every delay and every crash. The same
+//! seed always produces the same trace. After each step, the laws of Raft are checked across all nodes
+//! ([`Simulation::run`]). At the end, the faults stop, and the cluster must converge and serve requests again.
+//! Scenarios can also script a [`World`] directly.
 #![doc = include_str!("README.md")]
 
 mod checks;
@@ -44,7 +45,7 @@ pub use shrink::{Shrunk, replay, shrink};
 pub(crate) use trace::in_words;
 pub use world::{Filter, World};
 
-/// A law that does not hold, before it is known where and when.
+/// A violated law, without the context of the run.
 #[derive(Debug, Clone)]
 pub(crate) struct Breach {
     pub(crate) property: &'static str,

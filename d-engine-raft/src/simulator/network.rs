@@ -2,7 +2,7 @@
 
 use crate::NodeId;
 
-/// Nodes of a world, at most.
+/// The maximum number of nodes in a world.
 pub const MAX_NODES: usize = 9;
 
 /// The state of every one-way link.
@@ -10,7 +10,8 @@ pub const MAX_NODES: usize = 9;
 pub(super) struct Network {
     /// Bit `to` of `cut[from]`: messages from `from` to `to` are lost.
     cut: [u16; MAX_NODES + 1],
-    /// When the last message of a link arrives: links that keep order deliver nothing earlier.
+    /// When the latest message on each link arrives. An ordered link delivers later messages after
+    /// that.
     latest: [[u64; MAX_NODES + 1]; MAX_NODES + 1],
 }
 
@@ -37,7 +38,7 @@ impl Network {
         self.cut = [0; MAX_NODES + 1];
     }
 
-    /// Cuts both directions between the nodes of `side` and the others; bits are node ids.
+    /// Cuts both directions between the nodes in `side`, a bit set of node ids, and the others.
     pub(super) fn split(&mut self, side: u16) {
         for from in 1..=MAX_NODES {
             let other = if side & (1 << from) != 0 { !side } else { side };
@@ -45,7 +46,7 @@ impl Network {
         }
     }
 
-    /// Two groups that only `bridge` connects.
+    /// Splits the network into two groups that only `bridge` connects.
     pub(super) fn bridge(&mut self, side: u16, bridge: NodeId) {
         self.split(side);
         self.cut[bridge as usize] = 0;
@@ -54,7 +55,7 @@ impl Network {
         }
     }
 
-    /// When a message sent now arrives, on a link that keeps order, if it would travel until `at`.
+    /// The arrival time on an ordered link of a message that would otherwise arrive at `at`.
     pub(super) fn in_order(&mut self, from: NodeId, to: NodeId, at: u64) -> u64 {
         let latest = &mut self.latest[from as usize][to as usize];
         *latest = at.max(*latest + 1);

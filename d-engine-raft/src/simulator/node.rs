@@ -18,7 +18,7 @@ use super::repair::Stage;
 use super::snapshots::{Shelf, Snapshot};
 use crate::{Config, Driver, Event, NodeId, Role};
 
-/// A node with everything around it. A crash ends a life; what was meant for an earlier life is dropped.
+/// A simulated node. A *life* lasts from a start to the next crash, and events for an earlier life are dropped.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) life: u32,
@@ -29,9 +29,9 @@ pub(super) struct Node {
     pub(super) machine: Machine,
     pub(super) shelf: Shelf,
     pub(super) is_paused: bool,
-    /// The configuration that it followed in its last life, and which entry that was.
+    /// The index and contents of its configuration at the end of its previous life.
     pub(super) configured_at: Option<(u64, Membership)>,
-    /// It is of no use any more, for good.
+    /// Set if the node is permanently lost.
     pub(super) loss: Option<Loss>,
     /// An entry that cannot be read for as long as the log contains it.
     pub(super) damaged: Option<LogId>,
@@ -48,7 +48,7 @@ pub(super) struct Node {
     pub(super) leader_checks: LeaderChecks,
     pub(super) last_role: (Option<Role>, u64),
     pub(super) last_commit: u64,
-    /// Accepted proposals, in order of their places, that wait to be applied.
+    /// Accepted proposals that wait to be applied, in index order.
     pub(super) waiting: VecDeque<(LogId, u64)>,
     /// Reads that wait for an index.
     pub(super) reading: Vec<(u64, u64)>,
@@ -58,18 +58,18 @@ pub(super) struct Node {
 #[derive(Debug, Default)]
 pub(super) struct Machine {
     pub(super) applied: u64,
-    /// What it has applied for certain even after a crash.
+    /// The applied index that is certain to survive a crash.
     pub(super) synced: u64,
     /// Index of the last write to each key.
     pub(super) written: [u64; KEYS],
     /// The newest configuration it has applied.
     pub(super) membership: Option<Arc<Membership>>,
-    /// What it has been told to do.
+    /// Its queued tasks.
     pub(super) orders: VecDeque<Order>,
     pub(super) ordered: u64,
 }
 
-/// Work for a state machine, one piece after the other.
+/// A task for a state machine. Tasks run in order.
 #[derive(Debug)]
 pub(super) enum Order {
     Apply { first: u64, last: u64, entries: Vec<Entry> },
@@ -99,7 +99,7 @@ impl Clock {
     }
 }
 
-/// What the checks need to know of a node.
+/// Summarises a node's state for the checks.
 pub(super) fn glance(driver: &Driver) -> Glance {
     let raft = driver.raft();
     Glance {
@@ -149,17 +149,18 @@ impl Node {
         self.clock.local(now)
     }
 
-    /// A proposal waits for its place. Places of an older term that were truncated may lie behind newer ones.
+    /// Queues an accepted proposal. Truncated proposals from an older term may have higher indexes than newer ones.
     pub(super) fn wait_for(&mut self, at: LogId, request: u64) {
         let position = self.waiting.partition_point(|(other, _)| other.index <= at.index);
         self.waiting.insert(position, (at, request));
     }
 
-    /// Whether a restart would find this entry in the log or behind its purge boundary.
+    /// Whether a restart would find this entry in the log or covered by its purge boundary.
     pub(super) fn secures(&self, id: LogId) -> bool {
         let log = &self.disk.durable;
         match &self.shelf.marked {
-            // The machine holds a snapshot that the log does not know of: the restart purges the log first.
+            // The state machine has installed a snapshot that the log does not contain, so a restart purges the log
+            // first.
             Some(marked) if marked.at.index <= self.machine.synced && !log.holds(marked.at) => {
                 id.index < marked.at.index || id == marked.at
             }
@@ -167,12 +168,12 @@ impl Node {
         }
     }
 
-    /// The data directory, as far as the disk knows it for certain.
+    /// The durable incarnation, if any.
     pub(super) fn incarnation(&self) -> Option<u128> {
         self.disk.hard_state?.identity.map(|identity| identity.incarnation)
     }
 
-    /// Whether it has nothing left to do but to wait.
+    /// Whether it has no pending events, tasks or writes.
     pub(super) fn is_idle(&self) -> bool {
         self.inbox.is_empty() && self.machine.orders.is_empty() && self.disk.unsynced_steps() == 0
     }
@@ -196,7 +197,7 @@ impl Machine {
         self.applied = entry.index;
     }
 
-    /// Takes over the state of a snapshot, whole and durably.
+    /// Installs a snapshot atomically and durably.
     pub(super) fn install(&mut self, snapshot: &Snapshot) {
         let at = snapshot.at.index;
         (self.applied, self.synced, self.ordered) = (at, at, at);
@@ -205,7 +206,7 @@ impl Machine {
     }
 }
 
-/// Windows and timings: the smaller, the more often their limits are met.
+/// Draws limits and timings. Small values make runs hit the limits more often.
 pub(super) fn draw_config(rng: &mut Rng, options: &Options) -> Config {
     let mut config = Config::new(1, "");
     #[cfg(feature = "mutants")]
@@ -214,7 +215,7 @@ pub(super) fn draw_config(rng: &mut Rng, options: &Options) -> Config {
     }
     config.lease = options.lease;
     if options.fault_permille == 0 {
-        // A scenario that makes a snapshot by hand wants the log purged.
+        // A scenario that takes a snapshot explicitly expects the log to be purged.
         config.max_entries_behind_snapshot = 0;
         return config;
     }

@@ -1,4 +1,4 @@
-//! What an operator does while load runs: members come, go and are replaced, leadership moves, disks die.
+//! A simulated operator, who adds, removes and replaces members, transfers leadership and wipes disks under load.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::change::first_step;
 use crate::{Change, Input, NodeId};
 
 impl World {
-    /// One thing, and the time of the next.
+    /// Performs one operator action, and schedules the next.
     pub(super) fn operate(&mut self) -> Result<(), Breach> {
         let Some(interval) = self.profile.operator_interval.filter(|_| !self.is_settling) else { return Ok(()) };
         let after = log_uniform(&mut self.rng, 0.1, 3.0) * interval as f64;
@@ -91,7 +91,7 @@ impl World {
         Ok(self.node(node).incarnation().map(|incarnation| (node, incarnation)))
     }
 
-    /// Another empty node, which waits to be added.
+    /// Starts a new empty node, which waits to be added.
     pub(super) fn found_node(&mut self) -> Result<NodeId, Breach> {
         let id = self.size() + 1;
         let mut template = self.node(1).config.clone();
@@ -131,14 +131,15 @@ impl World {
         Ok(Some(Change::Replace { old, node, incarnation, address: format!("n{node}") }))
     }
 
-    /// Whether every configuration that may still be acted on keeps a quorum of disks without this one. Older ones than the
-    /// newest committed do not matter: a node that follows them lacks the entry that ended them, and cannot win.
+    /// Whether every configuration that may still be in use keeps a quorum of disks without this one. Those older than
+    /// the newest committed one do not matter: a node that uses them lacks the entry that replaced them, and cannot
+    /// win.
     pub(super) fn may_wipe(&self, lost: NodeId) -> bool {
         !self.clients.has_open_change(|node| self.nodes.get((node as usize).wrapping_sub(1)).map_or(0, |n| n.life))
             && self.possible_configurations().all(|membership| self.has_quorum_of_disks(membership, lost))
     }
 
-    /// Every configuration that may still be acted on.
+    /// Every configuration that may still be in use.
     pub(super) fn possible_configurations(&self) -> impl Iterator<Item = &Arc<Membership>> {
         let configurations = &self.checks.configurations;
         let from = configurations.newest_index();
@@ -146,7 +147,7 @@ impl World {
         logs.flat_map(move |log| log.memberships_from(from)).chain(configurations.newest())
     }
 
-    /// Whether the disks that are there, without `lost`, are a quorum.
+    /// Whether the intact disks other than `lost` form a quorum.
     fn has_quorum_of_disks(&self, membership: &Membership, lost: NodeId) -> bool {
         is_quorum(membership, |node, incarnation| {
             let there = self.nodes.get(node as usize - 1).filter(|node| node.loss.is_none() && !node.is_damaged());
@@ -155,7 +156,8 @@ impl World {
         })
     }
 
-    /// An operator does not ask for voters that are gone, unless they never held an entry: a leader must know that.
+    /// Whether a careful operator would request this change. It must keep a healthy quorum, unless it promotes a node
+    /// that has never stored an entry, which the leader must detect.
     pub(super) fn is_sound(&self, current: &Membership, change: &Change) -> bool {
         change.target(current).is_ok_and(|target| {
             let step = first_step(current, &target);
@@ -183,7 +185,7 @@ impl World {
         node.config.founders.clear();
     }
 
-    /// A change asked for at `node`; the request's number.
+    /// Requests a membership change at `node`, and returns the request id.
     pub(super) fn request_change(&mut self, node: NodeId, base: Option<u64>, change: Change) -> Result<u64, Breach> {
         let (asks, number, bits) = match &change {
             Change::AddLearner { node, .. } => (Asks::AddLearner, *node, 0),
@@ -196,7 +198,7 @@ impl World {
             Change::ShareElectionTimeout { min_ms } => (Asks::SetAddress, 0, *min_ms),
         };
         if let Change::AddLearner { node, .. } | Change::Replace { node, .. } = &change {
-            // Before its first entry, or soon after.
+            // Lose it before its first entry, or soon after.
             self.maybe_lose_soon(Some(*node), 3, 20 * self.profile.delay_max);
         }
         let id = self.clients.change(Goal::of(&change));
@@ -206,7 +208,7 @@ impl World {
         Ok(id)
     }
 
-    /// A transfer asked for at `node`; the request's number.
+    /// Requests a leadership transfer at `node`, and returns the request id.
     pub(super) fn request_transfer(&mut self, node: NodeId, to: NodeId) -> Result<u64, Breach> {
         let id = self.clients.transfer();
         self.trace.note(node, What::TransferAsked, &[id, to]);
@@ -215,7 +217,7 @@ impl World {
         Ok(id)
     }
 
-    /// A node has started: handshakes with everybody that is up, in both directions.
+    /// Schedules handshakes in both directions between a newly started node and every running node.
     pub(super) fn shake_hands(&mut self, id: NodeId) {
         for other in (1..=self.size()).filter(|other| *other != id) {
             for (node, from) in [(id, other), (other, id)] {

@@ -1,4 +1,4 @@
-//! Quorums and configurations as the checks see them. On purpose this shares no code with the core.
+//! Quorums and configurations for the checks. This deliberately shares no code with the core.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::report::roll;
 use super::snapshots::Snapshot;
 use crate::{Driver, NodeId};
 
-/// What is known about configurations and about disks that are gone.
+/// The committed configurations, and the logs of wiped disks.
 #[derive(Debug, Default)]
 pub(super) struct Configurations {
-    /// Those of the committed log, by index.
+    /// The committed configurations, by index.
     chosen: Vec<(u64, Arc<Membership>)>,
-    /// The logs of data directories that were wiped, by incarnation: what they acknowledged, they held.
+    /// The logs of wiped data directories, by incarnation. Their earlier acknowledgements still count.
     graves: BTreeMap<u128, Log>,
 }
 
@@ -42,23 +42,23 @@ impl Configurations {
         self.chosen[..count].last().map(|(_, membership)| membership)
     }
 
-    /// The one that stands at `index` itself.
+    /// The committed configuration at exactly `index`.
     pub(super) fn at(&self, index: u64) -> Option<&Membership> {
         let found = self.chosen.binary_search_by_key(&index, |(at, _)| *at).ok()?;
         Some(&self.chosen[found].1)
     }
 
-    /// Where the newest committed one stands.
+    /// The index of the newest committed configuration.
     pub(super) fn newest_index(&self) -> u64 {
         self.chosen.last().map_or(0, |(index, _)| *index)
     }
 
-    /// The newest committed one.
+    /// The newest committed configuration.
     pub(super) fn newest(&self) -> Option<&Arc<Membership>> {
         self.chosen.last().map(|(_, membership)| membership)
     }
 
-    /// The one in force for a node with this log.
+    /// The configuration in force for a node with this log.
     pub(super) fn in_force<'a>(&'a self, log: &'a Log) -> Option<&'a Arc<Membership>> {
         log.membership().or_else(|| self.as_of(log.purged().index))
     }
@@ -68,8 +68,8 @@ impl Configurations {
     }
 }
 
-/// From one committed configuration to the next at most one voter changes, or the halves of a joint one agree with its
-/// neighbours.
+/// Checks that at most one voter changes between committed configurations, or that the halves of a joint configuration
+/// match its neighbours.
 fn one_step(id: LogId, from: &Membership, to: &Membership) -> Result<(), Breach> {
     use MemberKind::{Demoting, Joining, Leaving, Voter};
     let half = |membership: &Membership, kinds: &[MemberKind]| {
@@ -97,7 +97,7 @@ fn one_step(id: LogId, from: &Membership, to: &Membership) -> Result<(), Breach>
     Ok(())
 }
 
-/// Members in both halves that fulfil `holds`: voters and holders of each.
+/// For each half of the configuration, the number of voters and how many of them satisfy `holds`.
 fn halves(membership: &Membership, holds: impl Fn(NodeId, u128) -> bool) -> Vec<(usize, usize)> {
     use MemberKind::{Demoting, Joining, Leaving, Voter};
     let count = |kinds: &[MemberKind]| {
@@ -111,13 +111,14 @@ fn halves(membership: &Membership, holds: impl Fn(NodeId, u128) -> bool) -> Vec<
     halves
 }
 
-/// Whether majorities of both halves fulfil `holds`.
+/// Whether majorities of both halves satisfy `holds`.
 pub(super) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId, u128) -> bool) -> bool {
     halves(membership, holds).into_iter().all(|(voters, holders)| holders * 2 > voters)
 }
 
 impl Checks {
-    /// Majorities of both halves hold entry `id` on disk, in the data directories that the membership names.
+    /// Checks that entry `id` is durable on majorities of both halves, counting only the incarnations in the
+    /// membership.
     pub(super) fn durable_quorum(
         &self,
         by: NodeId,
@@ -138,7 +139,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Majorities of both halves gave a new leader their votes.
+    /// Checks that majorities of both halves voted for a new leader.
     pub(super) fn elected(&self, node: &Node, term: u64) -> Result<(), Breach> {
         let Some(membership) = self.configurations.in_force(&node.disk.visible) else { return Ok(()) };
         let gave = |voter: NodeId, incarnation: u128| {
@@ -152,7 +153,7 @@ impl Checks {
         Err(Breach::new("Leaders Are Elected By A Quorum", detail))
     }
 
-    /// A node's core means the same configuration as its log.
+    /// Checks that a node's core uses the configuration in its log.
     pub(super) fn configured(&self, node: &Node) -> Result<(), Breach> {
         let core = node.driver.as_ref().and_then(|driver| driver.raft().membership());
         let log = self.configurations.in_force(&node.disk.visible).map(|membership| &**membership);
@@ -164,12 +165,12 @@ impl Checks {
         Err(Breach::new("The Newest Configuration In The Log Counts", detail))
     }
 
-    /// A configuration is the same entry after a restart: a request for a change names the configuration it is based on by its index. For
-    /// one that came with a leader's snapshot, the snapshot's last entry stands.
+    /// Checks that a configuration keeps its index across a restart, because a change request names its base by index.
+    /// A configuration from a leader's snapshot has the index of the snapshot's last entry.
     pub(super) fn keeps_index(&self, node: &Node, driver: &Driver) -> Result<(), Breach> {
         let shelved = node.shelf.newest.as_ref().map(|snapshot| snapshot.configured_at);
         let log = &node.disk.durable;
-        // An entry that had not reached the disk is no entry.
+        // Ignore an entry that never reached the disk.
         let was_kept = |index: u64| {
             let entry = index.checked_sub(log.purged().index + 1).map(|place| log.entries().get(place as usize));
             entry.is_none_or(|entry| entry.is_some_and(|entry| entry.kind == EntryKind::Membership))
@@ -185,7 +186,7 @@ impl Checks {
         }
     }
 
-    /// Nobody is asked for more than it understands.
+    /// Checks that no member is required to support a higher feature level than it does.
     pub(super) fn feature_levels(&self, node: &Node, nodes: &[Node]) -> Result<(), Breach> {
         let Some(membership) = node.disk.visible.membership() else { return Ok(()) };
         let level = membership.settings.feature_level;
@@ -208,7 +209,7 @@ impl Checks {
         }
     }
 
-    /// A machine is about to install a snapshot over what it has applied.
+    /// Checks a snapshot that a state machine is about to install.
     pub(super) fn installing(&mut self, node: NodeId, applied: u64, snapshot: &Snapshot) -> Result<(), Breach> {
         let at = snapshot.at;
         if at.index <= applied {
@@ -232,7 +233,7 @@ impl Checks {
         (index as usize).checked_sub(1).and_then(|at| self.chosen().get(at)).map_or(LogId::default(), Entry::id)
     }
 
-    /// The configuration that stands at `index` of the committed log.
+    /// The configuration at `index` in the committed log.
     pub(super) fn configuration_at(&self, index: u64) -> Option<&Membership> {
         self.configurations.at(index)
     }

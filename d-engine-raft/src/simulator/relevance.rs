@@ -1,11 +1,12 @@
-//! Which lines of a trace lead to a broken law: no heartbeats, no nodes that nobody involved has listened to.
+//! Selects the trace lines that are relevant to a violation. Omits heartbeats, and nodes that did not affect those
+//! involved.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::trace::{Line, Says, What};
 use crate::NodeId;
 
-/// Lines that are shown of a long way to a breach.
+/// The maximum number of lines shown.
 const SHOWN: usize = 120;
 
 /// The lines, oldest first, that may have led to the breach that `detail` describes.
@@ -33,7 +34,7 @@ pub(super) fn leading_to(lines: &[Line], detail: &str) -> Vec<Line> {
             involved.insert(line.n[0]);
             arrived.insert((line.node, line.n[0], says as u8, line.n[1..].to_vec()));
         }
-        // The end of all faults is no node's.
+        // The line that marks the end of the faults belongs to no node.
         if concerns || line.node == 0 {
             kept.push(*line);
         }
@@ -58,7 +59,7 @@ fn named_in(detail: &str) -> BTreeSet<NodeId> {
     named
 }
 
-/// What goes on all the time and decides nothing by itself.
+/// Whether a line is routine traffic that decides nothing on its own.
 fn is_routine(line: &Line, is_about_reads: bool) -> bool {
     match line.what {
         What::TimedOut | What::Hello | What::LogAsked | What::LogRead | What::Applying => true,
@@ -72,7 +73,7 @@ fn is_routine(line: &Line, is_about_reads: bool) -> bool {
     }
 }
 
-/// All lines but acknowledgements that say what the one before them said.
+/// All lines except acknowledgements that repeat the previous one.
 fn fresh_acknowledgements(lines: &[Line]) -> BTreeSet<usize> {
     let mut newest = BTreeMap::new();
     let is_fresh = |line: &Line| match line.what {

@@ -1,4 +1,4 @@
-//! What a broken law leaves to read: what led to it, and the state of every node.
+//! The report of a violation: the events that led to it, and the state of every node.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl World {
     }
 }
 
-/// A node in one line.
+/// Describes a node in one line.
 fn state(node: &Node) -> String {
     let part = match node.driver.as_ref().map(glance) {
         Some(glance) => format!(
@@ -67,7 +67,7 @@ fn state(node: &Node) -> String {
     )
 }
 
-/// The beginning of an incarnation, enough to tell it from others.
+/// A prefix of an incarnation, long enough to distinguish it.
 fn short(incarnation: u128) -> String {
     format!("{:04x}", incarnation >> 112)
 }

@@ -50,7 +50,7 @@ impl World {
         let now = clock.local(self.now);
         let mut driver = Driver::new(node.config.clone(), restored.clone(), boot, now);
         if let (Err(_), Some(earlier)) = (&driver, earlier) {
-            // The cluster has no use for these settings; the operator puts the old ones back.
+            // The new settings are rejected, so the operator restores the old ones.
             node.config = earlier;
             driver = Driver::new(node.config.clone(), restored, boot, now);
         }
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// Somebody has edited the node's configuration while it was down; what it was before.
+    /// Possibly changes the settings of a stopped node. If so, returns the previous ones.
     fn maybe_change_settings(&mut self, id: NodeId) -> Option<Config> {
         if !self.extremes.changes_settings || self.rng.bool() || !self.occurs(Fault::Settings) {
             return None;
@@ -84,7 +84,7 @@ impl World {
         Some(earlier)
     }
 
-    /// What a start finds. A machine that has forgotten more than the log has purged begins with the newest snapshot.
+    /// The state that a starting node finds. A state machine that is behind the newest snapshot is restored from it.
     fn restored(&mut self, id: NodeId) -> Restored {
         let node = &mut self.nodes[id as usize - 1];
         if let Some(snapshot) = &node.shelf.newest
@@ -134,7 +134,7 @@ impl World {
         Ok(())
     }
 
-    /// A paused node runs on.
+    /// Resumes a paused node.
     pub(super) fn wake_up(&mut self, id: NodeId) -> Result<(), Breach> {
         if !std::mem::take(&mut self.node_mut(id).is_paused) {
             return Ok(());

@@ -11,16 +11,16 @@ use super::mask::{Disturbance, Kept, Occurrence};
 use super::world::World;
 use crate::Mutant;
 
-/// How a run is set up. Everything that is not fixed here, the seed draws.
+/// The options of a run. The seed determines everything else.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Number of nodes; `None`: 1, 3 or 5, mostly 3 and 5.
     pub nodes: Option<u64>,
-    /// Steps with faults. The steps until everything has settled come on top.
+    /// The number of steps with faults, not counting the steps that the cluster then needs to settle.
     pub steps: u64,
-    /// Memberships change, nodes are replaced and snapshots are made in some seeds; false: in none.
+    /// Whether seeds may change the membership, replace nodes and take snapshots.
     pub changes: bool,
-    /// Leases are on, also in worlds without faults.
+    /// Always enable leases, even in worlds without faults.
     pub lease: bool,
     /// How often faults happen, in thousandths of what the seed draws; 0: none.
     pub fault_permille: u32,
@@ -30,8 +30,8 @@ pub struct Options {
     pub only: Option<Arc<Kept>>,
     /// Faults stop at this virtual time, whatever [`Options::steps`] says.
     pub until: Option<Duration>,
-    /// Also demand what has no consequence yet: that replies leave once the disk holds what they confirm, and that
-    /// leaders commit by entries of their own term.
+    /// Also check rules whose violation may not have done harm yet: replies are sent only once what they confirm is
+    /// durable, and leaders commit only by entries of their own term.
     pub strict: bool,
     /// Lines of the trace that a violation carries.
     pub trace_lines: usize,
@@ -67,7 +67,7 @@ impl Options {
     }
 }
 
-/// What a run without violation did.
+/// Statistics of a run that found no violation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
@@ -87,13 +87,13 @@ pub struct Summary {
     pub acknowledged: u64,
     /// Reads answered.
     pub reads: u64,
-    /// Membership changes done.
+    /// Membership changes completed.
     pub changes: u64,
-    /// Transfers of leadership done.
+    /// Leadership transfers completed.
     pub transfers: u64,
     /// Snapshots made.
     pub snapshots: u64,
-    /// Snapshots of a leader installed.
+    /// Snapshots installed from a leader.
     pub installed: u64,
     /// Purges of damaged entries by running nodes.
     pub damage_purges: u64,
@@ -105,7 +105,7 @@ pub struct Summary {
     pub trace_hash: u64,
 }
 
-/// A law that did not hold, and all that is needed to look at it again.
+/// A violated law, with everything needed to reproduce it.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
@@ -115,7 +115,7 @@ pub struct Violation {
     pub step: u64,
     /// Virtual time.
     pub time: Duration,
-    /// Virtual time at which the faults stopped; that of the violation if they had not.
+    /// The virtual time at which the faults stopped, or that of the violation if they had not.
     pub faults_until: Duration,
     /// The law.
     pub property: String,
@@ -123,7 +123,7 @@ pub struct Violation {
     pub detail: String,
     /// What led to it, as far as the trace was kept.
     pub trace: Vec<String>,
-    /// The state of each node in a line.
+    /// The state of each node, one line each.
     pub nodes: Vec<String>,
 }
 
@@ -158,16 +158,17 @@ impl Simulation {
         Self { seed, options }
     }
 
-    /// Runs: faults and requests for [`Options::steps`], then peace, in which the cluster must agree and serve.
+    /// Injects faults and requests for [`Options::steps`]. Then the faults stop, and the cluster must converge and
+    /// serve.
     ///
     /// # Errors
-    /// The first law that does not hold; a panic inside a node is one too.
+    /// The first violated law. A panic in a node counts as a violation.
     pub fn run(self) -> Result<Summary, Box<Violation>> {
         attempt(self.seed, &self.options, true).result
     }
 }
 
-/// A run and what there is to know of it even if it fails.
+/// The result of a run, with details that are available even if it fails.
 pub(super) struct Attempt {
     pub(super) result: Result<Summary, Box<Violation>>,
     /// Every disturbance, kept or left out.
@@ -175,7 +176,7 @@ pub(super) struct Attempt {
     pub(super) steps: u64,
 }
 
-/// Runs a seed; `settles`: through the peace after its faults.
+/// Runs a seed. If `settles` is set, the run continues after the faults until the cluster has settled.
 pub(super) fn attempt(seed: u64, options: &Options, settles: bool) -> Attempt {
     let mut world = World::new(seed, options.clone());
     let steps = options.steps;
@@ -186,17 +187,17 @@ pub(super) fn attempt(seed: u64, options: &Options, settles: bool) -> Attempt {
     Attempt { result, steps: world.steps, occurred: world.occurred }
 }
 
-/// What many seeds did.
+/// The results of many seeds.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Report {
     /// Seeds run.
     pub seeds: u64,
-    /// Sums over the seeds without violation; `settled_after` is the longest, `trace_hash` the sum.
+    /// Totals over the seeds without a violation, including `trace_hash`. `settled_after` is the maximum.
     pub total: Summary,
     /// The seed that took longest to settle.
     pub slowest_seed: u64,
-    /// Every violation, in order of its seed.
+    /// Every violation, ordered by seed.
     pub violations: Vec<Violation>,
 }
 
@@ -233,8 +234,8 @@ impl Report {
 /// Violations after which a run of many seeds ends early.
 const ENOUGH_VIOLATIONS: usize = 10;
 
-/// Runs seeds `first..first + count` on `threads` threads; calls `progress` after each seed with what is known so far,
-/// and ends early after ten violations or when `progress` answers false.
+/// Runs seeds `first..first + count` on `threads` threads, and calls `progress` with the report after each seed. Stops
+/// early after ten violations, or when `progress` returns false.
 pub fn run_seeds(
     first: u64,
     count: u64,

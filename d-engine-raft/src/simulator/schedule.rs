@@ -9,7 +9,7 @@ use d_engine_core::LogId;
 use super::snapshots::{Receipt, Snapshot};
 use crate::{Message, NodeId};
 
-/// An event at some time from now.
+/// An event that is scheduled for a later time.
 #[derive(Debug)]
 pub(super) enum Scheduled {
     Arrive {
@@ -58,7 +58,7 @@ pub(super) enum Scheduled {
         node: NodeId,
         life: u32,
     },
-    /// The disk has refused a write for want of space.
+    /// The disk has refused a write for lack of space.
     Full {
         node: NodeId,
         life: u32,
@@ -71,11 +71,11 @@ pub(super) enum Scheduled {
         partition: u64,
     },
     Inject,
-    /// A node is lost for good; `None`: any.
+    /// A node is permanently lost. `None` selects a random node.
     Lose {
         node: Option<NodeId>,
     },
-    /// A founder that has said it is empty goes away before it gets the first entry.
+    /// A founder that has reported that it is empty crashes before it gets the first entry.
     Leave {
         node: NodeId,
     },
@@ -95,7 +95,7 @@ pub(super) enum Scheduled {
     Request,
     /// The operator does something.
     Operate,
-    /// The operator is quick: a new leader is asked at once.
+    /// The operator sends a request to a leader immediately after its election.
     Hurry,
     Deafen {
         node: NodeId,
@@ -145,7 +145,8 @@ pub(super) enum Scheduled {
 /// All scheduled events.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// Time, order of planning, and place in `slots`: what moves when the heap is reordered is small.
+    /// The time, insertion order and index in `slots` of each event. Events are stored separately to keep heap entries
+    /// small.
     queue: BinaryHeap<Reverse<(u64, u64, u32)>>,
     planned: u64,
     slots: Vec<Option<Scheduled>>,

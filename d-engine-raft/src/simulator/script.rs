@@ -1,4 +1,4 @@
-//! Driving a world: whole runs of a seed, and by hand for scenarios.
+//! Drives a world, either for a whole seeded run or step by step for a scenario.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use super::world::{Filter, World};
 use super::{Breach, Summary, Violation};
 use crate::{Change, Input, Message, NodeId, Role, Status};
 
-/// What a step by hand gives; a law that does not hold ends the scenario.
+/// The result of a scripted step. A violation ends the scenario.
 type Result<T> = std::result::Result<T, Box<Violation>>;
 
-/// Virtual time within which a cluster without faults must agree and serve again.
+/// The virtual time within which a cluster without faults must converge and serve again.
 pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 impl World {
-    /// A world of `nodes` nodes without faults, for a scenario by hand. Formation begins with the first step.
+    /// A world of `nodes` nodes without faults, for a scripted scenario. Formation starts with the first step.
     pub fn calm(seed: u64, nodes: u64) -> Self {
         Self::new(seed, Options { nodes: Some(nodes), fault_permille: 0, ..Options::default() })
     }
 
-    /// The whole run of a seed: `steps` with faults, then peace if `settles`.
+    /// Runs a seed for `steps` with faults, and then lets the cluster settle if `settles` is set.
     pub(super) fn run(&mut self, steps: u64, settles: bool) -> Result<Summary> {
         self.begin_trouble();
         while self.has_trouble_left(steps) {
@@ -48,10 +48,11 @@ impl World {
         }
     }
 
-    /// Ends all faults and demands what must then come: one leader, equal logs, everything applied, a write and reads.
+    /// Stops all faults, and requires the cluster to recover: one leader, equal logs, everything applied, and writes
+    /// and reads served.
     ///
     /// # Errors
-    /// The cluster does not agree or serve within a minute of virtual time, or breaks a law on the way.
+    /// The cluster does not converge or serve within a minute of virtual time, or another law is violated.
     pub fn settle(&mut self) -> Result<()> {
         self.end_faults().map_err(|breach| self.violation(breach))?;
         self.demand("Convergence", SETTLE_LIMIT, Self::has_converged)?;
@@ -63,7 +64,7 @@ impl World {
         self.demand_progress_on_slow_disks()?;
         self.demand("Convergence", SETTLE_LIMIT, Self::has_converged)?;
         if self.all_answered().is_err() {
-            // A node that knows no leader gives its reads up after an election timeout.
+            // A node without a leader rejects its pending reads within a few election timeouts.
             let slowest = self.nodes.iter().map(|node| node.config.election_timeout_max).max();
             self.run_for(slowest.unwrap_or_default() * 5)?;
         }
@@ -72,7 +73,7 @@ impl World {
     }
 
     fn all_answered(&self) -> std::result::Result<(), Breach> {
-        // A node that is lost for good owes no answer.
+        // A permanently lost node need not respond.
         self.clients.all_answered(|node, life| self.node(node).life == life && self.node(node).loss.is_none())
     }
 
@@ -108,7 +109,7 @@ impl World {
         Err(self.violation(self.standstill(what, limit.as_secs())))
     }
 
-    /// A write at the leader and a read at `node` are answered; clients try again when refused.
+    /// Requires a write at the leader and a read at `node` to succeed. Clients retry rejected requests.
     fn demand_service(&mut self, node: NodeId) -> Result<()> {
         let deadline = self.now + SETTLE_LIMIT.as_micros() as u64;
         let (mut write, mut read, mut asked) = (None, None, None);
@@ -121,7 +122,7 @@ impl World {
             if is_done(self, write) && is_done(self, read) {
                 return Ok(());
             }
-            // The client of a deposed leader may never hear the answer.
+            // The client of a deposed leader may never get a response.
             if !(is_open(self, write) && asked == self.leader() || is_done(self, write)) {
                 asked = self.leader();
                 write = asked.map(|leader| self.propose(leader)).transpose()?;
@@ -155,7 +156,7 @@ impl World {
         if !members.contains(&leader) || self.checks.configurations.newest().is_some_and(|newest| newest.is_joint()) {
             return false;
         }
-        // A leader whose disk was lost leads until it has something to write.
+        // A leader whose disk is lost remains the leader until it has something to write.
         let is_healthy = |node: &&Node| members.contains(&node.id) && node.loss.is_none();
         let healthy: Vec<_> = self.nodes.iter().filter(is_healthy).collect();
         let last = healthy.iter().map(|node| node.disk.durable.last()).max().unwrap_or_default();
@@ -174,15 +175,15 @@ impl World {
     /// Runs for `time` of virtual time.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn run_for(&mut self, time: Duration) -> Result<()> {
         self.run_until(time, |_| false).map(|_| ())
     }
 
-    /// Runs until `holds`, for `limit` of virtual time at most; whether it held.
+    /// Runs until `holds` returns true, for at most `limit` of virtual time. Returns whether it did.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn run_until(&mut self, limit: Duration, mut holds: impl FnMut(&Self) -> bool) -> Result<bool> {
         let end = self.now + limit.as_micros() as u64;
         loop {
@@ -200,7 +201,7 @@ impl World {
     /// Takes `count` steps.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn run_steps(&mut self, count: u64) -> Result<()> {
         for _ in 0..count {
             self.step().map_err(|breach| self.violation(breach))?;
@@ -213,55 +214,55 @@ impl World {
         self.nodes.len() as u64
     }
 
-    /// A client proposes a command at `node`; the request's number.
+    /// Proposes a command at `node`, and returns the request id.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn propose(&mut self, node: NodeId) -> Result<u64> {
         self.request_write(node).map_err(|breach| self.violation(breach))
     }
 
-    /// A client reads at `node`; the request's number.
+    /// Sends a read to `node`, and returns the request id.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn read(&mut self, node: NodeId) -> Result<u64> {
         self.request_read(node).map_err(|breach| self.violation(breach))
     }
 
-    /// The operator asks `node` for a membership change; the request's number.
+    /// Requests a membership change at `node`, and returns the request id.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn change(&mut self, node: NodeId, change: Change) -> Result<u64> {
         self.request_change(node, None, change).map_err(|breach| self.violation(breach))
     }
 
-    /// The operator asks `node` to hand leadership over to `to`; the request's number.
+    /// Asks `node` to transfer leadership to `to`, and returns the request id.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn transfer(&mut self, node: NodeId, to: NodeId) -> Result<u64> {
         self.request_transfer(node, to).map_err(|breach| self.violation(breach))
     }
 
-    /// Another node starts with an empty disk and waits to be added; its id.
+    /// Starts a new node with an empty disk, which waits to be added. Returns its id.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn join(&mut self) -> Result<NodeId> {
         self.found_node().map_err(|breach| self.violation(breach))
     }
 
-    /// The data directory of a node; `None` before it is durable.
+    /// The incarnation of a node, or `None` until it is durable.
     pub fn incarnation(&self, node: NodeId) -> Option<u128> {
         self.node(node).incarnation()
     }
 
-    /// The node begins to make a snapshot of what its machine has applied.
+    /// Starts a snapshot of the node's state machine.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn make_snapshot(&mut self, node: NodeId) -> Result<()> {
         self.begin_snapshot(node).map_err(|breach| self.violation(breach))
     }
@@ -271,7 +272,7 @@ impl World {
         self.node(node).shelf.newest.as_ref().map(|snapshot| snapshot.at)
     }
 
-    /// Whether a snapshot lies at the node, received and not purged for yet.
+    /// Whether the node has received a snapshot whose installation is not complete.
     pub fn is_receiving(&self, node: NodeId) -> bool {
         self.node(node).shelf.marked.is_some()
     }
@@ -286,34 +287,34 @@ impl World {
         self.clients.outcome(id)
     }
 
-    /// A node loses power. `survive` of its unsynced steps (four to a write: hard state, purge, truncation, append) have reached
-    /// the disk; `None`: the seed decides.
+    /// Cuts a node's power. `survive` of its unsynced steps reach the disk, or a random number if it is `None`. Each
+    /// write has four steps: hard state, purge, truncation and append.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn crash(&mut self, node: NodeId, survive: Option<usize>) -> Result<()> {
         self.crash_node(node, survive).map_err(|breach| self.violation(breach))
     }
 
-    /// A node dies and never starts again: the others must go on without it.
+    /// Kills a node permanently. The others must continue without it.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn lose_for_good(&mut self, node: NodeId) -> Result<()> {
         self.node_mut(node).loss = Some(Loss::Dead);
         self.crash(node, None)
     }
 
-    /// The node's disk never has space for entries again.
+    /// Fills the node's disk permanently.
     pub fn fill_disk_for_good(&mut self, node: NodeId) {
         self.node_mut(node).loss = Some(Loss::Full);
         self.keep_lost(node);
     }
 
-    /// A node that is down starts with what its disk kept.
+    /// Starts a stopped node from the contents of its disk.
     ///
     /// # Errors
-    /// It refuses to start, or a law does not hold.
+    /// The node refuses to start, or another law is violated.
     pub fn restart(&mut self, node: NodeId) -> Result<()> {
         self.start(node).map_err(|breach| self.violation(breach))
     }
@@ -330,48 +331,49 @@ impl World {
         (node.machine, node.shelf, node.damaged, node.repair) = Default::default();
     }
 
-    /// A node stops in the middle of what it does, until [`World::resume`].
+    /// Pauses a node until [`World::resume`].
     pub fn pause(&mut self, node: NodeId) {
         self.node_mut(node).is_paused = true;
     }
 
-    /// A paused node runs on.
+    /// Resumes a paused node.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn resume(&mut self, node: NodeId) -> Result<()> {
         self.wake_up(node).map_err(|breach| self.violation(breach))
     }
 
-    /// The node's disk completes nothing more, until [`World::release_disk`].
+    /// Stalls the node's disk until [`World::release_disk`].
     pub fn stall_disk(&mut self, node: NodeId) {
         self.node_mut(node).disk.stalled = true;
     }
 
-    /// A stalled disk goes on.
+    /// Resumes a stalled disk.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn release_disk(&mut self, node: NodeId) -> Result<()> {
         self.unstall(node).map_err(|breach| self.violation(breach))
     }
 
-    /// A sync of the node's disk fails; the node learns it, and what the sync covered is not durable. Later syncs would succeed.
+    /// Fails an fsync, and reports it to the node. The writes that it covered are not durable, although a later fsync
+    /// would succeed.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn fail_sync(&mut self, node: NodeId) -> Result<()> {
         self.node_mut(node).disk.fail();
         let why = "the simulated disk failed to sync".to_owned();
         self.give(node, Input::StorageFailed { why }).map_err(|breach| self.violation(breach))
     }
 
-    /// Every read of entries that have left the memory fails from now on, or none does any more.
+    /// Sets whether all reads of entries that are no longer in memory fail.
     pub fn fail_log_reads(&mut self, fails: bool) {
         self.profile.fail_all_reads(fails);
     }
 
-    /// The node's clock runs at this many thousandths of true time, until it restarts.
+    /// Sets the rate of the node's clock, in thousandths of true time, until it restarts.
     pub fn set_clock_rate(&mut self, node: NodeId, permille: u64) {
         let now = self.now;
         let clock = &mut self.node_mut(node).clock;
@@ -380,7 +382,7 @@ impl World {
         self.set_timer(node);
     }
 
-    /// What every node assumes of the clocks of the others, in parts per million, from its next start on.
+    /// Sets the clock drift that every node tolerates, in parts per million, from its next start on.
     pub fn assume_clock_drift(&mut self, ppm: u32) {
         self.nodes.iter_mut().for_each(|node| node.config.clock_drift_ppm = ppm);
     }
@@ -399,7 +401,7 @@ impl World {
     /// The node's disk has space again.
     ///
     /// # Errors
-    /// A law that does not hold.
+    /// A law is violated.
     pub fn free_disk_space(&mut self, node: NodeId) -> Result<()> {
         self.free_disk(node).map_err(|breach| self.violation(breach))
     }
@@ -424,7 +426,7 @@ impl World {
         self.network.heal();
     }
 
-    /// Lets `filter` decide about every message from now on.
+    /// Passes every message through `filter` from now on.
     pub fn set_filter(&mut self, filter: impl FnMut(NodeId, NodeId, &Message) -> bool + 'static) {
         let filter: Filter = Box::new(filter);
         self.filter = Some(filter);
@@ -435,7 +437,7 @@ impl World {
         self.filter = None;
     }
 
-    /// A message appears on the network, as if `from` had sent it (again).
+    /// Delivers a message as if `from` had sent it.
     pub fn inject(&mut self, from: NodeId, to: NodeId, message: Message) {
         self.schedule(0, Scheduled::Arrive { from, to, message });
     }
@@ -448,7 +450,7 @@ impl World {
         self.give(to, Input::Receiving { from }).map_err(|breach| self.violation(breach))
     }
 
-    /// The node that leads in the highest term, if one does.
+    /// The leader with the highest term, if any.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |node: &&Node| {
             let glance = node.driver.as_ref().map(glance)?;
@@ -457,28 +459,28 @@ impl World {
         self.nodes.iter().filter_map(|node| leads(&node)).max().map(|(_, node)| node)
     }
 
-    /// The node's part; `None` if it is down.
+    /// The node's role, or `None` if it is down.
     pub fn role(&self, node: NodeId) -> Option<Role> {
         self.node(node).driver.as_ref().map(|driver| glance(driver).role)
     }
 
-    /// What the node tells about itself; `None` if it is down.
+    /// The node's status, or `None` if it is down.
     pub fn status(&self, node: NodeId) -> Option<Status> {
         let node = self.node(node);
         node.driver.as_ref().map(|driver| driver.status(node.local_time(self.now)))
     }
 
-    /// The log on the node's disk behind its purge boundary, without what is not synced.
+    /// The node's durable entries after its purge boundary.
     pub fn durable_log(&self, node: NodeId) -> &[Entry] {
         self.node(node).disk.durable.entries()
     }
 
-    /// Every entry that any node ever knew committed.
+    /// Every entry that any node has ever seen committed.
     pub fn committed(&self) -> &[Entry] {
         self.checks.chosen()
     }
 
-    /// What the node's state machine has applied.
+    /// The applied index of the node's state machine.
     pub fn applied(&self, node: NodeId) -> u64 {
         self.node(node).machine.applied
     }

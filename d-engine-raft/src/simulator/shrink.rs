@@ -1,4 +1,5 @@
-//! Makes a failing seed small: the fewest disturbances that still break the same law, and the command that replays them.
+//! Shrinks a failing seed to a minimal set of disturbances that violates the same law, and builds the command to replay
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use super::mask::{Disturbance, Kept, Millis, Occurrence};
 use super::run::{Attempt, attempt};
 use super::{Options, Violation};
 
-/// Steps that all attempts together may take: a few seconds.
+/// The total steps that all attempts may take, which is a few seconds of work.
 const BUDGET: u64 = 4_000_000;
 /// Lines of the trace kept for the result; the relevant ones among them are shown.
 const TRACE_LINES: usize = 1 << 16;
@@ -16,20 +17,20 @@ const TRACE_LINES: usize = 1 << 16;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Shrunk {
-    /// What to run to see it again.
+    /// The options that reproduce it.
     pub options: Options,
-    /// The breach there.
+    /// The violation in that run.
     pub violation: Violation,
-    /// Disturbances of the run that was found.
+    /// The number of disturbances in the original run.
     pub before: usize,
-    /// Disturbances that are left.
+    /// The number of disturbances that remain.
     pub after: usize,
-    /// Runs it took.
+    /// The number of runs that shrinking took.
     pub runs: u64,
 }
 
-/// Looks for the fewest disturbances of the violation's seed that break the same law; `None` if the seed does not break it
-/// under these options.
+/// Searches for a minimal set of the seed's disturbances that violates the same law. Returns `None` if the seed does
+/// not violate it with these options.
 pub fn shrink(violation: &Violation, options: &Options) -> Option<Shrunk> {
     let quiet = Options { echo: false, trace_lines: 1, ..options.clone() };
     let mut search = Search::new(violation, quiet)?;
@@ -69,7 +70,8 @@ impl Search {
         search.begin().then_some(search)
     }
 
-    /// The whole run, its end fixed in time: without some of its disturbances it takes fewer steps to get there.
+    /// Runs the whole seed, and pins the end of the faults to a time, because omitting disturbances changes the step
+    /// count.
     fn begin(&mut self) -> bool {
         let Some((violation, kept)) = self.run(&self.base.clone()) else { return false };
         self.settles = violation.faults_until < violation.time;
@@ -83,7 +85,7 @@ impl Search {
         Options { only: Some(Arc::new(Kept(kept.clone()))), without: Vec::new(), ..self.base.clone() }
     }
 
-    /// The violation of the same law that this run ends in, and the disturbances that took place.
+    /// If this run violates the same law, returns the violation and the disturbances that occurred.
     fn run(&mut self, options: &Options) -> Option<(Box<Violation>, BTreeSet<Occurrence>)> {
         let Attempt { result, occurred, steps } = attempt(self.seed, options, self.settles);
         self.runs += 1;
@@ -128,7 +130,7 @@ impl Search {
         }
     }
 
-    /// Delta debugging: leaves out ever smaller parts, until no single disturbance can be left out.
+    /// Delta debugging: omits ever smaller chunks, until no single disturbance can be omitted.
     fn without_parts(&mut self) {
         let mut size = self.kept.len().div_ceil(2).max(1);
         while self.has_budget() {
@@ -162,7 +164,7 @@ pub fn replay(seed: u64, options: &Options) -> String {
     format!("cargo xtask simulate {}", arguments(seed, options).join(" "))
 }
 
-/// What differs from the default, as flags.
+/// The flags for the options that differ from the defaults.
 fn arguments(seed: u64, options: &Options) -> Vec<String> {
     let usual = Options::default();
     let mut flags = vec![format!("--seed {seed}")];

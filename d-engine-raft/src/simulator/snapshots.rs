@@ -1,8 +1,8 @@
-//! Snapshots: made, sent, received, installed, and resumed after a crash at any step.
+//! Simulates creating, sending and installing snapshots, and resuming an installation after a crash at any step.
 //!
-//! A snapshot is made in two steps, the file and then the metadata that makes it count. A received one is marked as being
-//! installed, the machine installs it, the log is purged, the mark is cleared; a restart goes on at the first step that
-//! was not done.
+//! A snapshot is created in two steps: the file, and then the metadata that makes it valid. A received snapshot is
+//! marked as being installed, the state machine installs it, the log is purged, and the marker is cleared. A restart
+//! resumes at the first incomplete step.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) struct Snapshot {
     pub(super) at: LogId,
     /// The configuration as of `at`.
     pub(super) membership: Arc<Membership>,
-    /// Which entry that is, as far as the node knows: a leader does not say it of what it sends.
+    /// The index of that configuration, as far as the node knows. A leader does not send it with a snapshot.
     pub(super) configured_at: u64,
     pub(super) written: [u64; KEYS],
 }
@@ -35,13 +35,13 @@ pub(super) struct Shelf {
     pub(super) newest: Option<Arc<Snapshot>>,
     /// Received and marked as being installed.
     pub(super) marked: Option<Arc<Snapshot>>,
-    /// Being made; true: the file is durable, the metadata is not.
+    /// The snapshot being created. The flag is true once the file is durable but the metadata is not.
     pub(super) building: Option<(Arc<Snapshot>, bool)>,
-    /// Who waits to hear what became of the marked one.
+    /// The sender that waits for the result of the marked snapshot.
     pub(super) receipt: Option<Receipt>,
 }
 
-/// The sender of a snapshot, and in which of its lives and streams it sent it.
+/// The sender of a snapshot, with its life and replication session at the time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Receipt {
     pub(super) from: NodeId,
@@ -58,7 +58,7 @@ impl Shelf {
 }
 
 impl World {
-    /// After an application: perhaps it is time for a snapshot.
+    /// Possibly starts a snapshot after entries were applied.
     pub(super) fn maybe_make_snapshot(&mut self, id: NodeId) -> Result<(), Breach> {
         if self.profile.makes_snapshot(&mut self.rng) && self.occurs(Disturbance::Snapshot) {
             return self.begin_snapshot(id);
@@ -66,7 +66,7 @@ impl World {
         Ok(())
     }
 
-    /// The node begins to write a snapshot of what its machine holds.
+    /// Starts a snapshot of the node's state machine.
     pub(super) fn begin_snapshot(&mut self, id: NodeId) -> Result<(), Breach> {
         let at = self.checks.id_of(self.node(id).machine.applied);
         let node = self.node_mut(id);
@@ -91,7 +91,7 @@ impl World {
         let fails = self.profile.fails_to_read(&mut self.rng) && self.occurs(Fault::ReadError);
         let shelf = &mut self.node_mut(id).shelf;
         match shelf.building.take() {
-            // A failed build is local: the next one may succeed.
+            // A failed snapshot has no further effect, and the next one may succeed.
             Some(_) if fails => Ok(()),
             Some((snapshot, false)) => {
                 shelf.building = Some((snapshot, true));
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// The newest snapshot leaves for `to`.
+    /// Sends the newest snapshot to `to`.
     pub(super) fn send_snapshot(&mut self, from: NodeId, to: NodeId, session: u64, term: u64) -> Result<(), Breach> {
         let node = self.node(from);
         let purged = node.disk.visible.purged();
@@ -130,7 +130,7 @@ impl World {
         Ok(())
     }
 
-    /// The last byte has arrived and the file is verified; it is marked and synced, unless there is no place for it.
+    /// Handles a fully received and verified snapshot. It is marked and synced, unless the node cannot accept it.
     pub(super) fn snapshot_arrives(
         &mut self,
         to: NodeId,
@@ -161,7 +161,7 @@ impl World {
         self.give(to, Input::SnapshotReceived { from: receipt.from, term, last_included: at, membership })
     }
 
-    /// The node does not want the snapshot it received.
+    /// Discards a received snapshot that the node does not need.
     pub(super) fn discard_snapshot(&mut self, id: NodeId, at: LogId) -> Result<(), Breach> {
         self.trace.note(id, What::SnapshotDiscarded, &[at.term, at.index]);
         let node = self.node_mut(id);
@@ -173,7 +173,7 @@ impl World {
         Ok(())
     }
 
-    /// The machine installs what was received, after the entries it was handed before.
+    /// Queues the installation of the received snapshot, after the entries already sent to the state machine.
     pub(super) fn order_install(&mut self, id: NodeId, at: LogId) -> Result<(), Breach> {
         let hard_state = self.node(id).disk.hard_state.unwrap_or_default();
         if self.options.strict && hard_state.term < at.term {
@@ -184,7 +184,7 @@ impl World {
         Ok(())
     }
 
-    /// The machine's turn to install: atomically, durably; or the file turns out to be bad.
+    /// Installs the snapshot atomically and durably, unless the file turns out to be invalid.
     pub(super) fn install(&mut self, id: NodeId, at: LogId) -> Result<(), Breach> {
         let is_bad = self.profile.fails_to_read(&mut self.rng) && self.occurs(Fault::ReadError);
         let node = &mut self.nodes[id as usize - 1];
@@ -215,7 +215,7 @@ impl World {
         self.profile.loses_snapshot(&mut self.rng) && self.occurs(Fault::SnapshotLost)
     }
 
-    /// The sender's runtime hears what became of its snapshot, in its own time.
+    /// Reports the result of a snapshot transfer to its sender, after a delay.
     pub(super) fn answer_sender(&mut self, receipt: Receipt, to: NodeId, installed: Option<LogId>) {
         let is_lost = self.loses_snapshot();
         let after = self.profile.transfer_time(&mut self.rng);
@@ -224,7 +224,7 @@ impl World {
         self.schedule(after, Scheduled::SnapshotAnswered { node: from, life, to, session, installed });
     }
 
-    /// Before a node starts: goes on with an installation that a crash has interrupted. False: another crash came.
+    /// Resumes an interrupted installation before the node starts. Returns false if another crash interrupts it.
     pub(super) fn resume_installation(&mut self, id: NodeId, restored: &Restored) -> Result<bool, Breach> {
         let Some(snapshot) = self.node(id).shelf.marked.clone() else { return Ok(true) };
         let comes = self.profile.is_on(Fault::CrashMidStep) && self.rng.u8(..4) == 0;

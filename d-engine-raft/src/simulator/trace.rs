@@ -1,4 +1,4 @@
-//! What happened, as fixed-size lines: cheap to keep, hashed for determinism, turned into text only when asked for.
+//! The trace of a run. Its lines have a fixed size, are hashed to check determinism, and are formatted only on demand.
 
 use std::fmt;
 
@@ -239,7 +239,7 @@ fn tag(what: What) -> u64 {
     }
 }
 
-/// What a message says, as in a trace.
+/// Formats a message as it appears in a trace.
 pub(crate) fn in_words(message: &Message) -> String {
     struct Words(Says, [u64; NUMBERS]);
     impl fmt::Display for Words {

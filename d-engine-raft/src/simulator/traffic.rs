@@ -1,4 +1,4 @@
-//! Messages on their way: what is lost, doubled, late or overtaken.
+//! Message delivery, with loss, duplication, delay and reordering.
 
 use super::Breach;
 use super::faults::Fault;
@@ -18,7 +18,7 @@ impl World {
         self.give(to, Input::Message { from, message })
     }
 
-    /// Puts a message on its way.
+    /// Sends a message over the simulated network.
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let passes = self.filter.as_mut().is_none_or(|filter| filter(from, to, &message));
         let is_known = (1..=self.nodes.len() as u64).contains(&to);
@@ -83,7 +83,7 @@ impl World {
     }
 }
 
-/// What another data directory, which has everything and grants everything, would say in place of this reply.
+/// A forged reply from another incarnation, which claims to have every entry and grants every vote.
 fn stranger(message: &Message) -> Option<Message> {
     let mut message = message.clone();
     match &mut message.body {

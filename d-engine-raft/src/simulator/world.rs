@@ -20,7 +20,7 @@ use super::trace::{Trace, What};
 use super::{Breach, Summary};
 use crate::{Answer, Command, Driver, Event, Input, Message, NodeId, Role, SnapshotTask};
 
-/// Decides about a message from one node to another: true lets it pass.
+/// Filters messages by sender, receiver and contents. Returning true lets a message pass.
 pub type Filter = Box<dyn FnMut(NodeId, NodeId, &Message) -> bool>;
 
 /// Several nodes in one seeded world.
@@ -31,13 +31,13 @@ pub struct World {
     pub(super) extremes: Extremes,
     /// AppendEntries are lost until then.
     pub(super) silent_until: u64,
-    /// Random numbers, seeded again for each step from seed and time: what is left out of a run changes only what follows from it,
+    /// Reseeded at each step from the seed and the time, so that omitting a disturbance changes only its consequences,
     /// not every later draw.
     pub(super) rng: Rng,
     /// Microseconds since the world began.
     pub(super) now: u64,
     pub(super) steps: u64,
-    /// Steps before this one at the same time.
+    /// The number of earlier steps at the same virtual time.
     twins: u64,
     schedule: Schedule,
     pub(super) nodes: Vec<Node>,
@@ -52,7 +52,7 @@ pub struct World {
     pub(super) occurred: Vec<Occurrence>,
     /// Faults have stopped.
     pub(super) is_settling: bool,
-    /// When they did.
+    /// When the faults stopped.
     pub(super) faults_until: Option<u64>,
     commands: Vec<Command>,
 }
@@ -80,7 +80,7 @@ impl World {
             profile.leave_alone();
         }
         if template.lease {
-            // Leases trust clocks within the bound that the members share.
+            // Leases require clock drift to stay within the configured bound.
             profile.drift_ppm = profile.drift_ppm.min(u64::from(template.clock_drift_ppm));
         }
         if template.max_inflight_messages == 1 {
@@ -220,7 +220,7 @@ impl World {
         node.life == life && node.driver.is_some()
     }
 
-    /// Gives an event to a node, now or together with others that come soon.
+    /// Delivers an event to a node, either now or batched with others that follow soon.
     pub(super) fn give(&mut self, id: NodeId, event: impl Into<Event>) -> Result<(), Breach> {
         let waits = self.profile.waits_for_more(&mut self.rng);
         let node = self.node_mut(id);
@@ -241,7 +241,7 @@ impl World {
         self.run_node(id)
     }
 
-    /// Handles everything that waits, then performs what follows.
+    /// Handles all pending events, and then performs the resulting commands.
     pub(super) fn run_node(&mut self, id: NodeId) -> Result<(), Breach> {
         let (now, is_strict) = (self.now, self.options.strict);
         let node = self.node_mut(id);
@@ -320,7 +320,7 @@ impl World {
         self.checks.observe(&self.nodes[at], glance, before, &self.nodes, &mut self.clients)
     }
 
-    /// Nobody is elected while another leader may answer reads by itself (§6.4.1).
+    /// Checks that no node is elected while another leader's lease is valid (§6.4.1).
     fn respects_leases(&self, elected: NodeId, term: u64) -> Result<(), Breach> {
         let has_lease = |node: &&Node| {
             let until = node.driver.as_ref().and_then(|driver| driver.read_point().1);
@@ -335,12 +335,12 @@ impl World {
         }
     }
 
-    /// What a leader owes. What only delays others is demanded if [`Options::strict`].
+    /// Checks a leader's obligations. Violations only delay other nodes, so this requires [`Options::strict`].
     fn demand_duties(&mut self, at: usize, commands: &[Command]) -> Result<(), Breach> {
         let node = &mut self.nodes[at];
         let Some(driver) = node.driver.as_ref().filter(|_| self.options.strict) else { return Ok(()) };
         let membership = self.checks.configurations.in_force(&node.disk.visible).map(|membership| &**membership);
-        // A clock may be slow by a tenth, and the core looks once in a heartbeat.
+        // A clock may be 10% slow, and the core checks only once per heartbeat.
         let limit = node.config.election_timeout_max * 5 / 4 + node.config.heartbeat_interval * 3;
         node.leader_checks.after(node.id, driver.raft(), commands, membership, self.now, limit.as_micros() as u64)
     }
@@ -443,7 +443,7 @@ impl World {
         Ok(())
     }
 
-    /// What the run has done so far.
+    /// Statistics of the run so far.
     pub(super) fn summary(&self) -> Summary {
         Summary {
             steps: self.steps,
@@ -465,7 +465,7 @@ impl World {
         }
     }
 
-    /// Something that the seed wants to do now: whether this run keeps it.
+    /// Records a disturbance that the seed has drawn, and returns whether this run keeps it.
     pub(super) fn occurs(&mut self, kind: impl Into<Disturbance>) -> bool {
         let occurrence = Occurrence { at: self.now, kind: kind.into() };
         self.occurred.push(occurrence);
@@ -473,7 +473,7 @@ impl World {
     }
 }
 
-/// Where chance begins in the step at time `at`, the one after `twins` others of that time.
+/// The random seed of the step at time `at` that follows `twins` other steps at that time.
 fn step_seed(seed: u64, at: u64, twins: u64) -> u64 {
     let mut mixed = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ at.wrapping_add(twins << 48);
     for factor in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {

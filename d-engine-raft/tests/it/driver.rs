@@ -1,4 +1,4 @@
-//! What the driver fills into messages: exactly the entries that the core meant, or nothing.
+//! The driver fills a message with exactly the entries that the core specified, or sends nothing.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ impl Node {
         Self { driver, now: Duration::ZERO }
     }
 
-    /// Everything that follows; the disk answers at once.
+    /// Handles an event, and returns the resulting commands. Writes complete immediately.
     fn event(&mut self, event: impl Into<Event>) -> Vec<Command> {
         self.driver.handle(self.now, event);
         let mut commands = Vec::new();
@@ -65,8 +65,8 @@ impl Node {
         self.event(Input::Message { from, message })
     }
 
-    /// Leads in term 2; follower 2 has everything up to entry 1, so that the rest is read from the disk: the ticket, and
-    /// how much may be read at once.
+    /// Becomes the leader of term 2. Follower 2 has only entry 1, so the rest is read from disk. Returns the read's
+    /// ticket and size limit.
     fn reading(&mut self) -> (u64, usize) {
         self.now = self.driver.poll_timeout().unwrap();
         let asked = self.event(Input::Timeout);
@@ -128,7 +128,7 @@ fn entries_that_are_read_from_the_disk_are_sent_whole_and_before_newer_ones() {
     assert_eq!(ranges, [(1, 5), (5, 6), (6, 7)]);
 }
 
-/// A message of a leader that was deposed meanwhile: its indexes hold another leader's entries now.
+/// The leader was deposed during the read, so the message's indexes now hold another leader's entries.
 #[test]
 fn a_message_of_a_deposed_leader_is_not_filled_with_what_replaced_its_entries() {
     let mut node = Node::new();
@@ -142,7 +142,7 @@ fn a_message_of_a_deposed_leader_is_not_filled_with_what_replaced_its_entries() 
     assert_eq!(with_entries(&sent), 0, "{sent:?}");
 }
 
-/// Whatever a read gives that is not what was asked for, nothing is sent, and the leader asks again later.
+/// If a read returns anything other than the requested entries, nothing is sent, and the leader retries later.
 #[test]
 fn a_read_that_is_short_wrong_or_failed_becomes_no_message_with_a_gap() {
     let read = |indexes: &[u64], term| Ok(indexes.iter().map(|index| entry(*index, term)).collect::<Vec<_>>());
@@ -162,7 +162,7 @@ fn a_read_that_is_short_wrong_or_failed_becomes_no_message_with_a_gap() {
     }
 }
 
-/// One read must fill the largest message: a smaller one would be asked for again and again.
+/// One read must be able to fill the largest message, or it would be retried forever.
 #[test]
 fn a_read_of_old_entries_may_be_as_large_as_a_message() {
     for (cold_read_bytes, max_message_bytes, expected) in [(100, 5_000, 5_000), (5_000, 100, 5_000)] {
@@ -173,7 +173,7 @@ fn a_read_of_old_entries_may_be_as_large_as_a_message() {
     }
 }
 
-/// The entries that are being read were purged meanwhile: the follower still hears its leader, and learns to need a snapshot.
+/// The entries are purged during the read. The follower still gets heartbeats, and turns out to need a snapshot.
 #[test]
 fn heartbeats_go_on_while_entries_are_read_that_have_been_purged() {
     let mut node = Node::with(|config| config.max_entries_behind_snapshot = 0);
@@ -189,7 +189,7 @@ fn heartbeats_go_on_while_entries_are_read_that_have_been_purged() {
     assert!(beat.iter().any(to_2), "{beat:?}");
 }
 
-/// A read that ends early because of its size is asked for again in the size that fits; it is never sent short.
+/// A read that hits its size limit is retried with fewer entries. A message is never sent incomplete.
 #[test]
 fn a_read_that_ended_early_is_asked_for_again_in_smaller_pieces() {
     let mut node = Node::new();

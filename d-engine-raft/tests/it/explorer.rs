@@ -1,11 +1,11 @@
-//! The exhaustive check finds what breaks, says whether it has looked at everything, and takes names for what they are.
+//! The model checker finds violations, reports whether it was exhaustive, and merges symmetric states.
 
 #![allow(clippy::print_stdout, reason = "tests")]
 
 use d_engine_raft::Mutant;
 use d_engine_raft::explorer::{Bounds, Counterexample, Outcome, explore};
 
-/// An election, a no-op and everything a disk can do about them.
+/// One election and its no-op, with every interleaving of the disks.
 fn small() -> Bounds {
     Bounds { terms: 1, entries: 0, ..Bounds::default() }
 }
@@ -40,8 +40,8 @@ fn a_search_that_stops_early_does_not_say_that_it_was_exhaustive() {
     assert!(outcome.progress.states >= 100);
 }
 
-/// No numbering makes a difference: there are at most as many states as numberings for each that is kept, and no fewer than
-/// the kept ones; and both searches go equally deep.
+/// Symmetry reduction loses nothing: each kept state represents between one state and one per permutation, and both
+/// searches reach the same depth.
 #[test]
 fn states_that_differ_by_names_only_are_one() {
     let (with, without) = (search(&small()), search(&Bounds { symmetry: false, ..small() }));

@@ -1,4 +1,4 @@
-//! One node driven by hand: nothing gets stuck for ever, nothing grows without bound, nothing a peer says ends it.
+//! Scripted tests of one node: it never gets stuck, its memory stays bounded, and no peer's message makes it panic.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn membership(size: u64) -> Membership {
     Membership::new(CLUSTER, (1..=size).map(member).collect(), ClusterSettings::new(500, 500, 1))
 }
 
-/// A formed directory of node 1 in a cluster of `size` voters; its log has commands of these terms behind entry 1.
+/// A formed directory of node 1 in a cluster of `size` voters. Entry 1 is followed by commands with these terms.
 fn directory(size: u64, terms: &[u64]) -> Restored {
     let mut log = LogSummary::new(LogId::default());
     log.push(&Entry::new(1, 1, EntryKind::Membership, membership(size).encode())).unwrap();
@@ -44,12 +44,12 @@ fn says(from: NodeId, term: u64, body: Body) -> Input {
     Input::Message { from, message: Message { term, incarnation: incarnation(from), group: 0, body } }
 }
 
-/// An AppendEntries that reminds the receiver of nothing.
+/// An AppendEntries that reports no match index.
 fn append(session: u64, prev: LogId, commit: u64, entries: Vec<Entry>) -> Body {
     Body::Append(Append { session, prev, commit, matched: 0, receiver: 0, round: 0, entries })
 }
 
-/// The core of node 1 with a disk that answers at once, unless `disk_answers` is false.
+/// The core of node 1, with a disk that completes writes immediately unless `disk_answers` is false.
 struct Node {
     raft: Raft,
     now: Duration,
@@ -79,13 +79,13 @@ impl Node {
         all
     }
 
-    /// Goes on to the next timeout.
+    /// Advances to the next timeout.
     fn time_out(&mut self) -> Vec<Action> {
         self.now = self.now.max(self.raft.poll_timeout().unwrap());
         self.give(Input::Timeout)
     }
 
-    /// Wins an election with everybody's votes; everybody has the whole log.
+    /// Wins an election with every vote. Every peer has the whole log.
     fn elect(&mut self, size: u64) {
         let actions = self.time_out();
         let round = actions.iter().find_map(|action| match action {
@@ -102,7 +102,7 @@ impl Node {
         assert_eq!(self.raft.status(self.now).role, Role::Leader);
     }
 
-    /// `node` answers to what the leader sent it.
+    /// Delivers a response from `node` to the leader.
     fn reply(&mut self, node: NodeId, session: u64, outcome: AppendOutcome) -> Vec<Action> {
         let term = self.raft.status(self.now).term;
         self.give(says(node, term, Body::AppendReply(AppendReply { session, round: 0, outcome })))
@@ -130,7 +130,8 @@ fn answers(actions: &[Action]) -> Vec<Answer> {
     answers.collect()
 }
 
-/// A full leader with two healthy followers hands over, although it has entries that its own disk does not hold.
+/// A leader with a full disk and two healthy followers hands over, although some of its entries are not on its own
+/// disk.
 #[test]
 fn a_full_leader_that_cannot_send_its_unwritten_entries_makes_room() {
     let config = Config { tail_bytes: 4 << 10, ..Config::new(1, "n1:1") };
@@ -179,7 +180,7 @@ fn a_full_leader_that_cannot_send_its_unwritten_entries_makes_room() {
         pump(&mut driver, now, is_full);
         if step == 20 {
             assert_eq!(driver.leadership().1, Role::Leader);
-            // One burst of more than the tail holds meets a full disk.
+            // A burst that is larger than the tail arrives while the disk is full.
             for id in 0..16 {
                 driver.handle(now, Input::Propose { id, command: Bytes::from(vec![0; 1 << 10]) });
             }
@@ -204,7 +205,7 @@ fn a_large_old_entry_does_not_shrink_all_later_messages() {
     let mut session = 2;
     let mut actions = node.reply(2, session, AppendOutcome::Accepted { matched: 1 });
     let mut lengths = Vec::new();
-    // Of the first read only one entry fitted.
+    // Only one entry fit in the first read.
     session += 1;
     actions.extend(node.give(Input::NotSent { to: 2, session: 2, fitting: Some(1) }));
     actions.clear();
@@ -226,7 +227,7 @@ fn a_large_old_entry_does_not_shrink_all_later_messages() {
     );
 }
 
-/// A feature level that the leader does not understand itself is refused.
+/// A feature level that the leader itself does not support is rejected.
 #[test]
 fn the_feature_level_is_not_raised_beyond_what_members_offer() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(1, &[]));
@@ -253,7 +254,7 @@ fn an_append_with_other_terms_at_the_purge_boundary_does_not_panic() {
     node.give(says(2, 4, append(1, LogId::new(1, 4), 5, entries)));
 }
 
-/// A snapshot's numbers are checked as a message's are.
+/// A snapshot's term and index are validated like a message's.
 #[test]
 fn a_snapshot_of_an_impossible_term_does_not_panic() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
@@ -319,7 +320,7 @@ fn a_slow_read_of_old_entries_does_not_silence_the_leader() {
     assert_eq!(driver.leadership().0, term, "the follower answers every message at once, but for a second it got none");
 }
 
-/// A full leader asks one voter after the other.
+/// A leader with a full disk asks each voter in turn.
 #[test]
 fn a_full_leader_tries_another_successor_when_the_first_does_not_take_over() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(5, &[]));
@@ -328,13 +329,13 @@ fn a_full_leader_tries_another_successor_when_the_first_does_not_take_over() {
     let mut asked = timeout_now(&node.give(Input::StorageFull { why: "full".into() }));
     for _ in 0..200 {
         asked.extend(timeout_now(&node.time_out()));
-        // Everybody answers and holds everything; node 5 cannot save a vote.
+        // Every follower responds and is up to date, but node 5 cannot persist a vote.
         asked.extend(timeout_now(&node.accept_all(2..=5)));
     }
     assert!(asked.iter().any(|node| *node != 5), "asked {} times, always node 5", asked.len());
 }
 
-/// An operator's transfer goes before one that a full leader began by itself.
+/// An operator's transfer overrides one that the leader started because its disk is full.
 #[test]
 fn a_full_leader_takes_an_operators_transfer() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(5, &[]));
@@ -351,14 +352,14 @@ fn a_full_leader_takes_an_operators_transfer() {
     assert!(refused < 200, "refused {refused} times of 200");
 }
 
-/// A follower that waits for space holds no acknowledgement of a stream that has ended.
+/// A follower that waits for space holds no acknowledgements from old sessions.
 #[test]
 fn a_follower_that_waits_for_space_does_not_gather_acknowledgements() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
     node.disk_answers = false;
     let (streams, messages) = (100, 50);
     for session in 1..=streams {
-        // The connection broke; the leader starts over at what is durable here.
+        // The connection broke, so the leader starts over after the last durable entry.
         for index in 2..2 + messages {
             let prev = LogId::new(if index == 2 { 1 } else { 2 }, index - 1);
             let entry = Entry::new(index, 2, EntryKind::Command, b"x");
@@ -403,7 +404,7 @@ fn a_snapshot_that_is_being_installed_is_not_discarded() {
     assert!(!has(&node.give(received()), &discard), "its file is being read");
 }
 
-/// A transfer that ends because the own disk failed is not reported as done.
+/// A transfer that ends because the leader's disk failed is not reported as done.
 #[test]
 fn a_transfer_cut_short_by_a_failure_is_not_reported_as_done() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
@@ -413,7 +414,7 @@ fn a_transfer_cut_short_by_a_failure_is_not_reported_as_done() {
     assert_eq!(answers(&actions).iter().filter(|a| matches!(a, Answer::Transferred { .. })).count(), 0);
 }
 
-/// During a transfer nothing moves the end that the target has to reach.
+/// During a transfer, nothing extends the log that the target has to catch up with.
 #[test]
 fn changes_are_refused_during_a_transfer() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
@@ -456,7 +457,7 @@ fn a_leader_whose_disk_recovered_hands_over_again_when_it_hangs_again() {
             asked.extend(timeout_now(&node.accept_all(2..=3)));
             assert_eq!(node.raft.status(node.now).role, Role::Leader, "hang {round}: it asked nobody to take over");
         }
-        // The successor does not win; the disk answers.
+        // The successor does not win, and the disk recovers.
         node.disk_answers = true;
         node.give(Input::Persisted { seq: seq.or(seqs.next()).unwrap() });
         for _ in 0..30 {
@@ -479,7 +480,7 @@ fn a_welcomed_directory_does_not_say_it_is_empty() {
     assert!(!says_empty, "it belongs to the cluster of node 2");
 }
 
-/// With a disk slower than an election timeout a campaign waits for its own vote.
+/// With a disk that is slower than an election timeout, a candidate waits for its own vote.
 #[test]
 fn a_single_voter_with_a_slow_disk_leads_in_the_end() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(1, &[]));
@@ -508,7 +509,7 @@ fn a_single_voter_with_a_slow_disk_leads_in_the_end() {
     panic!("after {:?} it is a {:?} in term {}", node.now, status.role, status.term);
 }
 
-/// Pre-votes for a node that a snapshot has removed meanwhile come to nothing.
+/// Pre-votes are ignored if a snapshot has meanwhile removed the node that requested them.
 #[test]
 fn pre_votes_after_a_snapshot_that_removes_the_asker_do_not_panic() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
@@ -526,7 +527,7 @@ fn pre_votes_after_a_snapshot_that_removes_the_asker_do_not_panic() {
     }
 }
 
-/// A full follower forgets a leader that is silent.
+/// A follower with a full disk forgets a silent leader.
 #[test]
 fn a_full_follower_does_not_name_a_leader_that_is_silent() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
@@ -538,7 +539,7 @@ fn a_full_follower_does_not_name_a_leader_that_is_silent() {
     assert_eq!(node.raft.status(node.now).leader, None, "silent for {:?}", node.now);
 }
 
-/// While a snapshot travels, the entries behind it are kept for its receiver.
+/// While a snapshot is in flight, the entries after it are kept for its receiver.
 #[test]
 fn entries_behind_a_snapshot_that_is_being_sent_are_kept() {
     let config = Config { max_entries_behind_snapshot: 10, ..Config::new(1, "n1:1") };
@@ -547,7 +548,7 @@ fn entries_behind_a_snapshot_that_is_being_sent_are_kept() {
     let mut snapshots = 0;
     let mut sending: Option<(u64, LogId)> = None;
     for round in 0..20 {
-        // The cluster writes, node 2 keeps up; a snapshot is made.
+        // The cluster writes, node 2 keeps up, and a snapshot is taken.
         for id in 0..20 {
             node.give(Input::Propose { id: round * 20 + id, command: Bytes::new() });
         }
@@ -555,7 +556,7 @@ fn entries_behind_a_snapshot_that_is_being_sent_are_kept() {
         let status = node.raft.status(node.now);
         node.give(Input::Applied { index: status.commit });
         node.give(Input::SnapshotMade { last_included: status.last });
-        // Node 3 has installed what was sent before that; what it has now matches, if the leader still has it.
+        // Node 3 has installed the previous snapshot. Its log now matches, unless the leader has purged past it.
         let mut actions = Vec::new();
         if let Some((session, at)) = sending.take() {
             actions.extend(node.give(Input::SnapshotSent { to: 3, session, installed: Some(at) }));
@@ -591,7 +592,7 @@ fn entries_behind_a_snapshot_that_is_being_sent_are_kept() {
     assert_eq!(snapshots, 1, "one snapshot, then the entries behind it");
 }
 
-/// A follower whose disk hangs loses its leader and finds it again, over and over.
+/// A follower with a stalled disk repeatedly loses and regains its leader.
 #[test]
 fn acknowledgements_do_not_pile_up_behind_a_hung_disk_while_the_leader_comes_and_goes() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));

@@ -1,5 +1,5 @@
-//! Quorum arithmetic: which index is committed, and how an election stands (§3.4, §3.6, §4.2.1, §4.3), by hand and
-//! against the definition.
+//! Quorum arithmetic for commits and elections (§3.4, §3.6, §4.2.1, §4.3), checked with worked examples and against the
+//! definition.
 
 use d_engine_core::MemberKind::{self, Demoting, Joining, Learner, Leaving, Voter};
 use d_engine_core::{ClusterSettings, Member, Membership};
@@ -16,7 +16,7 @@ fn committed(kinds: &[MemberKind], matched: &[u64]) -> u64 {
     quorum_value(&membership(kinds), |node| matched.get(node as usize - 1).copied().unwrap_or(0))
 }
 
-/// How an election stands.
+/// The state of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stand {
     Won,
@@ -25,7 +25,7 @@ enum Stand {
 }
 use Stand::{Lost, Open, Won};
 
-/// By the answers so far: `y` grants, `n` refuses, `.` has not answered. As an election counts them.
+/// Tallies the responses so far, as an election does: `y` is granted, `n` is refused and `.` is pending.
 fn stand(kinds: &[MemberKind], answers: &str) -> Stand {
     let membership = membership(kinds);
     let said = |node: NodeId, what| answers.as_bytes()[node as usize - 1] == what;
@@ -44,7 +44,7 @@ const J: MemberKind = Joining;
 const G: MemberKind = Leaving;
 const D: MemberKind = Demoting;
 
-/// Kinds, what each holds, what is committed.
+/// The member kinds, their match indexes and the expected commit index.
 const COMMITS: &[(&[MemberKind], &[u64], u64)] = &[
     (&[], &[], 0),
     (&[V], &[7], 7),
@@ -58,7 +58,7 @@ const COMMITS: &[(&[MemberKind], &[u64], u64)] = &[
     (&[V, V, V, V], &[9, 9, 3, 3], 3),
     (&[V, V, V, V, V], &[1, 2, 3, 4, 5], 3),
     (&[V, V, V, V, V], &[9, 9, 9, 0, 0], 9),
-    // Learners hold what they hold.
+    // Learners do not count.
     (&[L, L, L], &[9, 9, 9], 0),
     (&[V, L, L], &[2, 9, 9], 2),
     (&[V, V, V, L, L], &[5, 3, 1, 9, 9], 3),
@@ -75,7 +75,7 @@ const COMMITS: &[(&[MemberKind], &[u64], u64)] = &[
     (&[V, D, D], &[9, 4, 2], 4),
     (&[V, D, D], &[2, 9, 9], 2),
     (&[V, J, J], &[9, 4, 2], 4),
-    // A half without anybody agrees to nothing.
+    // An empty half has no majority.
     (&[G, G, G], &[9, 9, 9], 0),
     (&[J, J, J], &[9, 9, 9], 0),
     (&[D, L], &[9, 9], 0),
@@ -88,7 +88,7 @@ fn hand_worked_commits() {
     }
 }
 
-/// Kinds, answers, how the election stands.
+/// The member kinds, their responses and the expected state of the election.
 const VOTES: &[(&[MemberKind], &str, Stand)] = &[
     (&[V], ".", Open),
     (&[V], "y", Won),
@@ -131,7 +131,7 @@ fn hand_worked_elections() {
     }
 }
 
-/// More than half of a half, by counting; nobody is more than half of nobody.
+/// Whether more than half of `of` agree. An empty set has no majority.
 fn is_majority(of: &[NodeId], agree: &dyn Fn(NodeId) -> bool) -> bool {
     let mut count = 0;
     for node in of {
@@ -182,7 +182,7 @@ proptest! {
         prop_assert_eq!(stand(&kinds, &answers), expected, "{:?} {}", kinds, answers);
     }
 
-    /// Why one leader per term, and no two histories: two quorums of one configuration share a voter.
+    /// Two quorums of one configuration share a voter, which rules out two leaders in a term and diverging histories.
     #[test]
     fn two_quorums_share_a_voter(kinds in kinds(12), side in any::<u32>()) {
         let membership = membership(&kinds);
@@ -191,7 +191,7 @@ proptest! {
         prop_assert!(!(one && other), "{:?} {:b}", kinds, side);
     }
 
-    /// Why a joint configuration may follow the old one and be followed by the new one: its quorums meet those of both.
+    /// A joint configuration's quorums intersect those of the old and the new one, so it can safely come between them.
     #[test]
     fn a_quorum_of_a_joint_configuration_holds_one_of_each_half(kinds in kinds(12), side in any::<u32>()) {
         let joint = membership(&kinds);

@@ -1,4 +1,4 @@
-//! Scenarios that break implementations of Raft, by hand.
+//! Scripted scenarios that are known to break Raft implementations.
 //!
 //! `D_ENGINE_MUTANT=CommitOldTermByCounting` breaks a rule on purpose and shows which scenarios notice.
 
@@ -17,18 +17,20 @@ fn figure_8_an_entry_of_an_old_term_does_not_commit_by_counting() {
         let mut world = calm(seed, 5);
         elect(&mut world, 1, |_, _, _| true);
         assert!(world.run_until(MINUTE, |world| (1..=5).all(|node| world.applied(node) >= 2)).unwrap());
-        // (a) The leader S1 gets its entry to S2 only.
+        // (a) The leader S1 replicates its entry to S2 only.
         let term = world.status(1).unwrap().term;
         let index = world.status(1).unwrap().last.index + 1;
         world.set_filter(move |_, to, message| !is_campaign(message) && (entries_term(message).is_none() || to == 2));
         world.propose(1).unwrap();
         assert!(world.run_until(MINUTE, |world| (1..=2).all(|node| holds(world, node, term, index))).unwrap());
-        // (b) S1 crashes; S3, S4 and itself elect S5, which writes another entry at that index, for itself alone.
+        // (b) S1 crashes. S5 is elected by S3, S4 and itself, and appends another entry at that index, but only
+        // locally.
         world.crash(1, Some(0)).unwrap();
         elect(&mut world, 5, |_, _, message| entries_term(message).is_none());
         let other_term = world.status(5).unwrap().term;
         assert!(world.run_until(MINUTE, |world| holds(world, 5, other_term, index)).unwrap());
-        // (c) S5 crashes; S1 leads again and brings its old entry to a majority, but nothing of its new term.
+        // (c) S5 crashes. S1 is elected again, and replicates its old entry to a majority, but no entry of its new
+        // term.
         world.crash(5, Some(0)).unwrap();
         world.restart(1).unwrap();
         elect(&mut world, 1, move |_, to, message| entries_term(message).is_none_or(|t| t == term && to == 3));
@@ -339,7 +341,7 @@ fn a_divergent_tail_of_many_terms_heals_in_a_bounded_time() {
     for seed in 0..5 {
         let (mut world, first) = formed(seed, 3);
         let pair = [first, others(&world, first)[0]];
-        // Two nodes lead in turn, elected by the third; nobody's entries reach another disk.
+        // Two nodes lead in turn, elected by the third. Neither replicates any entries.
         for round in 0..12 {
             let (leader, other) = (pair[round % 2], pair[1 - round % 2]);
             world.crash(other, Some(0)).unwrap();

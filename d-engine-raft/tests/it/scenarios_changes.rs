@@ -1,4 +1,4 @@
-//! Membership changes that meet crashes, snapshots and late messages.
+//! Membership changes combined with crashes, snapshots and delayed messages.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -83,8 +83,7 @@ fn a_snapshot_at_every_point_around_a_change_holds_the_configuration_of_its_poin
     }
 }
 
-/// Acknowledgements of before a node was removed are still under way when the same node, with the same directory, is a
-/// member again.
+/// Acknowledgements from before a node's removal are still in flight when the same incarnation becomes a member again.
 #[test]
 fn acknowledgements_from_before_a_removal_do_not_count_for_the_member_that_came_back() {
     for seed in 0..10 {

@@ -1,4 +1,4 @@
-//! What a disk may do to a node: crashes between its steps, failed syncs, late completions.
+//! Disk faults: crashes between the steps of a write, failed fsyncs and late completions.
 
 use d_engine_raft::Role;
 use d_engine_raft::simulator::World;
@@ -18,8 +18,8 @@ fn a_voter_that_crashes_at_any_step_of_its_vote_gives_no_second_one_in_that_term
     assert!(asked_again > 30, "the second candidate was of the same term in {asked_again} runs only");
 }
 
-/// The voter crashes after some steps of an election, with some unsynced steps of its disk done, and is asked by
-/// another candidate; whether that was in the same term. Two leaders of a term would break Election Safety.
+/// Crashes the voter after `steps` steps of an election, with `survive` unsynced steps on disk. Returns whether another
+/// candidate then asks for its vote in the same term. A second vote would violate Election Safety.
 fn is_asked_twice_in_a_term(seed: u64, steps: u64, survive: usize) -> bool {
     let (mut world, second) = formed(seed, 3);
     let [first, voter] = others(&world, second)[..] else { unreachable!() };
@@ -84,7 +84,7 @@ fn a_follower_whose_sync_failed_acknowledges_nothing_any_more() {
     }
 }
 
-/// Entries that were durable are replaced; the disk has not written those that replace them.
+/// Durable entries are overwritten, and their replacements are not durable yet.
 #[test]
 fn a_durable_index_does_not_vouch_for_what_replaces_its_entry() {
     for seed in 0..10 {
@@ -101,7 +101,7 @@ fn a_durable_index_does_not_vouch_for_what_replaces_its_entry() {
         }
         assert!(world.run_until(MINUTE, |world| holds(world, slow, last.term, last.index + 5)).unwrap());
         world.crash(first, Some(0)).unwrap();
-        // The next leader finds the place where the logs agree, and sends nothing yet.
+        // The next leader finds where the logs match, but replicates nothing yet.
         elect(&mut world, second, |_, _, message| entries_term(message).is_none());
         for _ in 0..3 {
             world.propose(second).unwrap();
@@ -115,7 +115,7 @@ fn a_durable_index_does_not_vouch_for_what_replaces_its_entry() {
             "seed {seed}: other entries are on their way to its disk"
         );
         let before = world.committed().len();
-        // Counted before they are durable, they would break the law of the durable quorum.
+        // Counting them before they are durable would violate the durable quorum law.
         world.run_for(millis(200)).unwrap();
         assert_eq!(world.committed().len(), before, "seed {seed}: two of five hold them");
         world.release_disk(slow).unwrap();

@@ -18,7 +18,7 @@ fn a_stale_candidate_with_a_higher_term_does_not_block_the_others() {
             _ => true,
         });
         assert!(world.run_until(MINUTE, |world| world.status(stale).unwrap().term >= term + 5).unwrap());
-        // Without it the two others elect in a lower term, and write.
+        // Without it, the other two elect a leader in a lower term, and commit a write.
         world.split(&[stale]);
         world.clear_filter();
         world.restart(leader).unwrap();
@@ -27,7 +27,7 @@ fn a_stale_candidate_with_a_higher_term_does_not_block_the_others() {
         let boss = world.leader().unwrap();
         let successor = if boss == leader { voter } else { leader };
         assert!(world.status(boss).unwrap().term < world.status(stale).unwrap().term, "seed {seed}");
-        // The leader dies; the candidate may say to the last one whatever it wants.
+        // The leader dies, and the stale candidate can reach the remaining node again.
         world.crash(boss, Some(0)).unwrap();
         world.heal();
         let wins = world.run_until(FAILOVER * 2, |world| world.leader() == Some(successor)).unwrap();

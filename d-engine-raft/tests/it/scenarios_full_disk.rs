@@ -117,7 +117,7 @@ fn a_leader_whose_disk_hangs_has_handed_over_within_two_election_timeouts() {
     }
 }
 
-/// Of three, one is dead and one is full: nobody can be elected, and nobody raises terms for nothing.
+/// Of three nodes, one is dead and one has a full disk. No leader can be elected, and terms do not increase needlessly.
 #[test]
 fn a_voter_whose_entries_wait_for_space_does_not_make_terms_climb() {
     for seed in 0..10 {

@@ -1,4 +1,4 @@
-//! Leases, elections and changes that need a director: each scenario also runs with the rule broken, and must notice.
+//! Scripted scenarios for leases, elections and membership changes. Each also runs with its mutant, and must detect it.
 
 use d_engine_raft::simulator::World;
 use d_engine_raft::{Body, Change, Mutant, Role};
@@ -46,7 +46,8 @@ fn voters_that_are_replaced_while_they_are_cut_off_still_count() {
     a_director_notices(Mutant::LeaveJointBeforeCommitted);
 }
 
-/// Seed 3020099: the removal is committed, a write behind it is not. The only voter that is left restarts, and campaigns at once.
+/// Seed 3020099: the removal is committed, but a later write is not. The only remaining voter restarts, and campaigns
+/// immediately.
 #[test]
 fn a_leader_that_is_removed_has_no_lease_while_it_finishes() {
     let led = (0..20).filter(|seed| {
@@ -62,7 +63,7 @@ fn a_leader_that_is_removed_has_no_lease_while_it_finishes() {
         });
         world.change(leader, Change::Remove { node: leader }).unwrap();
         assert!(world.run_until(FAILOVER, |world| holds(world, other, last.term, removal)).unwrap(), "seed {seed}");
-        // While the acknowledgement is under way.
+        // Propose while the acknowledgement is in flight.
         world.propose(leader).unwrap();
         let knows = |world: &World| [leader, other].iter().all(|node| world.applied(*node) >= removal);
         assert!(world.run_until(FAILOVER, knows).unwrap(), "seed {seed}");
@@ -109,8 +110,8 @@ fn an_isolated_leader_answers_reads_inside_its_lease_only() {
     }
 }
 
-/// Seed 302112: the leader demotes itself, the other voter restarts with that entry, which has not committed, and is the
-/// only voter of its newest configuration. The leader's lease goes on.
+/// Seed 302112: the leader demotes itself. The other voter restarts with that uncommitted entry, and is the only voter
+/// in its newest configuration, while the leader's lease is still valid.
 #[test]
 fn a_voter_that_may_be_the_only_one_waits_for_the_lease_after_a_restart() {
     let held = (0..20).filter(|seed| {

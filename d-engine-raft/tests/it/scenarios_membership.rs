@@ -1,4 +1,4 @@
-//! Membership changes, snapshots and purges where they meet.
+//! Interactions between membership changes, snapshots and purges.
 
 use d_engine_core::LogId;
 use d_engine_raft::simulator::World;
@@ -94,7 +94,7 @@ fn a_node_replaced_under_the_same_id_inherits_nothing() {
         world.restart(wiped).unwrap();
         assert!(world.run_until(MINUTE, |world| world.incarnation(wiped).is_some_and(|it| Some(it) != old)).unwrap());
         let incarnation = world.incarnation(wiped).unwrap();
-        // The new directory hears nothing yet, so it holds nothing.
+        // The new incarnation receives no messages yet, so its log is empty.
         world.cut(leader, wiped);
         change(&mut world, &Change::Replace { old: wiped, node: wiped, incarnation, address: "new".into() });
         let promoted = world.change(leader, Change::Promote { node: wiped }).unwrap();
@@ -158,8 +158,8 @@ fn a_fully_purged_leader_brings_a_brand_new_learner_up_without_a_write() {
     }
 }
 
-/// A follower whose uncommitted entries conflict with the snapshot that its leader sends; `at`: everything up to there is
-/// committed elsewhere.
+/// Sets up a follower whose uncommitted entries conflict with its leader's snapshot. Everything up to the returned log
+/// id is committed on the other nodes.
 fn conflicting(seed: u64) -> (World, NodeId, NodeId, LogId) {
     let (mut world, old) = formed(seed, 3);
     world.split(&[old]);

@@ -1,4 +1,4 @@
-//! Linearizable reads when leaders sleep, are deposed, or have clocks that run differently. A stale answer breaks a law.
+//! Linearizable reads when leaders are paused or deposed, or clocks drift. A stale read violates a law.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use crate::world::*;
 
 type Checked = Result<(), Box<Violation>>;
 
-/// Every seed holds as it is, and some seed breaks with the rule broken.
+/// Asserts that every seed passes without the mutant, and that some seed fails with it.
 fn notices(mutant: Mutant, nodes: u64, scenario: impl Fn(World) -> Checked) {
     for seed in 0..20 {
         scenario(broken(seed, nodes, Mutant::None)).unwrap_or_else(|violation| panic!("{violation:?}"));
@@ -20,8 +20,8 @@ fn notices(mutant: Mutant, nodes: u64, scenario: impl Fn(World) -> Checked) {
     assert!(found > 0, "{mutant:?} is not noticed");
 }
 
-/// The leader falls asleep between a heartbeat and its answers; the others elect and write; it wakes up, and finds the old
-/// answers and a question in its inbox.
+/// The leader is paused between a heartbeat and its responses, while the others elect a leader and write. When it
+/// resumes, it finds the old responses and a read in its inbox.
 #[test]
 fn a_leader_that_slept_past_its_lease_does_not_answer_from_it() {
     notices(Mutant::LeaseFromConfirmation, 3, |mut world| {
@@ -39,7 +39,7 @@ fn a_leader_that_slept_past_its_lease_does_not_answer_from_it() {
         world.clear_filter();
         world.run_until(FAILOVER * 2, |world| world.leader().is_some_and(|leader| leader != old))?;
         let next = world.leader().unwrap();
-        // Before the new leader's first word arrives, the old one wakes up.
+        // The old leader resumes before the new leader's first message arrives.
         world.cut(next, old);
         let request = world.propose(next)?;
         assert!(world.run_until(FAILOVER, |world| done(world, request))?, "the others elect and commit");
@@ -52,7 +52,7 @@ fn a_leader_that_slept_past_its_lease_does_not_answer_from_it() {
     });
 }
 
-/// Echoes of rounds that a deposed leader had sent arrive when it has been deposed and is asked.
+/// Echoes of a leader's old rounds arrive after it has been deposed and has received a read.
 #[test]
 fn late_echoes_of_old_rounds_confirm_no_read_after_a_deposition() {
     let scenario = |mut world: World| {
@@ -91,7 +91,7 @@ fn late_echoes_of_old_rounds_confirm_no_read_after_a_deposition() {
     }
 }
 
-/// A read joins a round that is under way: its echoes were given before the read came, and before a newer leader's write.
+/// A read must not join a round in flight, whose echoes may predate both the read and a newer leader's write.
 #[test]
 fn a_read_that_comes_while_a_round_is_under_way_is_not_confirmed_by_it() {
     let scenario = |mut world: World| {
@@ -115,7 +115,7 @@ fn a_read_that_comes_while_a_round_is_under_way_is_not_confirmed_by_it() {
         }
         let request = world.propose(next)?;
         assert!(world.run_until(FAILOVER, |world| done(world, request))?);
-        // What the new leader said before the cut has not arrived; the old one sleeps with an empty inbox.
+        // The old leader is paused with an empty inbox, and has received nothing from the new leader.
         let late = world.read(old)?;
         world.resume(old)?;
         world.heal();
@@ -155,7 +155,8 @@ fn clocks_that_differ_by_a_tenth_each_way_break_no_lease_within_that_bound() {
                 let Some(leader) = world.leader() else { break };
                 world.split(&[leader]);
                 for _ in 0..60 {
-                    // A second leader's write, and then an answer of the first one's lease, would break linearizability.
+                    // A second leader's write, followed by a read under the first leader's lease, would violate
+                    // linearizability.
                     world.read(leader).unwrap();
                     let other = others(&world, leader).into_iter().find(|node| world.role(*node) == Some(Role::Leader));
                     other.map(|other| world.propose(other).unwrap());

@@ -42,7 +42,7 @@ fn a_follower_far_behind_under_load_gets_every_entry_once() {
     }
 }
 
-/// A leader whose memory is empty, and a follower that needs what only the leader's disk has.
+/// A leader with an empty cache, and a follower that needs entries from the leader's disk.
 fn cold_leader(seed: u64) -> (World, u64, u64) {
     let (mut world, leader) = formed(seed, 3);
     let behind = others(&world, leader)[0];

@@ -1,4 +1,4 @@
-//! Seeds of the simulator: no law breaks, and breaches that were made on purpose are found.
+//! Runs simulator seeds: no law is violated, and mutants are detected.
 //!
 //! The default is 100 seeds. `D_ENGINE_SEEDS=1000` runs more, and from that count on also checks that the seeds exercise every kind
 //! of fault. `D_ENGINE_SEED=7` runs a single seed.
@@ -83,7 +83,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(hash(1), hash(2));
 }
 
-/// A change of the core or the simulator may give others; a machine, a profile or a clock must not.
+/// A change to the core or the simulator may alter the traces. The machine, the build profile and the clock must not.
 #[test]
 fn every_machine_gives_the_same_traces() {
     let hashes = |options: &Options| -> Vec<_> {
@@ -167,7 +167,7 @@ fn what_a_run_leaves_out_does_not_happen() {
     assert!(report.total.faults.count(Fault::Pause) > 0);
 }
 
-/// The first seed that finds the breach.
+/// The first seed that detects the mutant.
 fn first_find(mutant: Mutant, strict: bool) -> Option<(u64, String)> {
     let options = Options { mutant, strict, ..Options::default() };
     let report = run_seeds(0, SEEDS, THREADS, &options, |report| report.violations.is_empty());
@@ -180,8 +180,8 @@ fn vote_reply_before_hard_state_is_saved_is_found() {
     println!("found by seed {seed}: {what}");
 }
 
-/// Breaches that need more seeds or a director; `cargo run --release -p d-engine-raft --example mutants --features
-/// mutants` shows them all.
+/// Mutants that need more seeds or a scripted scenario. To see them all, run
+/// `cargo run --release -p d-engine-raft --example mutants --features mutants`.
 const RARE: &[Mutant] = &[
     Mutant::CommitOldTermByCounting,
     Mutant::VoteReplyBeforePersist,

@@ -1,4 +1,4 @@
-//! Drivers joined by hand: messages arrive at once, the disk answers at once. The smallest cluster there is.
+//! A minimal cluster of drivers, in which messages arrive and writes complete immediately.
 #![allow(dead_code, reason = "a part of each test binary, and of tests only")]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,10 +17,10 @@ pub(crate) struct Cluster {
     pub(crate) accepted: Vec<(u64, LogId)>,
     pub(crate) ready: Vec<(u64, u64)>,
     pub(crate) rejected: Vec<(u64, Rejection)>,
-    /// Newest snapshot of each node, and who sends one to whom.
+    /// The newest snapshot of each node, and the transfers in progress.
     pub(crate) snapshots: BTreeMap<u64, LogId>,
     sending: BTreeMap<u64, (u64, u64)>,
-    /// Requests that were answered, membership changes and transfers.
+    /// Membership changes and transfers that have completed.
     pub(crate) done: Vec<u64>,
     pub(crate) lost: Vec<u64>,
 }
@@ -31,7 +31,7 @@ impl Cluster {
         Self::at_level(size, 1)
     }
 
-    /// Founders that understand this feature level.
+    /// Founders that support this feature level.
     pub(crate) fn at_level(size: u64, feature_level: u32) -> Self {
         let founders: Vec<_> = (1..=size).map(|node| (node, format!("n{node}:1"))).collect();
         let config =
@@ -107,7 +107,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers messages until none is in flight.
     pub(crate) fn settle(&mut self) {
         loop {
             for node in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -123,7 +123,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass to the next timeout of a node that is up.
+    /// Advances time to the next timeout of a running node.
     pub(crate) fn tick(&mut self) {
         let up = self.nodes.iter().filter(|(node, _)| !self.down.contains(node));
         let (at, node) = up.filter_map(|(node, driver)| Some((driver.poll_timeout()?, *node))).min().unwrap();

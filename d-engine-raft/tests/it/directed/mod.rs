@@ -1,4 +1,4 @@
-//! Scenarios for rules whose breach needs a director: the tests run them, and so does `cargo xtask mutants`.
+//! Scripted scenarios for mutants that random seeds do not detect. Both the tests and `cargo xtask mutants` run them.
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
 mod reads;
@@ -15,7 +15,7 @@ pub(crate) type Checked = Result<(), Box<Violation>>;
 /// Seeds that each scenario runs with.
 const SEEDS: u64 = 20;
 
-/// What a breach of one rule leads to.
+/// A scenario that detects one mutant.
 pub(crate) struct Directed {
     pub(crate) breaks: Mutant,
     pub(crate) name: &'static str,
@@ -23,7 +23,7 @@ pub(crate) struct Directed {
     pub(crate) run: fn(World) -> Checked,
 }
 
-/// Every rule whose breach random seeds do not find.
+/// Every mutant that random seeds do not detect.
 pub(crate) const DIRECTED: [Directed; 19] = [
     Directed {
         breaks: Mutant::EchoConfirmsLaterRounds,
@@ -142,7 +142,7 @@ pub(crate) const DIRECTED: [Directed; 19] = [
 ];
 
 impl Directed {
-    /// The first seed that notices the breach, with the steps it took to get there.
+    /// The first seed that detects the mutant, with the steps that it took.
     pub(crate) fn first_find(&self) -> Option<(u64, u64, Box<Violation>)> {
         let mut steps = 0;
         (0..SEEDS).find_map(|seed| {
@@ -159,7 +159,7 @@ pub(crate) fn a_director_notices(mutant: Mutant) {
     notices(mutant, directed.run, directed.nodes);
 }
 
-/// Every seed holds as it is, and some seed breaks with the rule broken.
+/// Asserts that every seed passes without the mutant, and that some seed fails with it.
 pub(crate) fn notices(mutant: Mutant, scenario: impl Fn(World) -> Checked, nodes: u64) {
     for seed in 0..SEEDS {
         scenario(broken(seed, nodes, Mutant::None)).unwrap_or_else(|violation| panic!("{violation:?}"));
@@ -179,8 +179,8 @@ fn a_challenger_asks_a_voter_that_has_just_started(world: World) -> Checked {
     })
 }
 
-/// A node that does not hear the leader challenges it, and from then on the leader hears nobody. `meanwhile` happens to
-/// the third node while the request for votes travels.
+/// A node that does not hear from the leader campaigns, and the leader is then cut off. `meanwhile` acts on the third
+/// node while the vote request is in flight.
 fn challenge(mut world: World, meanwhile: impl Fn(&mut World, NodeId) -> Checked) -> Checked {
     let leader = form(&mut world);
     let [challenger, third] = others(&world, leader)[..] else { unreachable!() };
@@ -213,8 +213,8 @@ fn followers_restart_with_shorter_timeouts(mut world: World) -> Checked {
     world.run_for(millis(5))
 }
 
-/// Node 2 is greeted and confirms a lease while its first entry waits for the disk. It loses power, gets that entry again from
-/// the third founder, and is asked for its vote at once.
+/// Node 2 is welcomed and confirms a lease while its first entry waits for the disk. It loses power, gets that entry
+/// again from the third founder, and is immediately asked for its vote.
 fn a_founder_is_formed_again_inside_a_lease(mut world: World) -> Checked {
     assert!(world.run_until(MINUTE, |world| world.incarnation(2).is_some())?);
     world.stall_disk(2);
@@ -243,13 +243,13 @@ fn a_founder_is_formed_again_inside_a_lease(mut world: World) -> Checked {
     Ok(())
 }
 
-/// Node 3 says that it is empty and hears nothing more. The two others go on without it, purge what formed the cluster, and
-/// one of them is lost.
+/// Node 3 reports that it is empty, and then receives nothing more. The other two continue without it and purge the
+/// first entry, and then one of them is lost.
 fn a_founder_comes_when_the_leader_has_gone(mut world: World) -> Checked {
     world.set_filter(|_, to, message| to != 3 || matches!(message.body, Body::FormationProbe));
     let serves = |world: &World| world.leader().is_some() && [1, 2].iter().all(|node| world.applied(*node) >= 2);
     assert!(world.run_until(MINUTE, serves)?, "the two others are a majority");
-    // A log without the first entry still knows the configuration in it, unless another one follows.
+    // A purged log still remembers the first entry's configuration, unless another one follows.
     add_learner(&mut world);
     purge(&mut world, 1);
     purge(&mut world, 2);
@@ -258,7 +258,7 @@ fn a_founder_comes_when_the_leader_has_gone(mut world: World) -> Checked {
     world.settle()
 }
 
-/// The disk of a new learner takes no entry, and the operator wants it to vote.
+/// The operator tries to promote a new learner whose disk accepts no entries.
 fn a_learner_holds_nothing(mut world: World) -> Checked {
     let leader = form(&mut world);
     let node = world.join()?;
@@ -272,7 +272,7 @@ fn a_learner_holds_nothing(mut world: World) -> Checked {
     world.settle()
 }
 
-/// A leader and two learners are to be the voters, and the two voters that leave hear nothing of it.
+/// The leader and two learners become the voters, and the two demoted voters never learn of it.
 fn voters_are_replaced_behind_their_backs(mut world: World) -> Checked {
     form(&mut world);
     let learners = [add_learner(&mut world), add_learner(&mut world)];
@@ -291,7 +291,7 @@ fn voters_are_replaced_behind_their_backs(mut world: World) -> Checked {
     world.settle()
 }
 
-/// The bug of 2015: two leaders each change one voter of a configuration that neither knows to be replaced.
+/// The 2015 single-server change bug: two leaders each change one voter, starting from the same configuration.
 fn two_leaders_change_at_once(mut world: World) -> Checked {
     elect(&mut world, 1, |_, _, _| true);
     assert!(world.run_until(MINUTE, |world| (1..=4).all(|node| world.applied(node) >= 2))?);

@@ -16,7 +16,7 @@ pub(super) fn only_the_first_of_two_rounds_is_echoed(mut world: World) -> Checke
         tap.borrow_mut().extend((to == leader).then(|| (from, message.clone())));
         to != leader
     });
-    // The lease ends.
+    // Let the lease expire.
     world.run_for(millis(500))?;
     let first = world.read(leader)?;
     world.run_for(millis(50))?;

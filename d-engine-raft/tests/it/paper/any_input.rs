@@ -1,5 +1,5 @@
-//! Anything at all, thrown at a node in every role: it does not panic, nothing goes back, and malformed messages change
-//! nothing.
+//! Arbitrary input to a node in every role: it does not panic, its state never regresses, and malformed messages have
+//! no effect.
 
 use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, LogId};
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::node::{Disk, Node, append, id, incarnation, voters};
 
-/// Small numbers meet each other often; huge ones overflow what is careless.
+/// Small numbers collide often, and huge ones expose overflows.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![12 => 0u64..9, 1 => Just(u64::MAX), 1 => Just(u64::MAX / 2), 1 => any::<u64>()]
 }
@@ -31,7 +31,7 @@ fn entry() -> impl Strategy<Value = Entry> {
     (number(), number(), kind, data).prop_map(|(index, term, kind, data)| Entry::new(index, term, kind, data))
 }
 
-/// Entries that follow `prev` as an honest leader's do, or any.
+/// Entries that follow `prev` as a correct leader's do, or arbitrary ones.
 fn entries(prev: LogId) -> impl Strategy<Value = Vec<Entry>> {
     let first = prev.index.saturating_add(1);
     let fitting = (0u64..9, 0usize..4).prop_map(move |(term, count)| {
@@ -96,7 +96,7 @@ fn message() -> impl Strategy<Value = (NodeId, Message)> {
     })
 }
 
-/// What happens to a node. Reports of its own disk and machine are honest.
+/// An input to the node. Reports from its own disk and state machine are truthful.
 #[derive(Debug, Clone)]
 enum Step {
     Message(NodeId, Box<Message>),
@@ -209,7 +209,7 @@ fn take(node: &mut Node, step: Step, last: &mut Option<(NodeId, Message)>) {
     node.input(input);
 }
 
-/// A vote stays with its term: a newer term, or the same vote.
+/// Whether an existing vote is unchanged, unless the term has increased.
 fn vote_stays(before: &Disk, after: &Disk) -> bool {
     let (before, after) = (before.hard_state, after.hard_state);
     after.term > before.term || before.voted_for.is_none() || before.voted_for == after.voted_for
@@ -223,7 +223,7 @@ fn committed(node: &Node, commit: u64) -> Vec<Entry> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Figure 2, state: whatever comes, terms, votes, commit and what is committed stay.
+    /// Figure 2, state: no input reverts the term, the vote, the commit index or committed entries.
     #[test]
     fn nothing_that_was_promised_is_taken_back(role in 0usize..5, steps in vec(step(), 0..60)) {
         let mut node = node_in(ROLES[role]);
@@ -243,7 +243,8 @@ proptest! {
         }
     }
 
-    /// A message that is counted as malformed, impossible or of another group has no other effect on log, term, commit.
+    /// A message that is counted as malformed, impossible or for another group does not affect the log, term or commit
+    /// index.
     #[test]
     fn a_message_that_is_dropped_changes_no_log(role in 0usize..5, messages in vec(message(), 1..30)) {
         let mut node = node_in(ROLES[role]);
@@ -262,7 +263,7 @@ proptest! {
     }
 }
 
-/// Messages that no honest sender sends.
+/// The number of messages that no correct sender would send.
 fn counted(status: &Status) -> u64 {
     let bad = status.bad_messages;
     bad.malformed + bad.impossible + bad.other_group + bad.rival_leader + bad.unformed

@@ -36,7 +36,7 @@ fn entries_behind_an_entry_of_another_term_are_refused() {
     assert!(out.writes().iter().all(|write| write.replace_from.is_none()), "a refusal truncates nothing");
 }
 
-/// §3.5: a refusal may skip all entries of a conflicting term.
+/// §3.5: a rejection may skip all entries of a conflicting term.
 #[test]
 fn a_refusal_skips_whole_terms() {
     let mut node = Node::with_log(3, &[1, 1, 4, 4, 4, 4]);
@@ -63,7 +63,7 @@ fn a_message_that_ends_in_the_middle_of_the_log_deletes_nothing() {
     assert_eq!(node.status().last, id(1, 5));
 }
 
-/// A heartbeat says nothing about what stands behind `prev`.
+/// A heartbeat says nothing about the entries after `prev`.
 #[test]
 fn a_heartbeat_leaves_a_divergent_tail_and_acknowledges_its_own_end() {
     let mut node = Node::with_log(3, &[1, 2, 2]);
@@ -91,7 +91,7 @@ fn the_same_message_again_changes_nothing_and_is_acknowledged_again() {
     assert_eq!((node.status().last, node.status().commit), (id(1, 3), 2));
 }
 
-/// §3.7: ... also when it arrives behind newer ones.
+/// §3.7: AppendEntries is idempotent even when it arrives after newer ones.
 #[test]
 fn an_older_message_that_arrives_late_takes_nothing_away() {
     let mut node = Node::with_log(3, &[]);
@@ -120,7 +120,7 @@ fn a_follower_does_not_commit_behind_the_end_of_the_message() {
     assert_eq!(node.status().commit, 3);
 }
 
-/// §3.5: what is refused still comes from the leader: nobody campaigns against it.
+/// §3.5: a rejected message still comes from the leader, so the follower does not campaign.
 #[test]
 fn a_refused_message_restarts_the_election_timer_too() {
     let mut node = Node::with_log(3, &[1]);
@@ -146,7 +146,7 @@ fn a_late_completion_does_not_acknowledge_replaced_entries() {
     assert_eq!((out.outcomes().last(), out.applies()), (Some(&accepted(4)), Some(4)));
 }
 
-/// Promises of an older term die with it.
+/// Acknowledgements from an older term are dropped.
 #[test]
 fn an_acknowledgement_that_waits_for_the_disk_is_dropped_when_the_term_changes() {
     let mut node = Node::with_log(3, &[]);

@@ -1,5 +1,5 @@
-//! What no honest and current sender says: dropped, counted by kind, and without effect. Requests beyond a limit: refused
-//! in words.
+//! Invalid and stale messages are dropped, counted by reason, and have no effect. Requests that exceed a limit are
+//! rejected with a reason.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ fn nodes() -> [Node; 3] {
     })
 }
 
-/// The message changes nothing at any of them but one count.
+/// Asserts that the message only increments one counter, in each of these roles.
 fn is_dropped(from: u64, message: &Message, count: impl Fn(&BadMessages) -> u64) {
     for mut node in nodes() {
         let before = node.status();
@@ -42,7 +42,7 @@ fn from_member(node: u64, term: u64, body: Body) -> Message {
     Message { term, incarnation: incarnation(node), group: 0, body }
 }
 
-/// Rule 16: `group` is in every message.
+/// Every message names its Raft group.
 #[test]
 fn a_message_of_another_group_is_dropped() {
     let message = Message { group: 1, ..from_member(2, 9, Body::VoteReply { granted: true }) };
@@ -95,7 +95,7 @@ fn a_membership_that_cannot_be_read_is_dropped() {
     malformed(vec![entries(3, &[2])[0].clone(), unreadable(4)]);
 }
 
-/// Election Safety is up to the sender; a second leader of one term is not believed.
+/// Election Safety rules out a second leader in one term, so its messages are dropped.
 #[test]
 fn entries_of_a_second_leader_of_the_term_are_dropped() {
     let mut node = Node::with_log(3, &[1]);
@@ -118,7 +118,7 @@ fn answers_of_an_older_term_are_dropped() {
     is_dropped(2, &from_member(2, 1, Body::AppendReply(reply)), |bad| bad.stale);
 }
 
-/// An older round, an older life, a hand-over of another stream.
+/// An older pre-vote round, a read from before a restart, and a transfer from another session.
 #[test]
 fn answers_to_what_is_not_asked_any_more_are_dropped() {
     is_dropped(2, &from_member(2, 2, Body::PreVoteReply { round: 999, granted: true }), |bad| bad.stale);
@@ -148,7 +148,7 @@ fn answers_of_other_directories_are_dropped() {
     is_dropped(9, &from_member(9, 2, Body::AppendReply(reply)), |bad| bad.stranger);
 }
 
-/// A leader counts nothing that it has not asked for.
+/// A leader ignores acknowledgements of entries and rounds that it never sent.
 #[test]
 fn acknowledgements_of_what_was_never_sent_are_dropped() {
     let mut node = Node::leader(3, &[]);
@@ -161,7 +161,7 @@ fn acknowledgements_of_what_was_never_sent_are_dropped() {
     assert_eq!((node.status().bad_messages.impossible, node.matched(2)), (2, 2));
 }
 
-/// An unformed node answers nothing but formation.
+/// An unformed node responds only to formation messages.
 #[test]
 fn an_empty_directory_votes_for_nobody_and_takes_nothing() {
     let mut node = Node::empty();
@@ -179,7 +179,7 @@ fn an_empty_directory_votes_for_nobody_and_takes_nothing() {
     assert_eq!((stranger.0.len(), node.status().identity.cluster), (0, 0), "meant for another directory");
 }
 
-/// A formation entry that is none, or that leaves this directory out.
+/// A formation entry that is invalid, or that omits this incarnation.
 #[test]
 fn a_formation_without_this_directory_is_dropped() {
     let mut node = Node::empty();

@@ -7,7 +7,7 @@ use super::node::{Node, append, config, id, millis};
 use d_engine_core::LogId;
 use d_engine_raft::{AppendOutcome, Body, Config, Raft, Role, StartError};
 
-/// §3.4, §9.3: election timeouts are drawn at random from an interval, anew each time.
+/// §3.4, §9.3: each election timeout is drawn at random from an interval.
 #[test]
 fn election_timeouts_are_spread_over_their_interval() {
     let mut node = Node::with_log(3, &[]);
@@ -38,7 +38,7 @@ fn nodes_that_start_together_do_not_time_out_together() {
     assert!(due.len() > 10);
 }
 
-/// §3.9: broadcastTime must be well below the election timeout: contradicting settings are refused by name.
+/// §3.9: broadcastTime must be well below the election timeout. The error names the invalid setting.
 #[test]
 fn timeouts_that_contradict_each_other_are_refused() {
     let refusal = |config: Config| {
@@ -58,7 +58,7 @@ fn timeouts_that_contradict_each_other_are_refused() {
     assert!(refusal(Config { heartbeat_interval: millis(0), ..config() }).contains("must be greater than 0 ms"));
 }
 
-/// §3.4: of three candidates in a row only those with a majority lead; a term has at most one leader.
+/// §3.4: a candidate without a majority does not become the leader, so a term may have none.
 #[test]
 fn a_term_without_a_majority_passes_without_a_leader() {
     let mut node = Node::with_log(3, &[]);
@@ -72,7 +72,7 @@ fn a_term_without_a_majority_passes_without_a_leader() {
     }
 }
 
-/// §6.2: a leader that hears no quorum for an election timeout steps down and is silent.
+/// §6.2: a leader that does not hear from a quorum for an election timeout steps down and stops sending heartbeats.
 #[test]
 fn a_leader_that_hears_no_quorum_steps_down_and_stops_its_heartbeats() {
     let mut node = Node::leader(5, &[]);
@@ -88,7 +88,7 @@ fn a_leader_that_hears_no_quorum_steps_down_and_stops_its_heartbeats() {
     assert_eq!(out.heartbeats(), [], "its last breath is no heartbeat");
 }
 
-/// §6.2: any answer of a quorum keeps it, a refusal too.
+/// §6.2: any response counts for check-quorum, even if it acknowledges nothing.
 #[test]
 fn a_leader_that_a_quorum_answers_stays() {
     let mut node = Node::leader(5, &[]);
@@ -100,7 +100,7 @@ fn a_leader_that_a_quorum_answers_stays() {
     assert_eq!((node.role(), node.status().term), (Role::Leader, 2));
 }
 
-/// §3.3: a leader that was deposed learns it from anybody it talks to.
+/// §3.3: a deposed leader steps down on the first response from a newer term.
 #[test]
 fn a_deposed_leader_steps_down_at_the_first_answer() {
     let mut node = Node::leader(3, &[]);

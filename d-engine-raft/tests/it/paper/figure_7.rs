@@ -1,4 +1,4 @@
-//! Figure 7 of the paper (Figure 3.6): a leader brings every log that can be in line with its own (§3.5).
+//! Figure 7 of the paper (Figure 3.6): a leader makes every follower's log match its own (§3.5).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::node::{CLUSTER, Node, append, config, incarnation};
 use d_engine_core::{Entry, HardState, Identity, LogId, LogSummary};
 use d_engine_raft::{Action, Body, Boot, Config, Input, Message, Raft, Restored};
 
-/// The leader's log at the top of the figure; index 1 holds the configuration here, so everything is one further.
+/// The leader's log at the top of the figure. Index 1 holds the configuration here, so all indexes are shifted by one.
 const LEADER: &[u64] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
 /// The followers' logs.
 const FOLLOWERS: [(&str, &[u64]); 6] = [
@@ -41,7 +41,7 @@ fn filled(log: &[Entry], action: Action) -> Option<(u64, Message)> {
     }
 }
 
-/// Lets the leader and node 2 talk until both are silent; the number of AppendEntries that it took.
+/// Exchanges messages between the leader and node 2 until both are idle. Returns the number of AppendEntries.
 fn talk(leader: &mut Node, follower: &mut Raft, first: Vec<Action>, disk: &mut Vec<Entry>) -> usize {
     let mut appends = 0;
     let mut said = first;
@@ -69,7 +69,7 @@ fn talk(leader: &mut Node, follower: &mut Raft, first: Vec<Action>, disk: &mut V
     appends
 }
 
-/// Figure 7: every follower ends with the leader's log, after messages as few as its log has terms that differ.
+/// Figure 7: every follower ends up with the leader's log. The number of messages depends on the terms that differ.
 #[test]
 fn every_log_of_figure_7_is_brought_in_line() {
     for (name, terms) in FOLLOWERS {
@@ -90,7 +90,7 @@ fn every_log_of_figure_7_is_brought_in_line() {
     }
 }
 
-/// §3.5: a conflict of a hundred terms costs a message a term at most, not one an entry.
+/// §3.5: a conflict of a hundred terms costs at most one message per term, not one per entry.
 #[test]
 fn a_conflict_of_many_terms_heals_in_few_round_trips() {
     let divergent: Vec<u64> = (1..=100).flat_map(|term| [2 * term; 20]).collect();

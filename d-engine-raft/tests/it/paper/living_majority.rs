@@ -1,5 +1,6 @@
-//! What a living majority needs to get a leader, and to keep it: members with an empty log vote (§3.4), learners show that their
-//! disks take entries (§4.2.1), a leader that goes leaves nobody without an answer (§4.2.2), logs find each other quickly (§3.5).
+//! What a live majority needs to elect and keep a leader: members with an empty log vote (§3.4), learners prove that
+//! their disks accept entries (§4.2.1), a removed leader responds to every request (§4.2.2), and diverged logs converge
+//! quickly (§3.5).
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use d_engine_raft::{Answer, AppendOutcome, Body, Change, Rejection, Role};
 
 use super::node::{CLUSTER, Node, append, id, incarnation, membership, millis, voters};
 
-/// Node 1 with an empty log, greeted by node 2 of the cluster that it is a voter of.
+/// Node 1, a voter with an empty log, after node 2 has welcomed it.
 fn greeted() -> Node {
     let mut node = Node::empty();
     node.drain();
@@ -40,7 +41,7 @@ fn a_directory_that_belongs_to_no_cluster_votes_for_nobody() {
     assert!(!node.votes_for(3, 4, id(3, 9)));
 }
 
-/// A founder that slept while the others were formed, and while their first entry was purged, asks who it is.
+/// A founder that was down while the others formed the cluster and purged the first entry sends a probe.
 #[test]
 fn a_member_that_never_got_the_first_entry_is_greeted_by_every_other_one() {
     for members in [voters(3), membership(&[(1, Voter), (2, Voter)])] {
@@ -108,7 +109,7 @@ fn a_removed_leader_commits_what_it_took_behind_its_removal_and_lets_another_lea
     assert!(out.messages().iter().any(|(_, body)| matches!(body, Body::TimeoutNow { .. })), "{out:?}");
 }
 
-/// Log of a follower, by index: what it answers to a probe, as §3.5 has it with hints.
+/// The response to a probe, with a hint as in §3.5, from a follower whose `log` maps indexes to terms.
 fn answer(log: &BTreeMap<u64, u64>, prev: LogId) -> AppendOutcome {
     if prev.index == 0 || log.get(&prev.index) == Some(&prev.term) {
         return AppendOutcome::Accepted { matched: prev.index };
@@ -118,8 +119,8 @@ fn answer(log: &BTreeMap<u64, u64>, prev: LogId) -> AppendOutcome {
     AppendOutcome::Rejected { prev: prev.index, hint }
 }
 
-/// How many probes a leader with these terms behind its first entry needs until entries flow to a follower with those, and from
-/// where on they flow.
+/// Returns how many probes a leader needs before it replicates, and the first index that it then sends. `ours` and
+/// `theirs` are the terms after the first entry in the leader's and the follower's log.
 fn probes(ours: &[u64], theirs: &[u64]) -> (usize, u64) {
     let mut node = Node::with_log(2, ours);
     let log: BTreeMap<u64, u64> = (2..).zip(theirs.iter().copied()).chain([(1, 1)]).collect();
@@ -146,7 +147,7 @@ fn thousands_of_conflicting_terms_take_few_round_trips() {
 
 #[test]
 fn probes_that_skip_terms_do_not_send_large_terms_again() {
-    // 40 short terms conflict behind one of 100,000 entries that both have.
+    // 40 short terms conflict after a common term of 100,000 entries.
     let common = vec![1; 100_000];
     let terms = |first: u64| (0..40).map(move |count| 2 + first + 2 * count);
     let ours: Vec<_> = common.iter().copied().chain(terms(0)).collect();
@@ -160,8 +161,8 @@ fn a_follower_that_is_only_behind_takes_two_probes() {
     assert_eq!(probes(&vec![1; 50_000], &[1; 10]), (2, 12));
 }
 
-/// A member's answers count for a lease once it holds the configuration that says how long it protects its leader, and it does
-/// so for that long, whatever its own timeout is by now.
+/// A member's responses count for a lease once it has the configuration with the shared election timeout. It protects
+/// the leader for that timeout, regardless of its own setting.
 #[test]
 fn voters_protect_a_leader_for_the_timeout_that_they_share() {
     let mut node = Node::with_log(3, &[]);

@@ -1,4 +1,4 @@
-//! Changes of the membership (§4): one at a time (§4.1), learners (§4.2.1), a leader that goes (§4.2.2), joint consensus
+//! Membership changes (§4): one at a time (§4.1), learners (§4.2.1), removing the leader (§4.2.2) and joint consensus
 //! (§4.3).
 
 use super::node::{Node, append, id, incarnation, membership, millis, voters};
@@ -10,7 +10,7 @@ fn learner(node: u64) -> Change {
     Change::AddLearner { node, incarnation: incarnation(node), address: format!("n{node}") }
 }
 
-/// A leader among these, everybody up to date with the log of three entries.
+/// A leader of these members, all of which are up to date.
 fn leader_of(members: &Membership) -> Node {
     let mut node = Node::with_members(members, &[]);
     node.lead_and_commit();
@@ -32,7 +32,7 @@ fn a_configuration_takes_effect_when_it_is_appended() {
     assert!(node.status().membership.member(4).is_some() && node.status().commit == 2);
 }
 
-/// §4.1: ... so is the one before, once the newer one is overwritten.
+/// §4.1: if the newest configuration is overwritten, the previous one is in force again.
 #[test]
 fn a_configuration_that_is_overwritten_is_out_of_force() {
     let mut node = Node::with_log(3, &[]);
@@ -78,7 +78,7 @@ fn a_leader_that_has_committed_nothing_yet_changes_nothing() {
     assert_eq!(node.change(2, learner(4)).refusals(), [""; 0]);
 }
 
-/// Rule of this implementation: a change names the configuration that it was made for.
+/// Rule of this implementation: a change names the configuration that it is based on.
 #[test]
 fn a_change_made_for_another_configuration_is_refused() {
     let mut node = leader_of(&voters(3));
@@ -92,7 +92,7 @@ fn a_change_made_for_another_configuration_is_refused() {
     assert_eq!(out.refusals(), [""; 0]);
 }
 
-/// §4.1: servers answer every node that asks, whatever their own configuration says.
+/// Rule of this implementation: a configuration keeps its index, because a change names its base by index.
 #[test]
 fn a_configuration_keeps_its_index_through_a_purge_and_a_restart() {
     let mut node = leader_of(&voters(1));
@@ -115,6 +115,7 @@ fn a_configuration_keeps_its_index_through_a_purge_and_a_restart() {
     }
 }
 
+/// §4.1: servers respond to every node, even one that is not in their own configuration.
 #[test]
 fn a_stranger_gets_votes_and_its_entries_are_taken() {
     let mut node = Node::with_log(3, &[]);
@@ -123,7 +124,7 @@ fn a_stranger_gets_votes_and_its_entries_are_taken() {
     assert_eq!((node.status().leader, out.outcomes()), (Some(9), vec![AppendOutcome::Accepted { matched: 2 }]));
 }
 
-/// §4.1: the asker's configuration decides which answers count.
+/// §4.1: the requester's configuration decides which responses count.
 #[test]
 fn answers_of_strangers_and_of_other_directories_do_not_count() {
     let mut node = Node::with_log(3, &[]);
@@ -138,7 +139,7 @@ fn answers_of_strangers_and_of_other_directories_do_not_count() {
     assert_eq!(node.role(), Role::Leader);
 }
 
-/// §4.2.1: a learner receives the log and counts for nothing.
+/// §4.2.1: a learner receives the log, but does not count towards any quorum.
 #[test]
 fn a_learner_gets_entries_and_does_not_count() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]));
@@ -174,7 +175,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     assert_eq!(node.change(3, Change::Promote { node: 4 }).refusals(), [""; 0]);
 }
 
-/// §4.2.1: caught up means: less than a window behind.
+/// §4.2.1: a learner has not caught up while it lacks more than 4,096 entries that are not all in flight.
 #[test]
 fn a_learner_that_is_a_window_behind_is_not_promoted() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Learner)]));
@@ -258,7 +259,7 @@ fn an_election_in_a_joint_configuration_needs_both_majorities() {
     assert_eq!(node.role(), Role::Leader);
 }
 
-/// §4.3: the leader leaves a joint configuration once it has committed, an inherited one too.
+/// §4.3: the leader leaves a committed joint configuration, even one that it inherited.
 #[test]
 fn an_inherited_joint_configuration_is_left() {
     let joint = membership(&[(1, Voter), (2, Demoting), (3, Demoting), (4, Joining), (5, Joining)]);
@@ -286,7 +287,7 @@ fn a_leader_that_is_not_in_the_new_half_steps_down_when_it_has_committed() {
     assert_eq!(node.wait(millis(5_000)).messages(), [], "and it does not campaign");
 }
 
-/// A change is answered: done, refused, or not known.
+/// Every change gets a response: done, rejected or outcome unknown.
 #[test]
 fn a_change_whose_leader_is_deposed_is_answered_as_not_known() {
     let mut node = leader_of(&voters(3));
@@ -295,7 +296,7 @@ fn a_change_whose_leader_is_deposed_is_answered_as_not_known() {
     assert_eq!(out.answers(), [&Answer::Lost { id: 5 }]);
 }
 
-/// Another directory under the same id is another member: nothing that its predecessor acknowledged counts for it.
+/// A new incarnation with the same id is a different member, and inherits no acknowledgements.
 #[test]
 fn a_member_replaced_under_the_same_id_inherits_no_acknowledgements() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]));
@@ -304,7 +305,7 @@ fn a_member_replaced_under_the_same_id_inherits_no_acknowledgements() {
     assert_eq!(node.matched(4), 0);
 }
 
-/// What cannot be is refused in words.
+/// Invalid changes are rejected with a reason.
 #[test]
 fn changes_that_cannot_be_are_refused_in_words() {
     let mut node = leader_of(&membership(&[(1, Voter), (2, Learner)]));

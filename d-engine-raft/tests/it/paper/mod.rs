@@ -1,4 +1,4 @@
-//! Figure 2 of the Raft paper and the sections of the dissertation, rule by rule: one replica, driven by hand.
+//! Scripted tests of one replica, for each rule in Figure 2 of the Raft paper and in the dissertation.
 //!
 //! `D_ENGINE_MUTANT=CommitOldTermByCounting` breaks a rule on purpose and shows which tests notice.
 

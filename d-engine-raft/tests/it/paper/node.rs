@@ -1,4 +1,4 @@
-//! One replica by hand: inputs in, actions out. The disk completes writes when a test lets it.
+//! One scripted replica that takes inputs and returns actions. Its disk completes writes only when the test says so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) fn entries(first: u64, terms: &[u64]) -> Vec<Entry> {
     terms.iter().zip(first..).map(entry).collect()
 }
 
-/// An AppendEntries of the only stream.
+/// An AppendEntries in session 1.
 pub(crate) fn append(prev: LogId, terms: &[u64], commit: u64) -> Append {
     let entries = entries(prev.index + 1, terms);
     Append { session: 1, prev, commit, matched: 0, receiver: incarnation(1), round: 0, entries }
@@ -86,14 +86,14 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     /// Writes that the disk has not completed.
     pub(crate) pending: Vec<Write>,
-    /// Highest index handed out to be applied.
+    /// The highest index sent to the state machine.
     pub(crate) handed_out: u64,
-    /// Stream and round of the newest AppendEntries to each peer.
+    /// The session and round of the latest AppendEntries to each peer.
     streams: BTreeMap<NodeId, (u64, u64)>,
     boots: u64,
 }
 
-/// Defaults, and the breach that the environment asks for.
+/// The default settings, with the mutant that `D_ENGINE_MUTANT` selects.
 pub(crate) fn config() -> Config {
     let name = std::env::var("D_ENGINE_MUTANT").unwrap_or_default();
     let mutant = Mutant::ALL.iter().copied().find(|mutant| format!("{mutant:?}") == name).unwrap_or_default();
@@ -101,13 +101,13 @@ pub(crate) fn config() -> Config {
 }
 
 impl Node {
-    /// A voter among `count` with the formation entry and, behind it, entries of these terms. It has heard nobody for an
-    /// election timeout.
+    /// One of `count` voters, whose log has the formation entry followed by entries with these terms. It has not heard
+    /// from a leader for an election timeout.
     pub(crate) fn with_log(count: u64, terms: &[u64]) -> Self {
         Self::with_members(&voters(count), terms)
     }
 
-    /// The same with these members.
+    /// Like `with_log`, but with these members.
     pub(crate) fn with_members(members: &Membership, terms: &[u64]) -> Self {
         let mut log = vec![Entry::new(1, 1, EntryKind::Membership, members.encode())];
         log.extend(entries(2, terms));
@@ -138,7 +138,7 @@ impl Node {
         Self::boot(config(), disk, at, Some((at, members.clone())))
     }
 
-    /// Node 1 with this disk, behind a snapshot whose configuration is the entry at `configured_at`, if that is known.
+    /// Node 1, restarted from this disk and a snapshot whose configuration has index `configured_at`, if that is known.
     pub(crate) fn restarted(disk: &Disk, snapshot: (LogId, Membership), configured_at: u64) -> Self {
         let mut node = Self::boot(config(), disk.clone(), snapshot.0, Some(snapshot.clone()));
         let restored = Restored { last_applied: snapshot.0, snapshot: Some(snapshot), ..disk.restored() };
@@ -157,7 +157,7 @@ impl Node {
         Self { raft, now, config, disk, pending: Vec::new(), handed_out: 0, streams: BTreeMap::new(), boots: 1 }
     }
 
-    /// Loses power and starts again with what its disk holds; the state machine holds nothing.
+    /// Loses power, and restarts from its disk with an empty state machine.
     pub(crate) fn restart(&mut self) {
         self.boots += 1;
         self.handed_out = 0;
@@ -188,18 +188,18 @@ impl Node {
         out
     }
 
-    /// A message of a member, in `term`.
+    /// Delivers a message from a member in `term`.
     pub(crate) fn hear(&mut self, from: NodeId, term: u64, body: Body) -> Out {
         let message = Message { term, incarnation: incarnation(from), group: 0, body };
         self.input(Input::Message { from, message })
     }
 
-    /// An AppendEntries of leader `from` in `term`.
+    /// Delivers an AppendEntries from leader `from` in `term`.
     pub(crate) fn append(&mut self, from: NodeId, term: u64, append: Append) -> Out {
         self.hear(from, term, Body::Append(append))
     }
 
-    /// The same, and then the disk completes.
+    /// Like `append`, and then completes the writes.
     pub(crate) fn store(&mut self, from: NodeId, term: u64, append: Append) -> Out {
         let mut out = self.append(from, term, append);
         out.0.extend(self.persist().0);
@@ -211,7 +211,7 @@ impl Node {
         self.hear(from, term, Body::RequestVote(VoteRequest { last, transfer: false }))
     }
 
-    /// The same, and whether the vote is given once the disk has completed.
+    /// Like `ask_vote`, but completes the writes and returns whether the vote is granted.
     pub(crate) fn votes_for(&mut self, from: NodeId, term: u64, last: LogId) -> bool {
         let mut out = self.ask_vote(from, term, last);
         out.0.extend(self.persist().0);
@@ -225,13 +225,13 @@ impl Node {
         self.input(Input::Persisted { seq })
     }
 
-    /// Lets time pass to the next timeout.
+    /// Advances to the next timeout.
     pub(crate) fn timeout(&mut self) -> Out {
         self.now = self.now.max(self.raft.poll_timeout().unwrap());
         self.input(Input::Timeout)
     }
 
-    /// Lets time pass; the timeouts that fall due happen.
+    /// Advances time, and fires the timeouts that fall due.
     pub(crate) fn wait(&mut self, time: Duration) -> Out {
         let end = self.now + time;
         let mut out = Out(Vec::new());
@@ -264,7 +264,7 @@ impl Node {
         out
     }
 
-    /// Wins an election: what it does then.
+    /// Wins an election, and returns the resulting actions.
     pub(crate) fn lead(&mut self) -> Out {
         self.campaign();
         let mut out = self.persist();
@@ -286,7 +286,7 @@ impl Node {
         node
     }
 
-    /// Leads, and everybody takes the no-op.
+    /// Becomes the leader, and has every follower acknowledge the no-op.
     pub(crate) fn lead_and_commit(&mut self) {
         self.lead();
         self.persist();
@@ -324,7 +324,7 @@ impl Node {
     }
 }
 
-/// What a node wants done.
+/// The actions that a node has returned.
 #[derive(Debug)]
 pub(crate) struct Out(pub(crate) Vec<Action>);
 
@@ -360,27 +360,27 @@ impl Out {
         pick!(&self.0, Action::Write(write) => write)
     }
 
-    /// Answers to requests for votes.
+    /// Responses to vote requests.
     pub(crate) fn votes(&self) -> Vec<bool> {
         pick!(self.messages(), (_, Body::VoteReply { granted }) => *granted)
     }
 
-    /// Who is asked for a vote.
+    /// Vote requests, with their receivers.
     pub(crate) fn asked(&self) -> Vec<(NodeId, &VoteRequest)> {
         pick!(self.messages(), (to, Body::RequestVote(request)) => (to, request))
     }
 
-    /// Answers to requests for pre-votes.
+    /// Responses to pre-vote requests.
     pub(crate) fn pre_votes(&self) -> Vec<bool> {
         pick!(self.messages(), (_, Body::PreVoteReply { granted, .. }) => *granted)
     }
 
-    /// Answers to AppendEntries.
+    /// Responses to AppendEntries.
     pub(crate) fn outcomes(&self) -> Vec<AppendOutcome> {
         pick!(self.messages(), (_, Body::AppendReply(reply)) => reply.outcome)
     }
 
-    /// Up to where the state machine may go.
+    /// The highest index to apply.
     pub(crate) fn applies(&self) -> Option<u64> {
         let applies: Vec<_> = pick!(&self.0, Action::Apply { up_to } => *up_to);
         applies.last().copied()
@@ -390,7 +390,7 @@ impl Out {
         pick!(&self.0, Action::Answer(answer) => answer)
     }
 
-    /// Why requests are refused, in words.
+    /// The messages of the rejections.
     pub(crate) fn refusals(&self) -> Vec<String> {
         self.rejections().into_iter().map(ToString::to_string).collect()
     }

@@ -1,4 +1,4 @@
-//! Linearizable reads: read index (§6.4), leader leases (§6.4.1), asked at a follower.
+//! Linearizable reads: read index (§6.4), leader leases (§6.4.1) and follower reads.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ fn rounds_in_flight_are_bounded() {
     assert_eq!(ready(&echo(&mut node, 2, 257)).len(), 299);
 }
 
-/// §6.4: a leader alone in its cluster needs nobody's confirmation.
+/// §6.4: the only voter needs no confirmation round.
 #[test]
 fn the_only_voter_answers_reads_by_itself() {
     let mut node = Node::with_log(1, &[]);
@@ -127,7 +127,7 @@ fn the_only_voter_answers_reads_by_itself() {
     assert_eq!(ready(&read(&mut node, 1)), [(1, 2)]);
 }
 
-/// §6.4: a deposed leader refuses the reads that wait.
+/// §6.4: a deposed leader rejects its pending reads.
 #[test]
 fn a_deposed_leader_refuses_the_reads_that_wait() {
     let mut node = Node::leader(3, &[]);
@@ -138,7 +138,7 @@ fn a_deposed_leader_refuses_the_reads_that_wait() {
     assert_eq!(ready(&echo(&mut node, 2, 1)), [], "an echo that comes now is late");
 }
 
-/// §6.4: answers of the term before do not confirm a leader of this one.
+/// §6.4: responses from an earlier term do not confirm the current leader.
 #[test]
 fn an_echo_of_an_older_term_confirms_nothing() {
     let mut node = Node::leader(3, &[]);
@@ -151,7 +151,7 @@ fn an_echo_of_an_older_term_confirms_nothing() {
     assert_eq!(ready(&echo(&mut node, 2, 1)).len(), 1);
 }
 
-/// Rule of this implementation: reads that wait are bounded.
+/// Rule of this implementation: the number of pending reads is bounded.
 #[test]
 fn a_leader_that_cannot_confirm_refuses_further_reads_at_once() {
     let disk = Node::with_log(3, &[]).disk;
@@ -255,7 +255,7 @@ fn a_forwarded_read_counts_from_its_arrival_at_the_leader() {
     assert_eq!(replies(&echo(&mut node, 3, 2)), [(2, answer)], "asked twice, answered once");
 }
 
-/// §6.4: answers to questions of an earlier life, or to older ones, are dropped.
+/// §6.4: responses to older requests, or to requests from before a restart, are dropped.
 #[test]
 fn an_answer_to_another_question_is_dropped() {
     let mut node = follower();
@@ -272,7 +272,7 @@ fn an_answer_to_another_question_is_dropped() {
     assert_eq!(ready(&node.hear(2, 1, ours)), [(1, 2)]);
 }
 
-/// §6.4: a lost question is asked again; in the end the read is refused: there is no leader.
+/// §6.4: a lost request is retried. Eventually the read is rejected, because there is no leader.
 #[test]
 fn a_forwarded_read_without_an_answer_is_asked_again_and_then_refused() {
     let mut node = follower();
@@ -290,7 +290,7 @@ fn a_forwarded_read_without_an_answer_is_asked_again_and_then_refused() {
     assert_eq!(read(&mut lonely, 1).rejections(), [&Rejection::NotLeader { leader: None }]);
 }
 
-/// A leader with leases on, with a clock drift of a tenth at most, whose no-op has committed.
+/// A leader whose no-op has committed, with leases enabled and a maximum clock drift of 10%.
 fn lease_holder() -> Node {
     let disk = Node::with_log(3, &[]).disk;
     let config = Config { lease: true, clock_drift_ppm: 100_000, ..config() };
@@ -328,7 +328,7 @@ fn a_lease_counts_from_the_sending_of_the_confirmed_round() {
     assert!(!ready(&read_by_lease(&mut node, 3)).iter().any(|(id, _)| *id == 3), "it is over");
 }
 
-/// §6.4.1: a leader that has committed nothing of its term has no read index, with a lease or without.
+/// §6.4.1: a leader that has not committed in its term has no read index, even with a lease.
 #[test]
 fn a_lease_serves_nothing_before_the_no_op_has_committed() {
     let disk = Node::with_log(3, &[1]).disk;
@@ -339,7 +339,7 @@ fn a_lease_serves_nothing_before_the_no_op_has_committed() {
     assert_eq!((node.status().lease_until, ready(&read_by_lease(&mut node, 1))), (None, vec![]));
 }
 
-/// §6.4.1, §3.10: once somebody was told to campaign there is no lease for the rest of the term.
+/// §6.4.1, §3.10: after TimeoutNow is sent, there is no lease for the rest of the term.
 #[test]
 fn a_lease_ends_for_the_rest_of_the_term_with_a_transfer() {
     let mut node = lease_holder();

@@ -33,7 +33,7 @@ fn logs_are_compared_by_the_last_term_and_then_by_length() {
     assert!(!vote(&[1, 2], id(1, 99)), "longer, of an older term");
 }
 
-/// §3.6.1: entries that are not committed count too, and so does what is not yet on disk.
+/// §3.6.1: the comparison includes entries that are not yet committed or durable.
 #[test]
 fn entries_that_wait_for_the_disk_count_for_the_comparison() {
     let mut node = Node::with_log(3, &[]);
@@ -42,7 +42,7 @@ fn entries_that_wait_for_the_disk_count_for_the_comparison() {
     assert!(!node.votes_for(3, 9, id(1, 1)));
 }
 
-/// §3.6.1: a refusal for the log is no vote: the term is adopted, the vote stays free.
+/// §3.6.1: a voter that rejects an outdated log adopts the term, but can still vote in it.
 #[test]
 fn a_candidate_with_a_bad_log_takes_the_term_and_not_the_vote() {
     let mut node = Node::with_log(3, &[2]);
@@ -51,7 +51,7 @@ fn a_candidate_with_a_bad_log_takes_the_term_and_not_the_vote() {
     assert!(node.votes_for(3, 7, id(2, 2)));
 }
 
-/// §3.4: a follower of this term's leader gives no vote in it.
+/// §3.4: a follower of this term's leader grants no vote in this term.
 #[test]
 fn a_follower_of_this_terms_leader_gives_no_vote_in_this_term() {
     let mut node = Node::with_log(3, &[]);
@@ -60,7 +60,7 @@ fn a_follower_of_this_terms_leader_gives_no_vote_in_this_term() {
     assert!(!node.votes_for(3, 2, id(9, 9)));
 }
 
-/// §4.2.3: a voter that hears a leader neither votes nor adopts the challenger's term.
+/// §4.2.3: a voter that hears from a leader neither votes nor adopts the challenger's term.
 #[test]
 fn a_voter_that_hears_a_leader_ignores_challengers() {
     let mut node = Node::with_log(3, &[]);
@@ -75,7 +75,7 @@ fn a_voter_that_hears_a_leader_ignores_challengers() {
     assert!(node.votes_for(3, 9, id(9, 9)), "it has been silent for the minimum election timeout");
 }
 
-/// §4.2.3, §6.4.1: before a restart it may have heard one.
+/// §4.2.3, §6.4.1: the voter may have heard from a leader just before it restarted.
 #[test]
 fn a_voter_that_has_just_started_counts_as_having_heard_a_leader() {
     let mut node = Node::with_log(3, &[]);
@@ -93,7 +93,7 @@ fn a_leader_does_not_give_way_to_a_challenger() {
     assert_eq!((out.votes(), node.role(), node.status().term), (vec![false], Role::Leader, 2));
 }
 
-/// §3.10, §4.2.3: an election that the leader asked for passes.
+/// §3.10, §4.2.3: leader stickiness does not apply to a leadership transfer.
 #[test]
 fn a_challenger_that_the_leader_has_sent_gets_the_vote() {
     let mut node = Node::with_log(3, &[]);
@@ -119,7 +119,7 @@ fn a_pre_vote_changes_no_term_and_no_vote() {
     assert_eq!(node.status(), before);
 }
 
-/// §9.6: granted where the vote would be.
+/// §9.6: a pre-vote is granted if the vote would be.
 #[test]
 fn a_pre_vote_needs_a_good_log_a_newer_term_and_no_living_leader() {
     let mut node = Node::with_log(3, &[3]);
@@ -132,7 +132,7 @@ fn a_pre_vote_needs_a_good_log_a_newer_term_and_no_living_leader() {
     assert!(pre_vote(&mut node, 3, 4, id(3, 2)));
 }
 
-/// §9.6: no campaign without a quorum of pre-votes of this very round.
+/// §9.6: an election requires a quorum of pre-votes from the current round.
 #[test]
 fn a_campaign_begins_with_a_quorum_of_pre_votes_of_this_round() {
     let mut node = Node::with_log(5, &[]);
@@ -152,7 +152,7 @@ fn a_campaign_begins_with_a_quorum_of_pre_votes_of_this_round() {
     assert_eq!((node.role(), node.status().term), (Role::Candidate, 2));
 }
 
-/// §9.6: a refusal of a newer term is news; a grant is not.
+/// §9.6: a rejected pre-vote can advance the term, but a granted one cannot.
 #[test]
 fn only_a_refused_pre_vote_teaches_a_newer_term() {
     let mut node = Node::with_log(5, &[]);

@@ -17,7 +17,7 @@ fn what_is_committed_is_applied_in_order_and_once() {
     assert_eq!((node.status().applied, node.status().commit), (4, 4));
 }
 
-/// Figure 2, all servers: a newer term in a request or an answer makes a follower; §3.3.
+/// Figure 2, all servers: a node becomes a follower if a request or response has a newer term; §3.3.
 #[test]
 fn a_newer_term_makes_a_follower_of_a_candidate_and_of_a_leader() {
     let stale = AppendReply { session: 1, round: 0, outcome: AppendOutcome::Stale };
@@ -39,7 +39,7 @@ fn a_newer_term_makes_a_follower_of_a_candidate_and_of_a_leader() {
     }
 }
 
-/// §3.4: a higher term in an answer is never a grant.
+/// §3.4: a response with a higher term never counts as a vote.
 #[test]
 fn a_vote_of_another_term_is_not_counted() {
     let mut node = Node::with_log(3, &[]);
@@ -57,7 +57,7 @@ fn a_vote_of_another_term_is_not_counted() {
     assert_eq!((late.role(), late.status().bad_messages.stale), (Role::Candidate, 1), "a vote of the election before");
 }
 
-/// Figure 2, followers: no word from a leader and no vote granted for an election timeout.
+/// Figure 2, followers: campaign after an election timeout without hearing from a leader or granting a vote.
 #[test]
 fn a_follower_that_hears_nobody_campaigns() {
     let mut node = Node::with_log(3, &[]);
@@ -114,7 +114,7 @@ fn a_majority_of_all_servers_elects() {
     assert_eq!(twice.role(), Role::Candidate, "one voter, however often it answers");
 }
 
-/// Figure 2, candidates: AppendEntries of a leader of this term make a follower.
+/// Figure 2, candidates: become a follower on AppendEntries from a leader of this term.
 #[test]
 fn a_candidate_follows_the_leader_of_its_term() {
     let mut node = Node::with_log(3, &[]);
@@ -153,7 +153,7 @@ fn a_leader_speaks_at_once_and_in_every_heartbeat_interval() {
     }
 }
 
-/// Figure 2, leaders: a command is appended and answered by its application.
+/// Figure 2, leaders: append a command, and respond once it is applied.
 #[test]
 fn a_command_is_appended_and_its_application_is_the_answer() {
     let mut node = Node::leader(3, &[]);
@@ -196,7 +196,7 @@ fn a_refusal_moves_the_leader_back_and_an_acknowledgement_forward() {
     assert_eq!(node.matched(2), 2);
 }
 
-/// §3.5: a refusal that came late cannot move an acknowledged match back.
+/// §3.5: a delayed rejection cannot lower the match index.
 #[test]
 fn a_late_refusal_does_not_move_what_is_known_to_match() {
     let mut node = Node::leader(3, &[]);
@@ -207,7 +207,7 @@ fn a_late_refusal_does_not_move_what_is_known_to_match() {
     assert_eq!((out.messages().len(), node.matched(2)), (0, 3));
 }
 
-/// §3.5: acknowledgements may overtake each other; the older one takes nothing back.
+/// §3.5: acknowledgements may be reordered, and the older one does not lower the match index.
 #[test]
 fn an_older_acknowledgement_that_comes_late_does_not_move_the_match_back() {
     let mut node = Node::leader(3, &[]);
@@ -265,7 +265,7 @@ fn a_leader_only_appends() {
     assert_eq!((node.role(), node.status().last), (Role::Leader, id(2, 2)));
 }
 
-/// §3.7: a follower that does not answer is asked again, for ever; nothing is kept in memory for it.
+/// §3.7: an unresponsive follower is retried indefinitely, and nothing is kept in memory for it.
 #[test]
 fn a_follower_that_is_down_is_tried_again_and_costs_one_message_a_heartbeat() {
     let mut node = Node::leader(3, &[]);
@@ -287,7 +287,7 @@ fn id_of_noop() -> d_engine_core::LogId {
     id(2, 2)
 }
 
-/// §3.7: what was lost on the way is sent again.
+/// §3.7: lost entries are resent.
 #[test]
 fn a_lost_message_is_noticed_by_the_next_one_and_sent_again() {
     let mut node = Node::leader(3, &[]);
@@ -298,7 +298,7 @@ fn a_lost_message_is_noticed_by_the_next_one_and_sent_again() {
     assert_eq!(node.accepts(2, 2).entries(), [(2, id(2, 2), 3)]);
 }
 
-/// Acknowledgements of an older stream do not move progress.
+/// Acknowledgements from an older session do not advance progress.
 #[test]
 fn an_answer_of_an_older_stream_counts_as_a_sign_of_life_only() {
     let mut node = Node::leader(3, &[]);
@@ -313,7 +313,7 @@ fn an_answer_of_an_older_stream_counts_as_a_sign_of_life_only() {
     assert_eq!(silent, Some(millis(0)));
 }
 
-/// §10.2.1: the leader writes while its followers do, and may commit before its own disk has spoken.
+/// §10.2.1: the leader writes in parallel with its followers, and may commit before its own write is durable.
 #[test]
 fn a_leader_sends_before_it_has_written_and_commits_without_itself() {
     let mut node = Node::leader(3, &[]);
@@ -326,7 +326,7 @@ fn a_leader_sends_before_it_has_written_and_commits_without_itself() {
     assert_eq!(node.persist().applies(), Some(3));
 }
 
-/// §10.2.1, Figure 2: a leader alone commits when its own disk has spoken.
+/// §10.2.1, Figure 2: the only voter commits once its own write is durable.
 #[test]
 fn the_only_voter_commits_when_its_disk_has_spoken() {
     let mut node = Node::with_log(1, &[]);
@@ -351,7 +351,7 @@ fn a_full_window_waits_for_acknowledgements() {
     assert_eq!(out.entries(), [(2, id(2, 2 + window), 2 + 2 * window)], "what waited goes in one message");
 }
 
-/// Rule of this implementation: what is not applied is bounded, and so refused at once.
+/// Rule of this implementation: unapplied entries are bounded, and further proposals are rejected immediately.
 #[test]
 fn a_leader_whose_followers_lag_refuses_at_once_instead_of_growing() {
     let mut node = Node::leader(3, &[]);

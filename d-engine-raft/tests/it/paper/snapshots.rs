@@ -26,7 +26,7 @@ fn the_log_is_purged_once_a_snapshot_holds_it() {
     assert_eq!(out.outcomes(), [AppendOutcome::Accepted { matched: 3 }], "its id is known");
 }
 
-/// §5.1: followers that answer keep what they still need in the leader's log.
+/// §5.1: the leader keeps the entries that responsive followers still need.
 #[test]
 fn a_leader_keeps_what_a_healthy_follower_lacks() {
     let mut node = Node::leader(3, &[]);
@@ -48,7 +48,7 @@ fn a_leader_keeps_what_a_healthy_follower_lacks() {
     assert_eq!(node.status().purged.index, before, "node 3 lacks the three newest");
 }
 
-/// §5: a follower that needs purged entries gets the snapshot, once at a time.
+/// §5: a follower that needs purged entries gets a snapshot, one transfer at a time.
 #[test]
 fn a_follower_that_needs_purged_entries_gets_a_snapshot() {
     let mut node = Node::behind_snapshot(id(1, 5), &voters(3), &[1]);
@@ -62,7 +62,7 @@ fn a_follower_that_needs_purged_entries_gets_a_snapshot() {
     assert_eq!(node.accepts(2, 5).entries().len(), 2);
 }
 
-/// §5: a transfer that failed is tried again with a heartbeat, not at once and for ever.
+/// §5: a failed transfer is retried at the next heartbeat, not in a busy loop.
 #[test]
 fn a_snapshot_that_was_lost_is_sent_again_with_the_next_heartbeat() {
     let mut node = Node::behind_snapshot(id(1, 5), &voters(3), &[]);
@@ -75,7 +75,7 @@ fn a_snapshot_that_was_lost_is_sent_again_with_the_next_heartbeat() {
     assert_eq!(node.timeout().snapshots().len(), 1);
 }
 
-/// §5.2: a received snapshot goes into the machine first, and then the whole log that conflicts with it is purged.
+/// §5.2: a received snapshot is installed first, and then the whole conflicting log is purged.
 #[test]
 fn a_snapshot_is_installed_before_the_log_is_purged_for_it() {
     let mut node = Node::with_log(3, &[1, 1, 1]);
@@ -101,7 +101,7 @@ fn a_snapshot_brings_its_configuration() {
     assert_eq!(node.status().membership, voters(5));
 }
 
-/// §5.2: a snapshot of what the log holds anyway proves that it is committed; what follows it stays.
+/// §5.2: a snapshot of a prefix of the log proves that the prefix is committed. Later entries are kept.
 #[test]
 fn a_snapshot_of_a_prefix_of_the_log_keeps_what_follows() {
     let mut node = Node::with_log(3, &[1, 1, 1]);
@@ -123,7 +123,7 @@ fn a_stale_snapshot_is_discarded() {
     }
 }
 
-/// §5.2: a bad file leaves the old state, and the node goes on.
+/// §5.2: an invalid file leaves the old state unchanged, and the node continues.
 #[test]
 fn a_snapshot_that_cannot_be_installed_leaves_the_old_state() {
     let mut node = Node::with_log(3, &[1, 1]);
@@ -134,7 +134,7 @@ fn a_snapshot_that_cannot_be_installed_leaves_the_old_state() {
     assert_eq!(node.append(2, 1, append(id(1, 3), &[], 3)).applies(), Some(3));
 }
 
-/// §5: nothing is applied while a snapshot goes into the machine.
+/// §5: nothing is applied while a snapshot is being installed.
 #[test]
 fn nothing_is_applied_while_a_snapshot_is_being_installed() {
     let mut node = Node::with_log(3, &[1, 1]);
@@ -142,7 +142,7 @@ fn nothing_is_applied_while_a_snapshot_is_being_installed() {
     assert_eq!(node.append(2, 1, append(id(1, 3), &[], 3)).applies(), None);
 }
 
-/// §5, Figure 2: entries that a snapshot covers are acknowledged, those behind it are taken.
+/// §5, Figure 2: entries that a snapshot covers are acknowledged, and later ones are appended.
 #[test]
 fn entries_across_the_purge_boundary_are_taken_from_it_on() {
     let mut node = Node::behind_snapshot(id(2, 5), &voters(3), &[]);
@@ -153,7 +153,7 @@ fn entries_across_the_purge_boundary_are_taken_from_it_on() {
     assert_eq!(out.outcomes(), [AppendOutcome::Accepted { matched: 2 }], "all of it is in the snapshot");
 }
 
-/// §3.6.1, §5: a log that is all snapshot is compared by the snapshot's last id.
+/// §3.6.1, §5: a fully purged log is compared by the snapshot's last id.
 #[test]
 fn a_voter_without_a_log_compares_with_its_snapshot() {
     let mut node = Node::behind_snapshot(id(3, 8), &voters(3), &[]);
@@ -162,7 +162,7 @@ fn a_voter_without_a_log_compares_with_its_snapshot() {
     assert!(node.votes_for(2, 9, id(3, 8)));
 }
 
-/// §5: a configuration behind the snapshot wins over the snapshot's.
+/// §5: a configuration after the snapshot overrides the snapshot's.
 #[test]
 fn a_restart_uses_the_newest_configuration_of_log_and_snapshot() {
     let node = Node::behind_snapshot(id(1, 5), &membership(&[(1, Voter), (2, Voter)]), &[1]);

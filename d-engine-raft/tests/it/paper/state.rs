@@ -46,7 +46,7 @@ fn a_heartbeat_of_a_new_term_is_acknowledged_once_the_term_is_on_disk() {
     assert_eq!(node.disk.hard_state.term, 5);
 }
 
-/// §3.8: a crash before the write completes takes the vote with it.
+/// §3.8: a vote that is not yet durable is lost in a crash.
 #[test]
 fn a_vote_that_was_not_persisted_is_free_after_a_crash_and_was_never_told() {
     let mut node = Node::with_log(3, &[]);
@@ -88,7 +88,7 @@ fn the_commit_index_is_forgotten_in_a_crash_and_learned_from_the_leader() {
     assert_eq!((node.status().commit, out.applies()), (3, Some(3)), "everything is applied again, from the beginning");
 }
 
-/// Figure 2, volatile state: lastApplied; §3.8: a state machine that is durable goes on where it stopped.
+/// Figure 2, volatile state: lastApplied; §3.8: a durable state machine resumes where it stopped.
 #[test]
 fn a_durable_state_machine_goes_on_where_it_stopped() {
     let disk = Node::with_log(3, &[1, 1, 1]).disk;
@@ -121,7 +121,7 @@ fn the_term_never_goes_back() {
     assert_eq!(node.status().term, 9);
 }
 
-/// Figure 2, volatile state on leaders: nextIndex begins behind the log, matchIndex at 0, at every election anew.
+/// Figure 2, volatile state on leaders: after each election, nextIndex starts after the last entry and matchIndex at 0.
 #[test]
 fn a_new_leader_assumes_that_everybody_has_its_log_and_knows_that_nobody_does() {
     let mut node = Node::with_log(3, &[1, 1]);
@@ -138,7 +138,7 @@ fn a_new_leader_assumes_that_everybody_has_its_log_and_knows_that_nobody_does() 
     assert_eq!(node.matched(2), 0, "what was known in another term may be false in this one");
 }
 
-/// Rule of this implementation: nothing is applied here that is not durable here.
+/// Rule of this implementation: a node applies only entries that are locally durable.
 #[test]
 fn a_committed_entry_is_applied_once_it_is_on_this_disk_too() {
     let mut node = Node::with_log(3, &[]);
@@ -147,7 +147,7 @@ fn a_committed_entry_is_applied_once_it_is_on_this_disk_too() {
     assert_eq!(node.persist().applies(), Some(2));
 }
 
-/// §3.8: hard state and log are one; half of it is refused in words that say why and what to do.
+/// §3.8: the hard state and the log belong together. If one is missing, the error says why and what to do.
 #[test]
 fn a_directory_that_lost_half_of_its_state_does_not_start_and_says_why() {
     use d_engine_raft::{Boot, Raft, Restored};

@@ -33,7 +33,7 @@ fn the_target_is_told_once_it_has_the_whole_log() {
     assert_eq!(orders(&node.accepts(2, 3)), [], "once");
 }
 
-/// §3.10, 3: the target campaigns at once, without a pre-vote, and says that it was sent.
+/// §3.10, 3: the target campaigns immediately, without a pre-vote, and sets the transfer flag.
 #[test]
 fn the_target_campaigns_at_once_and_with_the_leaders_word() {
     let mut node = Node::with_log(3, &[]);
@@ -44,7 +44,7 @@ fn the_target_campaigns_at_once_and_with_the_leaders_word() {
     assert!(out.asked().len() == 2 && out.asked().iter().all(|(_, ask)| ask.transfer), "{out:?}");
 }
 
-/// §3.10: an order that is late or not the leader's is ignored.
+/// §3.10: a TimeoutNow that is stale or not from the leader is ignored.
 #[test]
 fn an_order_of_another_term_stream_or_sender_is_ignored() {
     let mut node = Node::with_log(3, &[]);
@@ -61,7 +61,7 @@ fn an_order_of_another_term_stream_or_sender_is_ignored() {
     assert_eq!(node.role(), Role::Candidate);
 }
 
-/// §3.10: after an election timeout the leader goes on.
+/// §3.10: after an election timeout, the leader abandons the transfer.
 #[test]
 fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     let mut node = Node::leader(3, &[]);
@@ -81,7 +81,7 @@ fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     assert!(matches!(node.propose(10).answers()[..], [Answer::Accepted { id: 10, .. }]));
 }
 
-/// §3.10: the new leader's first word is the answer.
+/// §3.10: the first message from the new leader completes the transfer.
 #[test]
 fn a_transfer_is_answered_when_another_one_leads() {
     let mut node = Node::leader(3, &[]);
@@ -106,7 +106,7 @@ fn a_transfer_to_nobody_is_refused_in_words() {
     assert_eq!(second, ["leadership was not transferred to node 2: another transfer is in progress"]);
 }
 
-/// §3.10: a node that is no voter does not campaign, even if asked to.
+/// §3.10: a non-voter does not campaign, even if asked to.
 #[test]
 fn a_learner_that_is_told_to_campaign_does_not() {
     let mut node = Node::with_members(&membership(&[(1, Learner), (2, Voter), (3, Voter)]), &[]);
@@ -115,7 +115,7 @@ fn a_learner_that_is_told_to_campaign_does_not() {
     assert_eq!((node.role(), node.status().term), (Role::Follower, 1));
 }
 
-/// A full disk: leadership goes to a voter that can write; writes are refused with the cause, reads go on.
+/// On a full disk, leadership moves to a voter that can write. Writes are rejected with the cause, and reads continue.
 #[test]
 fn a_leader_with_a_full_disk_hands_over_and_refuses_writes_with_the_cause() {
     let mut node = Node::leader(3, &[]);
@@ -146,7 +146,7 @@ fn a_node_with_a_full_disk_does_not_campaign() {
     assert_eq!(node.role(), Role::PreCandidate);
 }
 
-/// A failed disk: the node is out until it is restarted, and says so to everybody who asks.
+/// After a disk failure, the node rejects every request with the cause until it is restarted.
 #[test]
 fn a_node_whose_disk_failed_takes_no_part_and_says_why() {
     let mut node = Node::leader(3, &[]);

@@ -14,7 +14,7 @@ pub(crate) fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A world without faults, and with the breach that the environment asks for.
+/// A world without faults, with the mutant that `D_ENGINE_MUTANT` selects.
 pub(crate) fn calm(seed: u64, nodes: u64) -> World {
     let name = std::env::var("D_ENGINE_MUTANT").unwrap_or_default();
     let mutant = Mutant::ALL.iter().copied().find(|mutant| format!("{mutant:?}") == name).unwrap_or_default();
@@ -53,7 +53,7 @@ pub(crate) fn done(world: &World, request: u64) -> bool {
     matches!(world.outcome(request), Outcome::Done(_))
 }
 
-/// A client proposes, again and again, until one of its commands is acknowledged.
+/// Proposes commands until one is acknowledged, or `limit` has passed.
 pub(crate) fn write(world: &mut World, limit: Duration) -> Option<u64> {
     let end = world.time() + limit;
     while world.time() < end {
@@ -72,7 +72,7 @@ pub(crate) fn is_campaign(message: &Message) -> bool {
     matches!(message.body, Body::PreVote { .. } | Body::RequestVote(_))
 }
 
-/// Lets only `candidate` campaign until it leads; `passes` decides about everything else.
+/// Lets only `candidate` campaign until it is the leader. `passes` filters all other messages.
 pub(crate) fn elect(world: &mut World, candidate: NodeId, passes: impl Fn(NodeId, NodeId, &Message) -> bool + 'static) {
     world.set_filter(
         move |from, to, message| {
@@ -99,7 +99,7 @@ pub(crate) fn write_elsewhere(world: &mut World, old: NodeId) -> Option<u64> {
     world.run_until(FAILOVER, |world| done(world, request)).unwrap().then_some(request)
 }
 
-/// A membership change at the leader, again and again until it is done.
+/// Requests a membership change at the leader, and retries until it is done.
 pub(crate) fn change(world: &mut World, change: &Change) {
     let end = world.time() + MINUTE;
     while world.time() < end {
@@ -114,7 +114,7 @@ pub(crate) fn change(world: &mut World, change: &Change) {
     panic!("{change:?} is never done");
 }
 
-/// Another node joins as a learner; its id.
+/// Adds a new node as a learner, and returns its id.
 pub(crate) fn add_learner(world: &mut World) -> NodeId {
     let node = world.join().unwrap();
     assert!(world.run_until(MINUTE, |world| world.incarnation(node).is_some()).unwrap());
