@@ -12,6 +12,7 @@ mod app;
 mod cluster_view;
 pub mod coordination;
 mod error;
+mod failure;
 mod hello;
 mod history;
 mod inspection;
@@ -46,6 +47,7 @@ pub use cluster_view::{ClusterLoad, ClusterNote, ClusterObserver, ClusterView, N
 pub use d_engine_core::command::{AccessError, AccessRights, AccessUser, AppError, AppStatus, KeyGrant, KeySpan};
 pub use d_engine_core::command::{KvChange, KvLease, KvOp, KvOpResult, Relation};
 pub use error::{ClientError, LeaderHint, Reason, Result};
+pub use failure::FailureKind;
 pub use hello::{Hello, PROTOCOL_VERSIONS};
 pub use history::{History, RecordsResponse};
 pub use inspection::{Directory, Host, InspectedSettings, Inspection, Reach};

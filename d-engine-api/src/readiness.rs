@@ -26,7 +26,7 @@ impl NodeStatus {
             });
         }
         if self.leader.is_none() {
-            let voters = self.members.iter().filter(|member| member.kind != "learner");
+            let voters = self.members.iter().filter(|member| !member.is_learner());
             let voters: Vec<u64> = voters.map(|member| member.node).collect();
             return Err(format!(
                 "node {node} has no known leader in term {term}; a majority of the voters ({}) must be running and \

@@ -1,7 +1,8 @@
 //! A node's status, extended with counters and recent events.
 
 use super::{
-    BackupReport, CheckReport, DigestReport, ListenerStatus, NodeStatus, PartNames, Quota, RepairReport, ScrubReport,
+    BackupReport, CheckReport, DigestReport, FailureKind, ListenerStatus, NodeStatus, PartNames, Quota, RepairReport,
+    ScrubReport,
 };
 
 /// A node's status, extended with counters and recent events.
@@ -46,6 +47,8 @@ pub struct NodeReport {
     pub repairs: Vec<RepairReport>,
     /// The progress of the continuous backup. `None` if the node runs none.
     pub backup: Option<BackupReport>,
+    /// The kind of the failure in [`status`](Self::status), if there is one.
+    pub failure_kind: Option<FailureKind>,
 }
 
 impl NodeReport {
@@ -54,7 +57,7 @@ impl NodeReport {
 
     /// Creates a report that contains only the status.
     pub fn new(status: NodeStatus) -> Self {
-        Self { status, ..Self::default() }
+        Self { failure_kind: status.failure.as_deref().map(FailureKind::of_text), status, ..Self::default() }
     }
 
     /// Names the certificate to which `certificate_expires_at` refers, as the subject of a sentence about the node.

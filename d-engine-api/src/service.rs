@@ -305,6 +305,28 @@ pub struct NodeStatus {
     pub receiving: Option<TransferProgress>,
 }
 
+impl NodeStatus {
+    /// Returns whether the node considers itself the leader.
+    pub fn is_leader(&self) -> bool {
+        self.role == "leader"
+    }
+
+    /// Returns whether the node is a follower, which a learner is too.
+    pub fn is_follower(&self) -> bool {
+        self.role == "follower"
+    }
+
+    /// Returns whether the node has stopped participating in its cluster until it is restarted.
+    pub fn has_failed(&self) -> bool {
+        self.role == "failed"
+    }
+
+    /// Returns whether the node does not belong to a cluster yet.
+    pub fn is_unformed(&self) -> bool {
+        self.role == "unformed"
+    }
+}
+
 /// The progress of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TransferProgress {
@@ -331,4 +353,16 @@ pub struct MemberStatus {
     pub incarnation: u128,
     /// The progress of the snapshot being sent to the member. Reported only by the leader.
     pub snapshot: Option<TransferProgress>,
+}
+
+impl MemberStatus {
+    /// Returns whether the member is a voter that is neither joining, leaving nor being demoted.
+    pub fn is_voter(&self) -> bool {
+        self.kind == "voter"
+    }
+
+    /// Returns whether the member is a learner, which is the only kind that does not vote.
+    pub fn is_learner(&self) -> bool {
+        self.kind == "learner"
+    }
 }

@@ -248,7 +248,7 @@ impl Inspection {
             let last = pair[0].entries.as_ref().map(|entries| *entries.end());
             let indexes = last.zip(pair[1].base).map(|(last, base)| last + 1..=base.saturating_sub(1));
             let sequence = pair[0].sequence + 1;
-            let place = format!("{}: the segment is missing; {RECOVERY}", wal.segment_path(sequence).display());
+            let place = format!("{}: the segment is missing{RECOVERY}", wal.segment_path(sequence).display());
             missing.push(Error::Corrupt { place, indexes });
         }
         let none = missing.is_empty();

@@ -50,10 +50,12 @@ use vfs::{OsDisk, Vfs, VfsLock};
 
 /// The advice in errors about a damaged directory. An older copy of it is no remedy: a node that has forgotten what it
 /// acknowledged or whom it voted for makes the cluster lose writes.
-const RECOVERY: &str = "no files were changed. The cluster keeps running without this node as long as a quorum \
-    remains. Replace this member with a node that has an empty data directory (`d-engine member replace`); \
-    never use an older copy of the directory, because it may be missing votes or acknowledged entries. If a majority is \
-    damaged, salvage the state with `d-engine recover`";
+const RECOVERY: d_engine_core::Remedy = d_engine_core::Remedy(
+    "replace this member with a node that has an empty data directory (`d-engine member replace`); never use an older \
+     copy of the directory, because it may be missing votes or acknowledged entries. If a majority is damaged, salvage \
+     the state with `d-engine recover`. No files were changed, and the cluster keeps running without this node as long \
+     as a quorum remains",
+);
 
 const LOCK: &str = "LOCK";
 const HARD_STATE: &str = "hard_state";
@@ -212,7 +214,7 @@ impl Paths {
         let names = self.disk.list(&self.dir).map_err(|e| self.error("listing", e))?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         let damage =
-            |missing: &str| Err(Error::corrupt(format!("{}: {missing} is missing; {RECOVERY}", self.dir.display())));
+            |missing: &str| Err(Error::corrupt(format!("{}: {missing} is missing{RECOVERY}", self.dir.display())));
         if has(LOG_STATE) {
             return match [HARD_STATE, WAL].into_iter().find(|name| !has(name)) {
                 Some(missing) => damage(missing),
@@ -234,11 +236,6 @@ impl Paths {
         let state = LogState::new(random_uuid());
         SlotFile::create(self.disk.as_ref(), &self.file(LOG_STATE), log::state::TAG, &state.encode()).map(|_| ())
     }
-}
-
-/// Removes [`RECOVERY`] from the description of damage that an open log can still repair.
-fn without_advice(place: &str) -> &str {
-    place.trim_end_matches(RECOVERY).trim_end_matches("; ")
 }
 
 /// The error of a file that was removed while the node writes to it.

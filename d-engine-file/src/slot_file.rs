@@ -141,7 +141,7 @@ impl SlotFile {
         let path = self.path.display();
         match error {
             Error::Corrupt { place, indexes } => {
-                Error::Corrupt { place: format!("{path}: {place}; {}", crate::RECOVERY), indexes }
+                Error::Corrupt { place: format!("{path}: {place}{}", crate::RECOVERY), indexes }
             }
             Error::Unsupported { what } => Error::unsupported(format!("{path}: {what}")),
             other => other,

@@ -239,6 +239,14 @@ pub enum StartError {
     Config(String),
 }
 
+impl StartError {
+    /// Returns the message without the advice for an operator.
+    pub fn cause(&self) -> String {
+        let message = self.to_string();
+        message.strip_suffix(ADVICE).map_or(&*message, |cause| cause.trim_end_matches(['.', ' '])).to_owned()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,6 +16,7 @@ mod error;
 mod hard_state;
 mod key_range;
 mod membership;
+mod remedy;
 pub mod slot;
 pub mod snapshot;
 mod snapshot_metadata;
@@ -35,6 +36,7 @@ pub use error::{Error, Result, Severity};
 pub use hard_state::{HardState, Identity};
 pub use key_range::KeyRange;
 pub use membership::{ClusterSettings, Member, MemberKind, Membership};
+pub use remedy::Remedy;
 pub use snapshot::ChecksumWriter;
 pub use snapshot_metadata::{SnapshotChecksum, SnapshotMetadata};
 

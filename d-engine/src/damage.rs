@@ -1,16 +1,19 @@
 //! What a data directory records about its own damage: the repair that is due, and the repairs that are done.
 
+mod failed_apply;
 mod journal;
 
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use d_engine_api::FailureKind;
 use d_engine_core::command::unix_time_ms;
-use d_engine_core::{Error, Result};
+use d_engine_core::{Error, Remedy, Result};
 
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::threads::catch;
+pub(crate) use failed_apply::FailedApply;
 pub(crate) use journal::{Journal, Method, Repair};
 
 /// The name of the [`Marker`]'s file.
@@ -59,11 +62,15 @@ pub(crate) struct Marker {
     pub(crate) peers: Vec<String>,
     /// The member was a voter before it began to rejoin, although the cluster may list it as a learner by now.
     pub(crate) was_voter: bool,
+    /// The repair began with [`Damage::Diverged`], which later stages do not show.
+    pub(crate) has_diverged: bool,
     pub(crate) why: String,
 }
 
 const VERSION: &str = "d-engine repair 1";
 const VOTER: &str = " voter";
+/// Follows the later stages of a diverged replica. Version 0.3.1 cannot parse it, and rejoins.
+const DIVERGED: &str = " diverged";
 const STAGES: [(&str, Stage); 8] = [
     ("state", Stage::Found(Damage::State)),
     ("diverged", Stage::Found(Damage::Diverged)),
@@ -82,17 +89,14 @@ impl Marker {
             at_s: unix_time_ms() / 1000,
             peers: Vec::new(),
             was_voter: false,
+            has_diverged: stage == Stage::Found(Damage::Diverged),
             why: why.replace(char::is_control, " "),
         }
     }
 
     /// The marker of new damage in `dir`. It gets a folder of its own even if another repair began in the same second.
     pub(crate) fn found(dir: &Path, damage: Damage, why: &str) -> Self {
-        // The advice that follows is for a manual repair.
-        let cause = ["; no files were changed", ". Nothing was changed", ". Start the node with"]
-            .iter()
-            .fold(why, |why, advice| why.split_once(advice).map_or(why, |(cause, _)| cause));
-        let mut marker = Self::new(Stage::Found(damage), cause);
+        let mut marker = Self::new(Stage::Found(damage), Remedy::strip(why));
         while dir.join(DAMAGED).join(marker.at_s.to_string()).exists() {
             marker.at_s += 1;
         }
@@ -144,18 +148,24 @@ impl Marker {
             stage => STAGES.iter().filter(|(_, named)| *named == stage).map(|(name, _)| *name).collect(),
         };
         let kind = if self.was_voter { VOTER } else { "" };
-        format!("{VERSION}\n{stage}{kind}\n{}\n{}\n{}\n", self.at_s, self.peers.join(" "), self.why)
+        let origin = if self.has_diverged && !matches!(self.stage, Stage::Found(_)) { DIVERGED } else { "" };
+        format!("{VERSION}\n{stage}{origin}{kind}\n{}\n{}\n{}\n", self.at_s, self.peers.join(" "), self.why)
     }
 
     fn decode(text: &str) -> Option<Self> {
         let [VERSION, stage, at_s, peers, why] = text.lines().collect::<Vec<_>>()[..] else { return None };
         let (stage, was_voter) = stage.strip_suffix(VOTER).map_or((stage, false), |stage| (stage, true));
+        let (stage, has_diverged) = stage.strip_suffix(DIVERGED).map_or((stage, false), |stage| (stage, true));
         let stage = match stage.strip_prefix("log ") {
             Some(through) => Stage::Found(Damage::Log { through: through.parse().ok()? }),
             None => STAGES.iter().find(|(name, _)| *name == stage)?.1,
         };
         let peers = peers.split_whitespace().map(str::to_owned).collect();
-        Some(Self { stage, at_s: at_s.parse().ok()?, peers, was_voter, why: why.to_owned() })
+        // In the later stages, version 0.3.1 keeps only the reason.
+        let has_diverged = has_diverged
+            || stage == Stage::Found(Damage::Diverged)
+            || FailureKind::of_text(why) == FailureKind::Diverged;
+        Some(Self { stage, at_s: at_s.parse().ok()?, peers, was_voter, has_diverged, why: why.to_owned() })
     }
 }
 
@@ -210,5 +220,21 @@ mod tests {
         }
         Marker::remove(dir).unwrap();
         assert_eq!(Marker::read(dir).unwrap(), None);
+    }
+
+    #[test]
+    fn a_marker_remembers_a_divergence_in_every_stage() {
+        let found = Marker { at_s: 5, ..Marker::new(Stage::Found(Damage::Diverged), "any wording") };
+        let installing = Marker { stage: Stage::Installing, ..found.clone() };
+        for (marker, text) in [
+            (found, "d-engine repair 1\ndiverged\n5\n\nany wording\n"),
+            (installing, "d-engine repair 1\ninstalling diverged\n5\n\nany wording\n"),
+        ] {
+            assert_eq!(marker.encode(), text);
+            assert_eq!(Marker::decode(text), Some(marker));
+        }
+        let released = |why| Marker::decode(&format!("d-engine repair 1\ninstalling voter\n5\na:1\n{why}\n")).unwrap();
+        assert!(released("its state at entry 9 differs from the majority of the voters").has_diverged);
+        assert!(!released("damaged data: f").has_diverged);
     }
 }

@@ -1,9 +1,13 @@
 //! Why a node does not start.
 
+mod step;
+
+use d_engine_core::Remedy;
 use d_engine_raft::StartError;
 
 use crate::ConfigErrors;
 use crate::config::Engine;
+pub(crate) use step::StartupStep;
 
 /// An error from starting a node, waiting for it to become ready, or shutting it down.
 ///
@@ -202,17 +206,19 @@ pub enum StartupError {
     },
 }
 
-pub(crate) const STORAGE_REMEDY: &str = ". Start the node with repair.automatic = true, or replace it (`d-engine member replace`). \
-    If a majority is damaged, salvage the state with `d-engine recover`";
+const STORAGE_REMEDY: Remedy = Remedy(
+    "start the node with repair.automatic = true, or replace it (`d-engine member replace`). If a majority is damaged, \
+     salvage the state with `d-engine recover`",
+);
 
 /// Returns the remedy for a damaged data directory, unless the store has given one.
-fn remedy(doing: &str, source: &d_engine_core::Error) -> &'static str {
-    let is_own_data = ["the log", "the hard state", "the snapshots", "the state machine", "the key-value store"]
-        .iter()
-        .any(|part| doing.contains(part) && !doing.starts_with("replaying"));
+fn remedy(doing: &str, source: &d_engine_core::Error) -> String {
+    let is_own_data = StartupStep::named(doing).is_some_and(StartupStep::reads_own_store);
     match source {
-        d_engine_core::Error::Corrupt { place, .. } if is_own_data && !place.contains("`d-engine ") => STORAGE_REMEDY,
-        _ => "",
+        d_engine_core::Error::Corrupt { place, .. } if is_own_data && !Remedy::is_in(place) => {
+            STORAGE_REMEDY.to_string()
+        }
+        _ => String::new(),
     }
 }
 
@@ -226,7 +232,20 @@ fn how_to_add(engine: Engine) -> String {
 }
 
 impl StartupError {
-    /// An error of the stores or the machine.
+    /// Returns the step at which the storage failed.
+    pub(crate) fn step(&self) -> Option<StartupStep> {
+        if let Self::Storage { doing, .. } = self { StartupStep::named(doing) } else { None }
+    }
+
+    /// Returns the message without the advice for a manual repair.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Directory(error) => error.cause(),
+            error => Remedy::strip(&error.to_string()).to_owned(),
+        }
+    }
+
+    /// Wraps an error of the stores or the state machine.
     pub(crate) fn storage(doing: &'static str) -> impl FnOnce(d_engine_core::Error) -> Self {
         move |source| match source {
             d_engine_core::Error::Locked { path } => Self::Locked { path },

@@ -224,9 +224,10 @@ pub mod cluster {
     #[cfg(feature = "server")]
     pub use crate::host::inspect_host;
     pub use d_engine_api::{
-        AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory, Host,
-        InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError, NodeEvent, NodeReport, NodeStatus,
-        NodeView, NoteLevel, Operated, Operation, Quota, Reach, RepairReport, ScrubReport, TransferProgress,
+        AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory,
+        FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError, NodeEvent,
+        NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation, Quota, Reach, RepairReport, ScrubReport,
+        TransferProgress,
     };
     pub use d_engine_core::Membership;
 }
@@ -254,8 +255,8 @@ pub mod storage {
     pub use crate::data_dir::renewed::open_renewed;
     pub use d_engine_core::{
         Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
-        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Result, Scrubber, StorageEngine,
-        WriteBatch, WriteOp, async_trait, scrub_pairs,
+        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result, Scrubber,
+        StorageEngine, WriteBatch, WriteOp, async_trait, scrub_pairs,
     };
 }
 

@@ -167,7 +167,7 @@ impl Cluster {
     /// Returns the node that claims to be the leader in the highest term. It may already have been deposed.
     pub fn leader(&self) -> Option<Node> {
         let terms = self.nodes().into_iter().map(|node| (node.status(), node));
-        let leaders = terms.filter(|(status, _)| status.role == "leader");
+        let leaders = terms.filter(|(status, _)| status.is_leader());
         leaders.max_by_key(|(status, _)| status.term).map(|(_, node)| node)
     }
 

@@ -30,7 +30,7 @@ pub(super) fn reference(answers: &[NodeAnswer]) -> Option<&NodeStatus> {
     // Of equal ones the first, which was asked first.
     let meant =
         found().min_by_key(|status| Reverse((status.cluster != 0, nodes(status.cluster), status.members.len())))?;
-    let leads = |status: &NodeStatus| (status.role == "leader").then_some(status.term);
+    let leads = |status: &NodeStatus| (status.is_leader()).then_some(status.term);
     found()
         .filter(|status| status.cluster == meant.cluster)
         .min_by_key(|status| Reverse((leads(status), status.commit, status.members.len())))

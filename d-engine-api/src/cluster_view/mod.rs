@@ -273,7 +273,7 @@ impl NodeView {
             });
         }
         // The leader also enforces the quota of a voter that is down.
-        let quota = if status.role == "leader" { report.cluster_quota } else { report.quota };
+        let quota = if status.is_leader() { report.cluster_quota } else { report.quota };
         notes.extend(quota.filter(Quota::needs_attention).map(|quota| quota.to_string()));
         self.note = notes.join("; ");
     }
@@ -303,7 +303,7 @@ fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
 
 fn leader(nodes: &[NodeView]) -> Option<&NodeStatus> {
     let answers = nodes.iter().filter(|node| node.counts).filter_map(NodeView::status);
-    answers.filter(|status| status.role == "leader").max_by_key(|status| status.term)
+    answers.filter(|status| status.is_leader()).max_by_key(|status| status.term)
 }
 
 fn quorum(voters: usize) -> usize {

@@ -30,8 +30,7 @@ impl ClusterObserver {
             if let Some(check) = new.min_by_key(|check| check.index) {
                 return Ok(check.clone());
             }
-            let leaders =
-                reports().filter(|(_, report)| report.status.role == "leader" && report.status.failure.is_none());
+            let leaders = reports().filter(|(_, report)| report.status.is_leader() && report.status.failure.is_none());
             let (term, address) = leaders.map(|(address, report)| (report.status.term, address.clone())).max().unzip();
             // A new leader does not continue a check. Without a leader, the request fails and gives the reason.
             if term.is_none() || term != requested_in {

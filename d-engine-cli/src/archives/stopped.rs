@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use clap::Args;
+use d_engine::Survivor;
 use d_engine::recovery::{SalvageOptions, Salvaged};
-use d_engine::{Error, Survivor};
+use d_engine::storage::Remedy;
 
 use super::recover::refusal;
 use crate::common::engine::available;
@@ -34,17 +35,13 @@ pub(super) async fn open_stopped(
     if damage.is_empty() && !dir.join("REPAIR").exists() {
         return Survivor::open(dir, open).await.map_err(|error| refusal(&error));
     }
-    damage.iter().for_each(|error| print_error(without_advice(error)));
+    // The remedy is meant for a cluster that still has a quorum.
+    damage.iter().for_each(|error| print_error(Remedy::strip(&error.to_string())));
     let mut options = SalvageOptions::default();
     (options.node, options.allow_diverged) = (node, arguments.allow_diverged);
     let survivor = Survivor::salvage(dir, options, open).await.map_err(|error| refusal(&error))?;
     survivor.salvaged().iter().flat_map(|salvaged| report(dir, salvaged)).for_each(print_error);
     Ok(survivor)
-}
-
-/// Removes the remedy, which is meant for a cluster that still has a quorum.
-fn without_advice(error: &Error) -> String {
-    error.to_string().split("; ").next().unwrap_or_default().to_owned()
 }
 
 fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {

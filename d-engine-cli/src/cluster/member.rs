@@ -144,7 +144,7 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
                 return Err(Failure::new(format!("node {node} was removed while it was catching up"))
                     .next("d-engine member list"));
             };
-            if member.kind == "voter" {
+            if member.is_voter() {
                 print_done(client.output, &format!("node {node} is now a voter"), added.index);
                 return Ok(());
             }

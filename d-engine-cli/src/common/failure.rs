@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use d_engine::cluster::FailureKind;
 use d_engine_net::{AccessError, ClientError, MembershipError, Reason};
 use serde_json::json;
 
@@ -126,15 +127,12 @@ impl Failure {
     }
 }
 
-/// What to try if a connection failed for want of certificates; the error names the flags.
+/// What to try if a connection failed because a certificate is missing.
 pub(crate) fn after_refused_connection(error: &ClientError) -> Option<&'static str> {
-    let why = error.to_string();
-    if why.contains("(--tls-cert and --tls-key)") {
-        Some("d-engine status --tls-cert FILE --tls-key FILE")
-    } else if why.contains("(--tls-ca)") {
-        Some("d-engine status --tls-ca FILE")
-    } else {
-        None
+    match FailureKind::of_text(&error.to_string()) {
+        FailureKind::ClientCertificateRequired => Some("d-engine status --tls-cert FILE --tls-key FILE"),
+        FailureKind::TlsRequired => Some("d-engine status --tls-ca FILE"),
+        _ => None,
     }
 }
 

@@ -19,28 +19,27 @@ use super::{disk, security};
 
 /// A name that takes longer is not found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-const RUNNING: &str = "is already running";
 
 /// Everything about this machine for a node with this configuration. `client` asks what listens on its port.
 pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
     let on_disk = config.clone();
     let looking = spawn_blocking(move || machine(&on_disk));
-    let (machine, port, names) = tokio::join!(looking, port(&config, client), names(&config));
+    let (machine, (port, is_running), names) = tokio::join!(looking, port(&config, client), names(&config));
     let mut findings = machine.unwrap_or_default();
     findings.push(port);
     findings.extend(names);
     findings.extend(security::configured_certificates(&config));
     // Not at the same time as `port`: both bind the address.
     let errors = crate::program::builder(config.clone()).check().await;
-    let obstacles: Vec<Finding> = errors.iter().filter_map(|error| obstacle(error, &config, &findings)).collect();
+    let obstacles: Vec<Finding> =
+        errors.iter().filter_map(|error| obstacle(error, &config, &findings, is_running)).collect();
     [findings, obstacles].concat()
 }
 
 /// An error of `serve --check` as a finding, unless one of `findings` says the same with better advice.
-fn obstacle(error: &StartupError, config: &NodeConfig, findings: &[Finding]) -> Option<Finding> {
+fn obstacle(error: &StartupError, config: &NodeConfig, findings: &[Finding], is_running: bool) -> Option<Finding> {
     const CHECK: &str = "start";
     let has_problem = |check| findings.iter().any(|found| found.check == check && found.verdict == Verdict::Problem);
-    let is_running = findings.iter().any(|found| found.check == "port" && found.found.contains(RUNNING));
     match error {
         StartupError::Listen { address, .. } if config.node.listen.as_ref() == Some(address) => None,
         StartupError::Tls { .. } if has_problem("certificates") => None,
@@ -90,19 +89,19 @@ fn cannot_write(directory: &Path, error: &std::io::Error) -> Finding {
     }
 }
 
-/// Whether the node can listen.
-async fn port(config: &NodeConfig, client: &Client) -> Finding {
+/// Checks whether the node can listen. Also returns whether it is already running at that address.
+async fn port(config: &NodeConfig, client: &Client) -> (Finding, bool) {
     const CHECK: &str = "port";
     let listen = config.node.listen.clone().unwrap_or_default();
     let error = match TcpListener::bind(&listen).await {
-        Ok(_) => return Finding::ok(CHECK, format!("{listen} is free")),
+        Ok(_) => return (Finding::ok(CHECK, format!("{listen} is free")), false),
         Err(error) => error,
     };
     let port = listen.rsplit_once(':').map_or("", |(_, port)| port);
-    match error.kind() {
+    let problem = match error.kind() {
         ErrorKind::AddrInUse => match client.status_of(&listen).await {
             Ok(status) if status.node == config.node.id => {
-                Finding::ok(CHECK, format!("node {} {RUNNING} at {listen}", status.node))
+                return (Finding::ok(CHECK, format!("node {} is already running at {listen}", status.node)), true);
             }
             found => {
                 let who = found.map_or_else(|_| "another program".to_owned(), |status| format!("node {}", status.node));
@@ -121,7 +120,8 @@ async fn port(config: &NodeConfig, client: &Client) -> Finding {
             .next("ip -brief address"),
         _ => Finding::problem(CHECK, format!("cannot listen on {listen}: {error}"))
             .advice("choose another address with --listen"),
-    }
+    };
+    (problem, false)
 }
 
 /// Whether the addresses of the configuration lead anywhere. Nobody is dialled.

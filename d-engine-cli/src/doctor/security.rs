@@ -18,9 +18,9 @@ const SOON_S: u64 = 30 * DAY_S;
 /// Within this time it is a problem: not everybody looks every day.
 const VERY_SOON_S: u64 = 7 * DAY_S;
 
-/// Whether a node was reached, and the connection refused for want of the right certificate.
+/// Whether a node was reached, but the connection was refused because of a certificate.
 pub(super) fn is_about_certificates(why: &str) -> bool {
-    why.contains("certificate")
+    d_engine::cluster::FailureKind::of_text(why).is_about_certificates()
 }
 
 /// A node whose certificate is refused here, or that refuses this side's.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use d_engine::config::Engine;
 use d_engine::file::vfs::{ReadOnlyDisk, Vfs};
-use d_engine::storage::{BackendOptions, LogStore};
+use d_engine::storage::{BackendOptions, LogStore, Remedy};
 use d_engine::{AnyBackend, AnyStorage, Error};
 
 use super::view::View;
@@ -12,8 +12,10 @@ use crate::common::temporary::Temporary;
 
 /// Entries per read.
 const CHUNK: u64 = 1024;
-const REMEDY: &str = "; start the node with repair.automatic = true, or replace it (`d-engine member replace`). If a majority is \
-    damaged, salvage the state with `d-engine recover`";
+const REMEDY: Remedy = Remedy(
+    "start the node with repair.automatic = true, or replace it (`d-engine member replace`). If a majority is \
+    damaged, salvage the state with `d-engine recover`",
+);
 
 impl View {
     /// Opens a copy of the directory, which itself stays unchanged.
@@ -47,9 +49,9 @@ impl View {
         for damage in &mut view.damage {
             name_original(damage, &copy, dir);
             if let Error::Corrupt { place, .. } = damage
-                && !place.contains("d-engine member replace")
+                && !Remedy::is_in(place)
             {
-                place.push_str(REMEDY);
+                place.push_str(&REMEDY.to_string());
             }
         }
         Ok(view)

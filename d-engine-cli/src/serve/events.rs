@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use d_engine::cluster::{FailureKind, NodeReport};
 use d_engine::{Node, NodeStatus};
 
 use super::log::{info, warn};
@@ -26,7 +27,7 @@ pub(super) async fn log_until_end(node: &Node, warnings: &Warnings) {
         }
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
-            _ = poll.tick() => logged.check(&node.status(), warnings).iter().for_each(Event::log),
+            _ = poll.tick() => logged.check(&node.report(), warnings).iter().for_each(Event::log),
         }
     }
 }
@@ -74,13 +75,13 @@ impl Logged {
         events
     }
 
-    fn check(&mut self, status: &NodeStatus, warnings: &Warnings) -> Vec<Event> {
-        let node = status.node;
+    fn check(&mut self, report: &NodeReport, warnings: &Warnings) -> Vec<Event> {
+        let (status, node) = (&report.status, report.status.node);
         let mut events = self.start_warnings(status, warnings);
         if status.failure != self.failure {
             events.push(match &status.failure {
                 Some(failure) => {
-                    Event::Warning(format!("node {node} is unhealthy: {failure}{}", remedy(status, warnings)))
+                    Event::Warning(format!("node {node} is unhealthy: {failure}{}", remedy(report, warnings)))
                 }
                 None => Event::Info(format!("node {node} has recovered")),
             });
@@ -116,12 +117,13 @@ impl Logged {
     }
 }
 
-/// What brings a failed node back; empty if nothing is known to.
-fn remedy(status: &NodeStatus, warnings: &Warnings) -> String {
-    let failure = status.failure.as_deref().unwrap_or_default().to_ascii_lowercase();
-    match status.role.as_str() {
-        "failed" if failure.contains("no space left") => "; free up disk space, then restart the node".to_owned(),
-        "unformed" if !failure.contains("rejoin automatically") => warnings.way_back(&failure).unwrap_or_default(),
+/// The remedy for an unhealthy node, or an empty string if none is known.
+fn remedy(report: &NodeReport, warnings: &Warnings) -> String {
+    match report.failure_kind {
+        Some(FailureKind::DiskFull) if report.status.has_failed() => {
+            "; free up disk space, then restart the node".to_owned()
+        }
+        Some(FailureKind::NotAdmitted) => warnings.way_back(),
         _ => String::new(),
     }
 }
@@ -147,8 +149,8 @@ mod tests {
         Warnings::new(&NodeConfig::for_dir("x").listen("h1:1"), true)
     }
 
-    fn failed(why: &str) -> NodeStatus {
-        NodeStatus { role: "failed".into(), failure: Some(why.into()), ..status() }
+    fn failed(why: &str) -> NodeReport {
+        NodeReport::new(NodeStatus { role: "failed".into(), failure: Some(why.into()), ..status() })
     }
 
     #[test]
@@ -158,7 +160,7 @@ mod tests {
         assert_eq!(logged.leader(&status(), &warnings, 3, 2), leads(2, 3));
         assert_eq!(logged.leader(&status(), &warnings, 3, 2), []);
         assert_eq!(logged.leader(&status(), &warnings, 5, 1), leads(1, 5));
-        let lost = NodeStatus { leader: None, ..status() };
+        let lost = NodeReport::new(NodeStatus { leader: None, ..status() });
         assert_eq!(logged.check(&lost, &warnings), [], "an election");
         assert!(matches!(&logged.check(&lost, &warnings)[..], [Event::Warning(why)] if why.contains("has no leader")));
         assert_eq!(logged.check(&lost, &warnings), []);
@@ -171,8 +173,8 @@ mod tests {
         let problem = failed("damaged data: x");
         assert_eq!(logged.check(&problem, &warnings), [Event::Warning("node 1 is unhealthy: damaged data: x".into())]);
         assert_eq!(logged.check(&problem, &warnings), []);
-        assert_eq!(logged.check(&status(), &warnings), [Event::Info("node 1 has recovered".into())]);
-        let waits = NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() };
+        assert_eq!(logged.check(&NodeReport::new(status()), &warnings), [Event::Info("node 1 has recovered".into())]);
+        let waits = NodeReport::new(NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() });
         assert!(
             matches!(&logged.check(&waits, &warnings)[..], [Event::Warning(why)] if why.ends_with("respond: 2, 3"))
         );

@@ -63,25 +63,22 @@ impl Warnings {
         })
     }
 
-    /// What to do if a cluster has refused this node for `failure`, because its directory is not the one that the cluster knows.
-    pub(super) fn way_back(&self, failure: &str) -> Option<String> {
-        let is_wiped = failure.contains("another data directory") || failure.contains("formed without it");
+    /// The remedy for a node that its cluster knows with another data directory.
+    pub(super) fn way_back(&self) -> String {
         let others = self.peers.iter().filter(|(node, _)| *node != self.node).map(|(_, address)| address.as_str());
         let endpoints: Vec<&str> = self.join.as_deref().into_iter().chain(others).collect();
-        is_wiped.then(|| {
-            let node = self.node;
-            let own_id = match self.is_id_given {
-                true => "",
-                false => "; to add this node as a new member, start it with an unused ID: --id N",
-            };
-            format!(
-                "{own_id}; if a majority of the voters have lost their data, see d-engine recover --help; otherwise, if \
-                 node {node} has lost its data directory, add it back with: d-engine member replace {node} {node} {} \
-                 --endpoints {}",
-                self.address(),
-                endpoints.join(",")
-            )
-        })
+        let node = self.node;
+        let own_id = match self.is_id_given {
+            true => "",
+            false => "; to add this node as a new member, start it with an unused ID: --id N",
+        };
+        format!(
+            "{own_id}; if a majority of the voters have lost their data, see d-engine recover --help; otherwise, if \
+             node {node} has lost its data directory, add it back with: d-engine member replace {node} {node} {} \
+             --endpoints {}",
+            self.address(),
+            endpoints.join(",")
+        )
     }
 
     /// Warns if the node already belongs to another cluster than the one in --join. Never completes.

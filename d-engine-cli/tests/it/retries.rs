@@ -101,7 +101,7 @@ async fn leader(client: &Client, cluster: &Cluster) -> usize {
     let started = Instant::now();
     loop {
         for (place, server) in cluster.servers.iter().enumerate() {
-            if client.status_of(&server.address).await.is_ok_and(|status| status.role == "leader") {
+            if client.status_of(&server.address).await.is_ok_and(|status| status.is_leader()) {
                 return place;
             }
         }

@@ -1,6 +1,7 @@
 //! etcd's errors. Clients recognise them by their text, so nothing may be added to it.
 
 use d_engine::access::AccessError;
+use d_engine::cluster::FailureKind;
 use d_engine::{ClientError, MembershipError, Reason};
 use tonic::{Code, Status};
 
@@ -113,18 +114,13 @@ pub(crate) fn unexpected() -> Status {
     own(Code::Internal, "the state machine returned an unexpected response type")
 }
 
-/// Whether a node's failure is a full disk or quota: ENOSPC or EDQUOT.
-pub(crate) fn is_about_space(why: &str) -> bool {
-    why.contains("No space left") || why.contains("quota exceeded")
-}
-
 /// Clients retry after `no leader` and `leader changed`, so a write whose outcome is unknown must time out instead.
 pub(super) fn status_of(error: ClientError, has_leader: bool, has_leader_changed: bool) -> Status {
     Status::from(match error {
         ClientError::Rejected { why } => return rejection(&why),
         ClientError::Busy => BUSY,
         ClientError::ShuttingDown => STOPPED,
-        ClientError::Unavailable { why } if is_about_space(&why) => NO_SPACE,
+        ClientError::Unavailable { why } if FailureKind::of_text(&why) == FailureKind::DiskFull => NO_SPACE,
         ClientError::NotLeader { .. } | ClientError::Unavailable { .. } if !has_leader => NO_LEADER,
         ClientError::NotLeader { .. } => LEADER_CHANGED,
         ClientError::Unavailable { .. } if has_leader_changed => LEADER_CHANGED,
@@ -168,6 +164,12 @@ fn rejection(why: &Reason) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_disk_is_reported_as_a_lack_of_space() {
+        let why = d_engine::Error::NoSpace { doing: "appending to the log".into() }.to_string();
+        assert_eq!(status_of(ClientError::Unavailable { why }, true, false).message(), NO_SPACE.1);
+    }
 
     #[test]
     fn only_a_request_without_effect_reports_that_the_leader_changed() {

@@ -82,7 +82,7 @@ pub(super) fn find(members: &[MemberStatus], id: u64) -> Result<&MemberStatus> {
 }
 
 pub(crate) fn is_learner(member: &MemberStatus) -> bool {
-    member.kind == "learner"
+    member.is_learner()
 }
 
 async fn members(call: &Call) -> Result<Vec<pb::Member>> {

@@ -90,7 +90,7 @@ pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::
 
 /// Returns this node if its disk is full, or else the member whose quota is exceeded.
 fn member_without_space(call: &Call) -> Option<u64> {
-    if call.node.status().failure.is_some_and(|why| errors::is_about_space(&why)) {
+    if call.node.report().failure_kind == Some(d_engine::cluster::FailureKind::DiskFull) {
         return Some(call.node.id());
     }
     call.node.quota().filter(|quota| quota.is_exceeded()).map(|quota| quota.node)

@@ -21,8 +21,10 @@ use crate::vfs::VfsFile;
 const READ_BYTES_MAX: u64 = 256 << 10;
 /// The largest gap between two entries that one read spans. A larger gap starts another read.
 const READ_GAP_MAX: u64 = 16 << 10;
-const REMEDY: &str = "a running node that has applied the entry replaces it with a snapshot. If the node stops instead, replace \
-    this member (`d-engine member replace`), and never use an older copy of the directory";
+const REMEDY: d_engine_core::Remedy = d_engine_core::Remedy(
+    "nothing, if the node keeps running: a node that has applied the entry replaces it with a snapshot. If the node stops instead, replace \
+    this member (`d-engine member replace`), and never use an older copy of the directory",
+);
 
 /// Where to find the entries of a range: the older ones on disk, followed by the cached ones.
 #[derive(Debug, Default)]
@@ -188,7 +190,7 @@ impl Run {
 
     fn corrupt(&self, wal: &WalDir, at: usize, why: &str) -> Error {
         let index = self.first + at as u64;
-        Error::Corrupt { place: format!("{}: {why}; {REMEDY}", self.place(wal, at)), indexes: Some(index..=index) }
+        Error::Corrupt { place: format!("{}: {why}{REMEDY}", self.place(wal, at)), indexes: Some(index..=index) }
     }
 }
 

@@ -135,7 +135,7 @@ fn rewrite(
     for Batch { change, header: old, .. } in batches {
         check_follows(index, &change).map_err(|why| {
             let path = wal.segment_path(header.sequence - 1);
-            Error::corrupt(format!("{} offset {}: {why}; {}", path.display(), old.place.position, crate::RECOVERY))
+            Error::corrupt(format!("{} offset {}: {why}{}", path.display(), old.place.position, crate::RECOVERY))
         })?;
         let body = change.encode(&seed, Place { position: end, previous_end: end, synced }, None, &mut bytes);
         gathered.extend_from_slice(&bytes);

@@ -86,7 +86,7 @@ fn check_sequences(wal: &WalDir, state: &LogState, sequences: &[u64]) -> Result<
 }
 
 fn missing(wal: &WalDir, sequence: u64) -> Error {
-    Error::corrupt(format!("{}: the segment is missing; {}", wal.segment_path(sequence).display(), crate::RECOVERY))
+    Error::corrupt(format!("{}: the segment is missing{}", wal.segment_path(sequence).display(), crate::RECOVERY))
 }
 
 fn check_boundary(wal: &WalDir, state: &LogState, index: &LogIndex) -> Result<()> {
@@ -98,7 +98,7 @@ fn check_boundary(wal: &WalDir, state: &LogState, index: &LogIndex) -> Result<()
     }
     Err(Error::Corrupt {
         place: format!(
-            "{}: the segments contain entries {} to {}, but the log starts after entry {purged}; {}",
+            "{}: the segments contain entries {} to {}, but the log starts after entry {purged}{}",
             wal.path().display(),
             index.first_stored(),
             index.last_index(),
@@ -131,14 +131,14 @@ pub(crate) fn read_header(
     let uuid = uuid.or_else(|| owner_of(&page).map(|(uuid, _)| uuid)).unwrap_or_default();
     let header = SegmentHeader::decode(&page, uuid, sequence).map_err(|error| match error {
         Error::Corrupt { place, indexes } => {
-            Error::Corrupt { place: format!("{}: {place}; {}", path.display(), crate::RECOVERY), indexes }
+            Error::Corrupt { place: format!("{}: {place}{}", path.display(), crate::RECOVERY), indexes }
         }
         Error::Unsupported { what } => Error::unsupported(format!("{}: {what}", path.display())),
         other => other,
     })?;
     if length < header.length {
         return Err(Error::corrupt(format!(
-            "{}: the file is {length} bytes long, but its header specifies {} bytes; {}",
+            "{}: the file is {length} bytes long, but its header specifies {} bytes{}",
             path.display(),
             header.length,
             crate::RECOVERY
@@ -158,7 +158,7 @@ impl Scan<'_> {
     pub(crate) fn corrupt(&self, offset: u64, why: &str, first: u64, last: u64) -> Error {
         Error::Corrupt {
             place: format!(
-                "{} offset {offset}: {why}; {}",
+                "{} offset {offset}: {why}{}",
                 self.wal.segment_path(self.header.sequence).display(),
                 crate::RECOVERY
             ),

@@ -102,7 +102,7 @@ impl SegmentReader<'_> {
         let seed = match read_header(self.wal, Some(uuid), self.sequence, self.file.as_ref()) {
             Ok(header) => header.seed(),
             Err(Error::Io { source, .. }) => return Err(self.unreadable(0, source)),
-            Err(Error::Corrupt { place, .. }) => return Err(Error::corrupt(crate::without_advice(&place))),
+            Err(Error::Corrupt { place, .. }) => return Err(Error::corrupt(d_engine_core::Remedy::strip(&place))),
             Err(error) => return Err(error),
         };
         let mut at = FIRST_BATCH;

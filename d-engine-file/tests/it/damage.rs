@@ -238,9 +238,9 @@ fn advice_on_damage_names_the_entries_first_and_never_sends_for_a_copy() {
     }
     patch(&segments(dir.path())[0], |bytes| bytes[FIRST_BATCH] ^= 1);
     let refused = refuses(dir.path()).to_string();
-    let (found, advice) = refused.split_once("; ").unwrap();
+    let (found, advice) = refused.split_at(d_engine_core::Remedy::strip(&refused).len());
     assert!(found.contains("entries 1..=1"), "{refused}");
-    assert!(advice.starts_with("no files were changed"), "{refused}");
+    assert!(advice.contains("No files were changed"), "{refused}");
     for wrong in ["rejoin", "learner", "bring", "restore", "remove it"] {
         assert!(!refused.contains(wrong), "{refused}");
     }

@@ -119,7 +119,7 @@ impl Connection {
     /// Like [`confirmed_status`](Connection::confirmed_status), but the node asks member `node`; 0 means the node itself.
     pub(super) async fn confirmed_status_of(&self, node: u64, deadline: Instant) -> Result<NodeStatus> {
         let status = self.ask_status(node, true, deadline).await?;
-        if status.role == "leader" {
+        if status.is_leader() {
             return Ok(status);
         }
         // A node of an older version answers also when it does not lead.

@@ -22,8 +22,6 @@ use crate::util::sync::lock;
 use crate::util::threads::{catch, spawn};
 use crate::view::View;
 
-/// Part of the failure message of a node that a verdict has stopped.
-pub(crate) const DIVERGED: &str = "differs from the majority";
 /// The hashing thread sleeps only when it is this far ahead of its rate.
 const SLEEP_MIN: Duration = Duration::from_millis(5);
 /// Hashing is this many times slower while commands are being applied, so that it takes little CPU time from them.
@@ -224,7 +222,7 @@ impl Replica {
         let (Some(own), Some(majority)) = (comparison.own, comparison.majority) else { return };
         drop(comparison);
         if own.scheme == majority.scheme && own != majority {
-            self.stop(Damage::Diverged, format!("its state at entry {index} {DIVERGED} of the voters"));
+            self.stop(Damage::Diverged, format!("its state at entry {index} differs from the majority of the voters"));
         }
     }
 

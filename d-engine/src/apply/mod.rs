@@ -25,7 +25,7 @@ use d_engine_core::{Error, LogId, LogStore, Severity, StateMachine};
 use d_engine_raft::Input;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::damage::Damage;
+use crate::damage::{Damage, FailedApply};
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
 use crate::util::queue::Sleep;
@@ -249,17 +249,18 @@ impl Applier {
                 self.fail(format!("the node shut down while waiting to apply entries {first} to {last}: {error}"));
             }
             Err(error) => {
-                let why = format!("cannot apply entries {first} to {last}: {error}");
+                let failed = FailedApply::new(first..=last, &error);
+                let why = failed.to_string();
                 tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
                 // Report the failure before replying, so that a caller that retries sees the cause.
                 match error {
                     Error::Corrupt { indexes: Some(indexes), .. } => {
                         events.report_damage(Damage::Log { through: *indexes.end() }, why.clone());
                     }
-                    Error::Corrupt { .. } if !recurs(events, first, last, &error) => {
+                    Error::Corrupt { .. } if !recurs(events, &failed) => {
                         events.report_damage(Damage::State, why.clone());
                     }
-                    _ => events.report(Input::StorageFailed { why: why.clone() }),
+                    _ => events.report_storage_error(&error, why.clone()),
                 }
                 self.fail(why);
             }
@@ -292,7 +293,7 @@ impl Applier {
             Err(error @ (Error::Io { .. } | Error::Poisoned { .. } | Error::Backend(_))) => {
                 let why = format!("cannot install the snapshot at {last_included}: {error}");
                 tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
-                events.report(Input::StorageFailed { why: why.clone() });
+                events.report_storage_error(&error, why.clone());
                 return self.fail(why);
             }
             Err(error) => {
@@ -337,16 +338,10 @@ fn refuse(decided: Vec<Decided>, why: &str) {
     }
 }
 
-/// Whether the latest repair was for the same `error` in one of the entries `first..=last`. The cause is then the command or the
-/// program, and another repair would not help.
-fn recurs(events: &EventLoop, first: u64, last: u64, error: &Error) -> bool {
-    let is_same = |reason: &str| {
-        let (range, cause) = reason.strip_prefix("cannot apply entries ")?.split_once(": ")?;
-        let (from, to) = range.split_once(" to ")?;
-        let overlaps = from.parse::<u64>().ok()? <= last && first <= to.parse::<u64>().ok()?;
-        Some(overlaps && error.to_string().replace(char::is_control, " ").starts_with(cause))
-    };
-    events.journal().repairs().last().and_then(|repair| is_same(&repair.reason)) == Some(true)
+/// Whether the latest repair was for the same failure.
+fn recurs(events: &EventLoop, failed: &FailedApply) -> bool {
+    let earlier = events.journal().repairs().pop().and_then(|repair| repair.reason.parse().ok());
+    earlier.is_some_and(|earlier| failed.repeats(&earlier))
 }
 
 #[cfg(test)]

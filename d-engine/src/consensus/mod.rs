@@ -323,7 +323,7 @@ impl Consensus {
         {
             if core.has_lost_entries() {
                 // This blocks, but the node has failed, and the marker must exist before anybody restarts it.
-                events.journal().mark(Damage::Lost, why);
+                events.mark_damage(Damage::Lost, why);
             }
             self.jobs.push(ApplyJob::Fail { why: why.clone() });
         }

@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 
 use crate::StartupError;
 use crate::apply::machine::answers_key_value_queries;
+use crate::error::StartupStep;
 use crate::snapshots::store::SnapshotStore;
 use crate::util::fs::{io_error, replace};
 use crate::util::text;
@@ -32,7 +33,7 @@ pub(crate) fn of(dir: &Path, machine: &dyn StateMachine) -> Result<PartNames, St
         None => UNNAMED_MACHINE,
     };
     if name.is_empty() || name.len() > NAME_LEN_MAX || name.trim() != name || name.contains(char::is_control) {
-        return Err(StartupError::storage("starting the state machine")(Error::invalid(format!(
+        return Err(StartupStep::StartingMachine.failed()(Error::invalid(format!(
             "the name {name:?} is invalid; use 1 to {NAME_LEN_MAX} bytes, without control characters or surrounding spaces"
         ))));
     }
@@ -41,7 +42,7 @@ pub(crate) fn of(dir: &Path, machine: &dyn StateMachine) -> Result<PartNames, St
 
 /// Refuses a directory that records a different state machine. Returns the recorded name, and writes nothing.
 pub(crate) fn check(dir: &Path, names: &PartNames) -> Result<Option<String>, StartupError> {
-    match read(&dir.join(MACHINE)).map_err(StartupError::storage("opening the data directory"))? {
+    match read(&dir.join(MACHINE)).map_err(StartupStep::OpeningDirectory.failed())? {
         Some(found) if !names.may_read(&found) => Err(other_machine(dir, &found, names)),
         recorded => Ok(recorded),
     }

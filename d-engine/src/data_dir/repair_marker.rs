@@ -1,6 +1,7 @@
 //! Reads the repair marker of a data directory at startup.
 
 use crate::damage::{Damage, Marker, Stage};
+use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
 
 /// Refuses a directory whose marker demands a repair that the configuration does not allow. Writes nothing.
@@ -19,5 +20,5 @@ pub(crate) fn check_allowed(config: &NodeConfig) -> Result<(), StartupError> {
 }
 
 pub(crate) fn read_marker(config: &NodeConfig) -> Result<Option<Marker>, StartupError> {
-    Marker::read(&config.node.data_dir).map_err(StartupError::storage("opening the data directory"))
+    Marker::read(&config.node.data_dir).map_err(StartupStep::OpeningDirectory.failed())
 }

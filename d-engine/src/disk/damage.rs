@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_core::{Error, LogId};
+use d_engine_core::{Error, LogId, Remedy};
 use d_engine_raft::{Input, Rejection};
 use tokio::task::spawn_blocking;
 
@@ -60,7 +60,7 @@ impl Purger {
             return Ok(());
         }
         // The file log recommends replacing the member, which the purge makes unnecessary.
-        let found = error.to_string().split("; no files were changed").next().unwrap_or_default().to_owned();
+        let found = Remedy::strip(&error.to_string()).to_owned();
         let node = self.view.node();
         tracing::warn!(node, error = found, "found damaged log entries; replacing them with a snapshot");
         let snapshot = self.snapshot_through(last).await?;

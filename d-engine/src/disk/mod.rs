@@ -91,7 +91,7 @@ impl Disk {
                     tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
                     match error {
                         Error::Corrupt { .. } => events.report_damage(Damage::Unwritable, error.to_string()),
-                        _ => events.report(Input::StorageFailed { why: error.to_string() }),
+                        _ => events.report_storage_error(&error, error.to_string()),
                     }
                     return drain(queue);
                 }

@@ -31,7 +31,7 @@ pub(crate) fn retry_while_short<T>(
                     tracing::error!(%error, "{what} is paused until disk space, file descriptors or memory become available");
                 }
                 if refused % REPORT_EVERY == 0 {
-                    events.report(Input::StorageFull { why: error.to_string() });
+                    events.report_shortage(error);
                 }
                 refused += 1;
                 std::thread::sleep(INTERVAL);

@@ -12,6 +12,7 @@
 //! state left behind for it is bounded by what the consensus core retains, and is cleared by [`Pruning`].
 
 pub(crate) mod batching;
+mod failures;
 mod in_flight;
 mod queue;
 mod reply;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use d_engine_core::LogId;
 use d_engine_raft::{Change, Event as CoreEvent, Message, NodeId};
 
-use crate::damage::{Damage, Journal};
+use crate::damage::Journal;
 use crate::util::combiner::Combiner;
 use crate::util::spans;
 use crate::util::sync::{lock, unpoisoned};
@@ -195,6 +196,7 @@ pub(crate) struct EventLoop {
     messages: AtomicUsize,
     dropped: AtomicUsize,
     journal: Journal,
+    failures: failures::Failures,
 }
 
 impl EventLoop {
@@ -209,6 +211,7 @@ impl EventLoop {
             messages: AtomicUsize::new(0),
             dropped: AtomicUsize::new(0),
             journal: Journal::default(),
+            failures: failures::Failures::default(),
         }
     }
 
@@ -220,12 +223,6 @@ impl EventLoop {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
-    }
-
-    /// Marks the data directory for repair at the next start, and stops the node. Blocks until the marker is durable.
-    pub(crate) fn report_damage(&self, damage: Damage, why: String) {
-        self.journal.mark(damage, &why);
-        self.report(d_engine_raft::Input::StorageFailed { why });
     }
 
     /// Admits one call of `bytes` bytes.

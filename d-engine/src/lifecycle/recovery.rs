@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::machine_name;
+use crate::error::StartupStep;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
 use crate::{NodeConfig, StartupError};
@@ -48,11 +49,11 @@ pub(crate) fn recover(
 ) -> Result<Recovered, StartupError> {
     let dir = &config.node.data_dir;
     let repair = if stores.is_volatile { Ok(None) } else { Marker::read(dir) };
-    let repair = repair.map_err(StartupError::storage("opening the data directory"))?;
+    let repair = repair.map_err(StartupStep::OpeningDirectory.failed())?;
     let stage = repair.as_ref().map(|marker| marker.stage);
     let hard_state = unless_panic(dir, || stores.meta.load_hard_state());
-    let hard_state = hard_state.map_err(StartupError::storage("reading the hard state"))?;
-    stores.machine.start().map_err(StartupError::storage("starting the state machine"))?;
+    let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
+    stores.machine.start().map_err(StartupStep::StartingMachine.failed())?;
     let recover = || -> Result<Recovered, StartupError> {
         let mut names = machine_name::of(dir, stores.machine)?;
         if let Some(engine) = config.storage.engine {
@@ -66,7 +67,7 @@ pub(crate) fn recover(
             None => machine_name::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
         };
         let restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
-            .map_err(StartupError::storage("restoring the state from the log and snapshots"))?;
+            .map_err(StartupStep::RestoringState.failed())?;
         let applied = label(&restored);
         let mut raft = config.raft_config();
         if stage == Some(Stage::Rejoining) {
@@ -94,7 +95,7 @@ fn open_snapshots(
     }
     let cluster = hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
     let dir: PathBuf = config.node.data_dir.join("snapshots");
-    SnapshotStore::open(&dir, kept, cluster).map_err(StartupError::storage("reading the snapshots"))
+    SnapshotStore::open(&dir, kept, cluster).map_err(StartupStep::ReadingSnapshots.failed())
 }
 
 /// What survived, once log and state machine are in step with the snapshots.

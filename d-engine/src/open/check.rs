@@ -9,6 +9,7 @@ use d_engine_raft::StartError;
 use super::Parts;
 use crate::config::Engine;
 use crate::data_dir::engine_name::name_of;
+use crate::error::StartupStep;
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
@@ -36,9 +37,9 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     if backend.is_volatile {
         return Ok(());
     }
-    is_writable(dir).map_err(StartupError::storage("creating the data directory"))?;
-    let opening = StartupError::storage("opening the log");
-    let is_new = name_of(dir).map_err(StartupError::storage("opening the data directory"))?.is_none();
+    is_writable(dir).map_err(StartupStep::CreatingDirectory.failed())?;
+    let opening = StartupStep::OpeningLog.failed();
+    let is_new = name_of(dir).map_err(StartupStep::OpeningDirectory.failed())?.is_none();
     if is_new || parts.storage.is_some() {
         return Ok(());
     }

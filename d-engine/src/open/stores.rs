@@ -14,6 +14,7 @@ use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_renewed;
+use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
 
 /// The default size of the key-value machine's watch buffer.
@@ -139,7 +140,7 @@ impl Parts {
         let machine = match (self.machine, self.built_in, self.extend) {
             (Some(machine), ..) => machine,
             (None, Some(machine), Some(extend)) => {
-                Arc::new(extend(machine).map_err(StartupError::storage("adding the application"))?)
+                Arc::new(extend(machine).map_err(StartupStep::AddingApplication.failed())?)
             }
             (None, machine, _) => Arc::new(machine.expect("open_missing has opened the machine")),
         };
@@ -167,21 +168,21 @@ impl Parts {
                 tracing::debug!(%error, "cannot record the storage engine in the data directory");
             }
         } else if !backend.is_volatile {
-            label(dir, backend.name).map_err(StartupError::storage("creating the data directory"))?;
+            label(dir, backend.name).map_err(StartupStep::CreatingDirectory.failed())?;
         }
         if self.storage.is_none() {
             self.storage = Some(Self::open_log(backend, &config, repairs)?);
         }
         self.opened_by = Some(backend.name);
         if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
-            self.machine = Some(open(&dir.join("state")).map_err(StartupError::storage("opening the state machine"))?);
+            self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);
         }
         if !self.has_machine() {
             let (kv, open) = (dir.join("kv"), |dir: &Path| (backend.open_data)(dir, &options));
             let data = if repairs { unless_panic(&kv, || open(&kv)) } else { open_renewed(&kv, open) };
-            let data = data.map_err(StartupError::storage("opening the key-value store"))?;
+            let data = data.map_err(StartupStep::OpeningKvStore.failed())?;
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
-            let machine = machine.map_err(StartupError::storage("opening the state machine"))?;
+            let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             self.built_in = Some(match memory.map(|memory| memory / 128) {
                 Some(bytes) if bytes < WATCH_BUFFER_BYTES => machine.with_watch_history(bytes as usize),
@@ -194,7 +195,7 @@ impl Parts {
     pub(crate) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
         let (dir, options) = (config.node.data_dir.join("log"), config.storage.backend_options());
         let open = || (backend.open_log)(&dir, &options);
-        if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupError::storage("opening the log"))
+        if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupStep::OpeningLog.failed())
     }
 
     /// Returns the backend for the missing stores, unless the data directory belongs to another backend, state machine or program.
@@ -224,7 +225,7 @@ impl Parts {
         if wanted.is_none() && self.storage.as_ref().is_some_and(|storage| storage.is_volatile) {
             return Ok((AnyBackend::of::<d_engine_mem::Memory>(), false));
         }
-        let opening = || StartupError::storage("opening the data directory");
+        let opening = || StartupStep::OpeningDirectory.failed();
         // A log that the caller has opened says nothing about the backend for the data.
         let found = if self.storage.is_some() && wanted.is_some() { label_of(dir) } else { name_of(dir) };
         let found = found.map_err(opening())?;

@@ -22,6 +22,7 @@ use super::replay::{Replayer, snapshot_of, write_snapshot};
 use super::scratch::Scratch;
 use super::{Making, NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
+use crate::error::StartupStep;
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
@@ -89,7 +90,7 @@ impl Survivor {
         let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
         blocking(move || {
             let dir = Self::admit(&dir, false)?;
-            let stores = open(&dir).map_err(RebuildError::storage("opening the data directory"))?;
+            let stores = open(&dir).map_err(RebuildError::storage(StartupStep::OpeningDirectory.phrase()))?;
             Self::look(dir, Arc::new(open), stores, &runtime)
         })
         .await
@@ -118,7 +119,8 @@ impl Survivor {
         if *is_volatile {
             return Err(not_recoverable(&dir, "its storage engine is not persistent".to_owned()));
         }
-        let hard_state = meta.load_hard_state().map_err(RebuildError::storage("reading the hard state"))?;
+        let hard_state =
+            meta.load_hard_state().map_err(RebuildError::storage(StartupStep::ReadingHardState.phrase()))?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
             return Err(not_recoverable(&dir, "the directory does not belong to a cluster".to_owned()));
@@ -134,7 +136,7 @@ impl Survivor {
             Ok(Some(entry)) => entry.id(),
             // Everything is purged.
             Ok(None) | Err(Error::Compacted { .. }) => log.purged(),
-            Err(error) => return Err(RebuildError::storage("reading the log")(error)),
+            Err(error) => return Err(RebuildError::storage(StartupStep::ReadingLog.phrase())(error)),
         };
         if membership.member(identity.node).is_none() {
             return Err(not_recoverable(&dir, format!("node {} was removed from its cluster", identity.node)));

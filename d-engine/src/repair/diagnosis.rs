@@ -6,18 +6,19 @@ use d_engine_raft::StartError;
 
 use crate::StartupError;
 use crate::damage::{Damage, is_damage};
+use crate::error::StartupStep;
 
 /// Returns the damage that `error` proves.
 pub(super) fn of(error: &StartupError) -> Option<Damage> {
     const SNAPSHOT: Damage = Damage::Log { through: 0 };
     match error {
-        StartupError::Storage { doing, source } if is_damage(source) => match *doing {
-            "opening the log" | "reading the hard state" | "opening the stores" => Some(Damage::Lost),
-            "opening the key-value store" | "opening the state machine" | "starting the state machine" => {
+        StartupError::Storage { source, .. } if is_damage(source) => match error.step()? {
+            StartupStep::OpeningLog | StartupStep::ReadingHardState | StartupStep::OpeningStores => Some(Damage::Lost),
+            StartupStep::OpeningKvStore | StartupStep::OpeningMachine | StartupStep::StartingMachine => {
                 Some(Damage::State)
             }
             // If the log is the cause, the repair finds that out.
-            "reading the snapshots" | "restoring the state from the log and snapshots" => Some(SNAPSHOT),
+            StartupStep::ReadingSnapshots | StartupStep::RestoringState => Some(SNAPSHOT),
             _ => None,
         },
         StartupError::Directory(
@@ -44,7 +45,7 @@ mod tests {
 
     #[test]
     fn only_unreadable_data_is_damage() {
-        let opening = |error| of(&StartupError::storage("opening the log")(error));
+        let opening = |error| of(&StartupStep::OpeningLog.failed()(error));
         let io = |kind: ErrorKind| Error::refused("reading f", kind.into());
         assert_eq!(opening(Error::corrupt("f")), Some(Damage::Lost));
         assert_eq!(opening(io(ErrorKind::UnexpectedEof)), Some(Damage::Lost));

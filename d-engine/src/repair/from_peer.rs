@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::{Repair, diagnosis, labels, on_disk, quarantine};
 use crate::backend::Storage;
 use crate::damage::{Damage, Journal, Method, Stage, reached, unless_panic};
-use crate::error::blocking;
+use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::others::Other;
@@ -51,7 +51,7 @@ impl Intact {
                 None => Parts::open_log(parts.select_backend(&config)?.0, &config, true)?,
             };
             let hard_state = unless_panic(dir, || storage.meta.load_hard_state());
-            let hard_state = hard_state.map_err(StartupError::storage("reading the hard state"))?;
+            let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
             let Some((hard_state, identity)) = hard_state.and_then(|state| Some((state, state.identity?))) else {
                 return Ok(None);
             };
@@ -59,11 +59,11 @@ impl Intact {
                 return Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into());
             }
             let summary = unless_panic(dir, || runtime.block_on(storage.log.summary()));
-            let summary = summary.map_err(StartupError::storage("opening the log"))?;
+            let summary = summary.map_err(StartupStep::OpeningLog.failed())?;
             let agree = identity.formed && summary.last.index > 0 && hard_state.term >= summary.last.term;
             Ok(agree.then_some(Self { storage, hard_state, identity, summary }))
         };
-        match blocking("opening the log", open).await {
+        match blocking(StartupStep::OpeningLog.phrase(), open).await {
             Err(error) if diagnosis::of(&error).is_some() => Ok(None),
             opened => opened,
         }
@@ -114,7 +114,7 @@ impl Repair<'_> {
         let deadline = self.deadline();
         loop {
             let mut found = self.survey().await?;
-            found.retain(|other| other.status().cluster == cluster && other.status().role != "failed");
+            found.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
             // A diverged peer stops when it applies the verdict, so the one that has applied the most is the safest.
             found.sort_by_key(|other| Reverse(other.status().applied));
             for peer in found.iter().filter(|other| other.status().applied >= needed) {

@@ -11,6 +11,7 @@ use crate::config::Engine;
 use crate::damage::{Damage, Journal, Marker, Method};
 use crate::data_dir::engine_name::{ENGINE, replace_label};
 use crate::data_dir::machine_name;
+use crate::error::StartupStep;
 use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::{NodeConfig, StartupError};
@@ -24,7 +25,7 @@ pub(super) async fn repair(
 ) -> Result<bool, StartupError> {
     let wanted = match error {
         StartupError::OtherMachine { wanted, .. } => Some(wanted),
-        StartupError::Storage { doing: "opening the data directory", .. } => None,
+        _ if error.step() == Some(StartupStep::OpeningDirectory) => None,
         _ => return Ok(false),
     };
     let dir = &config.node.data_dir;

@@ -30,7 +30,7 @@ use crate::damage::{Damage, Marker, Stage, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
 use crate::data_dir::restore_marker;
-use crate::error::blocking;
+use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::transport::others::{Other, Others};
@@ -41,7 +41,6 @@ use from_peer::{INCOMING, Intact};
 pub(crate) const ATTEMPTS: usize = 4;
 /// For how many maximum election timeouts a start waits for the other members.
 const WAIT_TIMEOUTS: u32 = 5;
-const REPAIRING: &str = "repairing the data directory";
 
 /// Opens the stores that `parts` lacks, and repairs the directory first if that is due.
 pub(crate) async fn open(
@@ -67,7 +66,7 @@ pub(crate) async fn open(
             return Ok(parts);
         }
         let (closed, own) = (parts.closed(), config.clone());
-        let opened = blocking("opening the data directory", move || {
+        let opened = blocking(StartupStep::OpeningDirectory.phrase(), move || {
             parts.open_missing(&own, own.repair.automatic)?;
             // The open log may guarantee less than its backend has declared.
             parts.check_voter(&own).map(|()| parts)
@@ -111,7 +110,7 @@ pub(crate) async fn after(
         _ => damage,
     };
     // The next start would find this damage again, so no marker is written before a repair is possible.
-    let marker = Marker::found(&config.node.data_dir, damage, &error.to_string()).following(earlier);
+    let marker = Marker::found(&config.node.data_dir, damage, &error.cause()).following(earlier);
     match Repair::new(config, router, marker)?.run(closed).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
@@ -147,9 +146,9 @@ pub async fn open_repaired<S: Send + 'static>(
     let (open, is_automatic) = (Arc::new(open), config.repair.automatic);
     let attempt = || {
         let (open, dir) = (Arc::clone(&open), config.node.data_dir.clone());
-        blocking("opening the stores", move || {
+        blocking(StartupStep::OpeningStores.phrase(), move || {
             let opened = if is_automatic { unless_panic(&dir, || open(&dir)) } else { open(&dir) };
-            opened.map_err(StartupError::storage("opening the stores"))
+            opened.map_err(StartupStep::OpeningStores.failed())
         })
     };
     restore_marker::check(&config.node.data_dir)?;
@@ -157,7 +156,7 @@ pub async fn open_repaired<S: Send + 'static>(
         Some(marker) if marker.stage == Stage::SettingAside => (marker, None),
         earlier => match attempt().await {
             Err(error) if is_automatic && diagnosis::of(&error).is_some() => {
-                (Marker::found(&config.node.data_dir, Damage::Lost, &error.to_string()).following(earlier), Some(error))
+                (Marker::found(&config.node.data_dir, Damage::Lost, &error.cause()).following(earlier), Some(error))
             }
             opened => return opened,
         },
@@ -226,7 +225,7 @@ struct Repair<'a> {
 
 impl<'a> Repair<'a> {
     fn new(config: &'a NodeConfig, router: Option<&LocalRouter>, marker: Marker) -> Result<Self, StartupError> {
-        let lock = quarantine::lock(&config.node.data_dir).map_err(StartupError::storage(REPAIRING))?;
+        let lock = quarantine::lock(&config.node.data_dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
         Ok(Self { config, marker, others, has_listened: false, _lock: lock })
@@ -392,7 +391,8 @@ impl<'a> Repair<'a> {
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, StartupError> {
-    blocking(REPAIRING, move || work().map_err(StartupError::storage(REPAIRING))).await
+    blocking(StartupStep::RepairingDirectory.phrase(), move || work().map_err(StartupStep::RepairingDirectory.failed()))
+        .await
 }
 
 /// Adds the members that connect to this node to `others`, and returns whether there are any.

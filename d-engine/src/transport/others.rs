@@ -109,7 +109,7 @@ impl Others {
     /// Returns the leader among `found` and its entry for this node's id, or explains why this node cannot rejoin now.
     pub(crate) fn leader<'a>(&self, found: &'a [Other]) -> Result<(&'a Other, &'a MemberStatus), String> {
         let id = self.config.node.id;
-        let leaders = found.iter().filter(|other| other.status().role == "leader");
+        let leaders = found.iter().filter(|other| other.status().is_leader());
         let Some(leader) = leaders.max_by_key(|other| other.status().term) else {
             return Err(format!(
                 "the other members ({}) have no leader, which requires a majority of the voters without this node. \

@@ -61,7 +61,7 @@ async fn failure_of(node: &Node) -> String {
 }
 
 fn assert_all_run(cluster: &Cluster) {
-    assert!(cluster.nodes().iter().all(|node| node.status().role != "failed"));
+    assert!(cluster.nodes().iter().all(|node| !node.status().has_failed()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -96,7 +96,7 @@ async fn a_learner_is_promoted_although_the_leader_that_added_it_is_gone() {
     assert_eq!(founder.status().members.len(), 3);
     cluster.slow_disk(founder.id(), Duration::ZERO);
     cluster.wait_for_leader().await.unwrap();
-    let is_learner = || founder.status().members.iter().any(|member| member.node == id && member.kind == "learner");
+    let is_learner = || founder.status().members.iter().any(|member| member.node == id && member.is_learner());
     until("the node is a learner", is_learner).await;
     cluster.heal();
     until_voter(&founder, id).await;

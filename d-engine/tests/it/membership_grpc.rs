@@ -106,7 +106,7 @@ async fn nodes_join_one_that_runs_and_the_membership_survives_a_restart_of_all()
     assert_eq!(eventually(|| nodes[0].get("any")).await.value.unwrap(), "joined");
     eventually(|| nodes[1].put("any", "again")).await;
     for node in &nodes {
-        let voters = node.status().members.iter().filter(|member| member.kind == "voter").count();
+        let voters = node.status().members.iter().filter(|member| member.is_voter()).count();
         assert_eq!(voters, 3);
     }
     digests_are_equal(&nodes).await;

@@ -280,7 +280,7 @@ async fn a_lone_founder_with_its_own_log_finds_the_members_that_joined_later() {
         nodes.push(builder(quick(cluster.config(id)).join(cluster.address(1))).start().await.unwrap());
     }
     nodes.push(first);
-    let has_voters = |node: &Node| node.status().members.iter().filter(|member| member.kind == "voter").count() == 3;
+    let has_voters = |node: &Node| node.status().members.iter().filter(|member| member.is_voter()).count() == 3;
     until("all vote", || nodes.iter().all(has_voters)).await;
     eventually(|| nodes[0].put("acknowledged", "yes")).await;
 

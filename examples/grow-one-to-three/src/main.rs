@@ -50,7 +50,7 @@ async fn join(id: u64, dir: &Path, address: &str) -> Result<Node, Box<dyn Error>
 
 /// Waits until `at` knows the node as a voter: the leader promotes a learner once it has caught up.
 async fn until_voter(at: &Node, node: u64) -> Result<(), ClientError> {
-    let is_voter = || at.status().members.iter().any(|member| member.node == node && member.kind == "voter");
+    let is_voter = || at.status().members.iter().any(|member| member.node == node && member.is_voter());
     while !is_voter() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

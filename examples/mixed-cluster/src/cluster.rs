@@ -138,7 +138,7 @@ impl Cluster {
         let (node, contact) = (self.node(backend)?, self.node(contact)?);
         until("the node votes, and has a snapshot that it did not make", async || {
             let members = contact.status().members;
-            let votes = members.iter().any(|member| member.node == id && member.kind == "voter");
+            let votes = members.iter().any(|member| member.node == id && member.is_voter());
             votes && node.status().snapshot.is_some()
         })
         .await

@@ -99,7 +99,7 @@ impl Processes {
             for (id, _) in &self.running {
                 let (_, address) = &self.peers[usize::try_from(*id)? - 1];
                 if let Ok(status) = client.status_of(address).await
-                    && status.role == "leader"
+                    && status.is_leader()
                 {
                     return Ok(*id);
                 }

@@ -105,7 +105,7 @@ fn nodes(view: &ClusterView) -> Vec<String> {
         let style = match node.status() {
             None => Style::new().red(),
             Some(_) if !node.takes_part => Style::new().yellow(),
-            Some(status) if status.role == "leader" => Style::new().green(),
+            Some(status) if status.is_leader() => Style::new().green(),
             Some(_) => Style::new(),
         };
         lines.push(style.apply_to(row).to_string());
@@ -125,12 +125,12 @@ fn cells(node: &NodeView) -> Vec<String> {
     };
     let behind = match (node.behind, status.receiving) {
         (_, Some(snapshot)) => format!("snapshot {}%", 100 * snapshot.done / snapshot.total.max(1)),
-        _ if status.role == "leader" => "-".to_owned(),
+        _ if status.is_leader() => "-".to_owned(),
         (Some(_), _) if node.is_in_step => "up to date".to_owned(),
         (Some(behind), _) => thousands(behind),
         (None, _) => "-".to_owned(),
     };
-    let is_learner = node.kind.as_deref() == Some("learner") && status.role == "follower";
+    let is_learner = node.kind.as_deref() == Some("learner") && status.is_follower();
     let role = if is_learner { "learner" } else { &status.role };
     let sync = status.sync_micros_p50.map_or_else(|| "-".to_owned(), duration);
     vec![id, role.to_owned(), behind, sync, node.address.clone()]

@@ -3492,6 +3492,9 @@ pub struct NodeStatus {
     /// The progress of the continuous backup; absent if the node runs none.
     #[prost(message, optional, tag = "38")]
     pub backup: ::core::option::Option<BackupReport>,
+    /// The kind of `failure`, such as `disk_full`, `damaged` or `diverged`; empty for releases that report only the text.
+    #[prost(string, tag = "39")]
+    pub failure_kind: ::prost::alloc::string::String,
 }
 /// What one replica measured for a consistency check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -76,12 +76,6 @@ impl NodeCore {
 fn repair_report(repair: Repair) -> RepairReport {
     let mut report = RepairReport::default();
     report.at_ms = repair.at_s.saturating_mul(1000);
-    (report.method, report.reason) = (repair.method.name().to_owned(), cause(&repair.reason).to_owned());
+    (report.method, report.reason) = (repair.method.name().to_owned(), repair.reason);
     report
-}
-
-/// Returns the first clause of an error. The rest tells an operator what to do, which no longer applies after a repair.
-fn cause(error: &str) -> &str {
-    let end = ["; ", ". "].into_iter().filter_map(|separator| error.find(separator)).min();
-    &error[..end.unwrap_or(error.len())]
 }

@@ -43,6 +43,7 @@ impl NodeCore {
         if !self.events.takes_calls() {
             report.status.failure.get_or_insert_with(|| format!("node {} is shutting down", self.id()));
         }
+        report.failure_kind = report.status.failure.is_some().then(|| self.failure_kind());
         report
     }
 

@@ -1,6 +1,6 @@
 //! What a node says about itself.
 
-use d_engine_api::{MemberStatus, NodeStatus, TransferProgress};
+use d_engine_api::{FailureKind, MemberStatus, NodeStatus, TransferProgress};
 use d_engine_core::{Member, MemberKind};
 use d_engine_raft::{NodeId, Role, Status};
 
@@ -53,7 +53,7 @@ impl NodeCore {
             failure: joined([
                 status.failure.clone(),
                 status.full.as_deref().map(shortage),
-                self.trouble().or_else(|| self.stall()),
+                self.trouble().map(|(_, why)| why).or_else(|| self.stall()),
             ]),
             waiting_for: status.waiting_for.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -66,6 +66,19 @@ impl NodeCore {
         }
     }
 
+    /// The kind of the most serious failure in the [status](Self::status), given that there is one.
+    pub(crate) fn failure_kind(&self) -> FailureKind {
+        let status = self.view.status();
+        match self.trouble() {
+            _ if status.role == Role::Failed => self.events.fatal_failure(),
+            _ if status.full.is_some() => self.events.shortage(),
+            Some((kind, _)) if kind != FailureKind::Other => kind,
+            // The other members have refused this directory.
+            _ if status.role == Role::Unformed && status.failure.is_some() => FailureKind::NotAdmitted,
+            _ => FailureKind::Other,
+        }
+    }
+
     /// Why no node has served a call, in plain words.
     pub(crate) fn situation(&self) -> String {
         let status = self.view.status();
@@ -74,7 +87,7 @@ impl NodeCore {
             _ if status.failure.is_some() => {
                 format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
             }
-            _ if self.trouble().is_some() => self.trouble().unwrap_or_default(),
+            _ if let Some((_, why)) = self.trouble() => why,
             _ if status.leader.is_some() && self.stall().is_some() => self.stall().unwrap_or_default(),
             _ if !status.identity.formed && self.config.cluster.join.is_some() => {
                 format!("node {} does not belong to a cluster yet; it is waiting to be added", status.node)

@@ -14,7 +14,6 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::apply::checks::DIVERGED;
 use crate::apply::mark::Mark;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
@@ -101,7 +100,7 @@ impl NodeCore {
                 Some(digest) if !digest.is_running => return Some(digest),
                 Some(_) => status.failure.is_none(),
                 // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
-                None if status.applied >= at.index || status.role == "failed" => return None,
+                None if status.applied >= at.index || status.has_failed() => return None,
                 None => std::mem::replace(&mut applied, status.applied) < status.applied,
             };
             if has_progressed {
@@ -177,9 +176,8 @@ pub(super) async fn check_after_restart(node: Weak<NodeCore>) {
 /// A node that has failed still serves local reads in its own process. One whose state is known to be wrong must not.
 pub(super) async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
-    if view.failed().await.contains(DIVERGED)
-        && let Some(node) = node.upgrade()
-    {
+    view.failed().await;
+    if let Some(node) = node.upgrade().filter(|node| node.events.has_diverged()) {
         node.end_watches();
         // Releasing waits for the reads in flight. An error means that the runtime is shutting down.
         let _ = tokio::task::spawn_blocking(move || node.release_machine()).await;

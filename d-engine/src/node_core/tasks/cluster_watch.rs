@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use d_engine_api::NodeStatus;
+use d_engine_api::{FailureKind, NodeStatus};
 use d_engine_raft::{NodeId, Status};
 
 use super::addresses::Addresses;
@@ -22,7 +22,7 @@ pub(crate) struct ClusterState {
     /// The cluster goes on without this node.
     removed: Option<String>,
     /// Why this node is not added yet.
-    not_added: Option<String>,
+    not_added: Option<(FailureKind, String)>,
     /// Why this node has not replaced its former incarnation yet.
     pub(crate) not_rejoined: Option<String>,
     /// This node replaces its former incarnation, whose kind it keeps.
@@ -58,9 +58,11 @@ impl NodeCore {
     }
 
     /// Why this node does not serve although consensus has not failed.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn trouble(&self) -> Option<(FailureKind, String)> {
         self.in_cluster(|cluster| {
-            cluster.removed.as_ref().or(cluster.not_rejoined.as_ref()).or(cluster.not_added.as_ref()).cloned()
+            let removed = cluster.removed.clone().map(|why| (FailureKind::Removed, why));
+            let not_rejoined = cluster.not_rejoined.clone().map(|why| (FailureKind::Rejoining, why));
+            removed.or(not_rejoined).or_else(|| cluster.not_added.clone())
         })
     }
 
@@ -85,7 +87,7 @@ impl NodeCore {
 fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     let is_member =
         |member: &d_engine_api::MemberStatus| member.node == own.node && member.incarnation == own.identity.incarnation;
-    let leads = theirs.role == "leader" && theirs.cluster == own.identity.cluster;
+    let leads = theirs.is_leader() && theirs.cluster == own.identity.cluster;
     (leads && !theirs.members.iter().any(is_member)).then(|| {
         format!(
             "node {} was removed from its cluster (reported by the leader, node {}); stop this node, \
@@ -122,6 +124,7 @@ pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
 /// Asks at `address` to be added as a learner, until a leader has welcomed this directory.
 #[cfg(feature = "server")]
 pub(super) async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
+    use d_engine_api::{ClientError, MembershipError, Reason};
     loop {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         if node.view.status().identity.cluster != 0 {
@@ -134,9 +137,17 @@ pub(super) async fn join(node: Weak<NodeCore>, address: String, every: Duration)
         // Asked for again until the leader's welcome has arrived.
         let added = node.transport.operate_at(&address, operation.clone(), deadline).await;
         let why = added.map(|done| node.promote_later(&operation, 0, done)).err();
-        let why = why.map(|error| format!("node {} cannot join the cluster through {address}: {error}", node.id()));
+        let why = why.map(|error| {
+            let kind = match error {
+                ClientError::Rejected { why: Reason::Membership(MembershipError::OtherDirectory { .. }) } => {
+                    FailureKind::NotAdmitted
+                }
+                _ => FailureKind::Other,
+            };
+            (kind, format!("node {} cannot join the cluster through {address}: {error}", node.id()))
+        });
         let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
-        if let Some(why) = why.filter(|why| before.as_ref() != Some(why)) {
+        if let Some((_, why)) = why.filter(|why| before.as_ref() != Some(why)) {
             tracing::warn!(why, "this node has not joined the cluster yet");
         }
         drop(node);

@@ -112,7 +112,7 @@ impl Rejoin {
             return Err(format!("its former incarnation must first be silent for {} ms", needed.as_millis()));
         }
         let mut marker = self.marker.clone().unwrap_or_else(|| Marker::emptied(self.others.addresses()));
-        marker.was_voter |= member.kind != "learner";
+        marker.was_voter |= !member.is_learner();
         let promote = marker.was_voter;
         if self.marker.as_ref() != Some(&marker) {
             let written = marker.clone();

@@ -13,8 +13,7 @@ use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member,
 use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
-use crate::apply::checks::DIVERGED;
-use crate::damage::{Damage, Marker, Stage, is_damage, unless_panic};
+use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
@@ -88,10 +87,8 @@ impl Survivor {
 /// Refuses the directory of a replica whose state differed from the majority's.
 pub(super) fn check_not_diverged(dir: &Path) -> Result<(), RebuildError> {
     match Marker::read(dir).map_err(failed)? {
-        // A later stage of the repair keeps only the reason.
-        Some(Marker { stage, why, .. })
-            if stage == Stage::Found(Damage::Diverged) || stage != Stage::Rejoining && why.contains(DIVERGED) =>
-        {
+        // A rejoining replica has set the diverged state aside.
+        Some(Marker { has_diverged: true, stage, why, .. }) if stage != Stage::Rejoining => {
             Err(RebuildError::Diverged { dir: dir.display().to_string(), why })
         }
         _ => Ok(()),

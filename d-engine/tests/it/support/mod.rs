@@ -141,7 +141,7 @@ pub async fn until(what: &str, done: impl Fn() -> bool) {
 
 /// Waits until `at` knows node `id` as a voter.
 pub async fn until_voter(at: &Node, id: u64) {
-    let is_voter = || at.status().members.iter().any(|member| member.node == id && member.kind == "voter");
+    let is_voter = || at.status().members.iter().any(|member| member.node == id && member.is_voter());
     until("the node votes", is_voter).await;
 }
 

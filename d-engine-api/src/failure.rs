@@ -1,0 +1,133 @@
+//! The kinds of failure that programs act on, so that no decision depends on the wording of a message.
+
+/// Why a node is unhealthy, or why it refuses a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// The node's disk, or its disk quota, is full.
+    DiskFull,
+    /// The node has stopped because stored data is unreadable.
+    Damaged,
+    /// The node has stopped because its state differs from the majority's.
+    Diverged,
+    /// The cluster knows this node with another data directory, and an operator must replace the member.
+    NotAdmitted,
+    /// The node has a new data directory, and is waiting to rejoin automatically.
+    Rejoining,
+    /// The node was removed from its cluster.
+    Removed,
+    /// The node requires TLS, and the client has no CA.
+    TlsRequired,
+    /// The node requires a client certificate.
+    ClientCertificateRequired,
+    /// One side has rejected the other's certificate.
+    CertificateRejected,
+    /// Any other failure, including a kind that only a later version knows.
+    Other,
+}
+
+const NAMES: [(FailureKind, &str); 9] = [
+    (FailureKind::DiskFull, "disk_full"),
+    (FailureKind::Damaged, "damaged"),
+    (FailureKind::Diverged, "diverged"),
+    (FailureKind::NotAdmitted, "not_admitted"),
+    (FailureKind::Rejoining, "rejoining"),
+    (FailureKind::Removed, "removed"),
+    (FailureKind::TlsRequired, "tls_required"),
+    (FailureKind::ClientCertificateRequired, "client_certificate_required"),
+    (FailureKind::CertificateRejected, "certificate_rejected"),
+];
+
+/// Lower-case phrases from the messages of released versions. The first match wins.
+const PHRASES: [(&str, FailureKind); 11] = [
+    ("differs from the majority", FailureKind::Diverged),
+    ("no space left", FailureKind::DiskFull),
+    ("quota exceeded", FailureKind::DiskFull),
+    ("damaged data", FailureKind::Damaged),
+    ("was removed from its cluster", FailureKind::Removed),
+    ("rejoin automatically", FailureKind::Rejoining),
+    ("another data directory", FailureKind::NotAdmitted),
+    ("formed without it", FailureKind::NotAdmitted),
+    ("(--tls-cert and --tls-key)", FailureKind::ClientCertificateRequired),
+    ("(--tls-ca)", FailureKind::TlsRequired),
+    ("certificate", FailureKind::CertificateRejected),
+];
+
+impl FailureKind {
+    /// Returns the name that identifies this kind on the wire.
+    pub fn name(self) -> &'static str {
+        NAMES.iter().find(|(kind, _)| *kind == self).map_or("other", |(_, name)| name)
+    }
+
+    /// Returns the kind with this [name](Self::name), or [`Other`](Self::Other).
+    pub fn named(name: &str) -> Self {
+        NAMES.iter().find(|(_, known)| *known == name).map_or(Self::Other, |(kind, _)| *kind)
+    }
+
+    /// Classifies a failure of which only the message is known: one that version 0.3.1 or earlier has reported or stored, or that of
+    /// a [`ClientError::Unavailable`](crate::ClientError::Unavailable). Prefer [`NodeReport::failure_kind`](crate::NodeReport).
+    pub fn of_text(message: &str) -> Self {
+        let message = message.to_ascii_lowercase();
+        PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map_or(Self::Other, |(_, kind)| *kind)
+    }
+
+    /// Returns whether a connection was refused because of a missing or rejected certificate.
+    pub fn is_about_certificates(self) -> bool {
+        matches!(self, Self::TlsRequired | Self::ClientCertificateRequired | Self::CertificateRejected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::Error;
+
+    use super::FailureKind::{self, *};
+    use super::NAMES;
+
+    #[test]
+    fn the_messages_of_released_versions_are_classified() {
+        for (message, kind) in [
+            ("writes are blocked: no space left on the device while appending to f; nothing was written", DiskFull),
+            ("syncing f: No space left on device (os error 28)", DiskFull),
+            ("syncing f: Disk quota exceeded (os error 122)", DiskFull),
+            ("writes are blocked: creating f: Too many open files (os error 24); nothing was written", Other),
+            ("its state at entry 9 differs from the majority of the voters", Diverged),
+            ("reading the log: damaged data in entries 3..=9: f offset 7: no batch", Damaged),
+            ("node 3 was removed from its cluster (reported by the leader, node 1); stop this node", Removed),
+            (
+                "this node's data directory is empty, but according to node 2, the cluster was already formed without it",
+                NotAdmitted,
+            ),
+            (
+                "node 4 cannot join the cluster through a:1: node 4 is already a member with another data directory",
+                NotAdmitted,
+            ),
+            (
+                "node 1 has a new data directory, and the cluster was formed without it. The node will rejoin automatically, but",
+                Rejoining,
+            ),
+            ("this node requires TLS; specify the CA that signed its certificate (--tls-ca)", TlsRequired),
+            (
+                "the server requires a client certificate; specify a certificate and its key (--tls-cert and --tls-key)",
+                ClientCertificateRequired,
+            ),
+            ("the server's certificate has expired", CertificateRejected),
+            ("", Other),
+        ] {
+            assert_eq!(FailureKind::of_text(message), kind, "{message}");
+        }
+    }
+
+    #[test]
+    fn the_current_message_for_a_full_disk_is_classified() {
+        assert_eq!(FailureKind::of_text(&Error::NoSpace { doing: "appending".into() }.to_string()), DiskFull);
+    }
+
+    #[test]
+    fn a_kind_is_found_by_its_name() {
+        for kind in NAMES.map(|(kind, _)| kind).into_iter().chain([Other]) {
+            assert_eq!(FailureKind::named(kind.name()), kind);
+        }
+        assert_eq!(FailureKind::named("from_a_later_version"), Other);
+    }
+}

@@ -1,0 +1,75 @@
+//! Reports storage failures to the consensus core, and remembers their kind, because the core keeps only the message.
+
+use std::io::ErrorKind;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d_engine_api::FailureKind;
+use d_engine_core::Error;
+use d_engine_raft::Input;
+
+use super::EventLoop;
+use crate::damage::Damage;
+
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// The first failure that stopped the node.
+    fatal: OnceLock<FailureKind>,
+    /// Whether the latest shortage was one of disk space.
+    is_disk_full: AtomicBool,
+    has_diverged: AtomicBool,
+}
+
+impl EventLoop {
+    /// Marks the data directory for repair at the next start, and stops the node. Blocks until the marker is durable.
+    pub(crate) fn report_damage(&self, damage: Damage, why: String) {
+        self.mark_damage(damage, &why);
+        self.report(Input::StorageFailed { why });
+    }
+
+    /// Marks the data directory of a node that is stopping. Blocks until the marker is durable.
+    pub(crate) fn mark_damage(&self, damage: Damage, why: &str) {
+        let has_diverged = damage == Damage::Diverged;
+        self.failures.has_diverged.fetch_or(has_diverged, Ordering::Release);
+        self.failures.fatal.get_or_init(|| if has_diverged { FailureKind::Diverged } else { FailureKind::Damaged });
+        self.journal.mark(damage, why);
+    }
+
+    /// Stops the node because of an error that a repair would not cure.
+    pub(crate) fn report_storage_error(&self, error: &Error, why: String) {
+        self.failures.fatal.get_or_init(|| kind_of(error));
+        self.report(Input::StorageFailed { why });
+    }
+
+    /// Reports that writes are blocked until disk space, file descriptors or memory become available.
+    pub(crate) fn report_shortage(&self, error: &Error) {
+        self.failures.is_disk_full.store(kind_of(error) == FailureKind::DiskFull, Ordering::Release);
+        self.report(Input::StorageFull { why: error.to_string() });
+    }
+
+    /// The kind of failure of a node that has stopped.
+    pub(crate) fn fatal_failure(&self) -> FailureKind {
+        self.failures.fatal.get().copied().unwrap_or(FailureKind::Other)
+    }
+
+    /// The kind of failure of a node whose writes are blocked.
+    pub(crate) fn shortage(&self) -> FailureKind {
+        if self.failures.is_disk_full.load(Ordering::Acquire) { FailureKind::DiskFull } else { FailureKind::Other }
+    }
+
+    /// Whether a check has found that this node's state differs from the majority's.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.failures.has_diverged.load(Ordering::Acquire)
+    }
+}
+
+fn kind_of(error: &Error) -> FailureKind {
+    match error {
+        Error::NoSpace { .. } => FailureKind::DiskFull,
+        Error::Io { source, .. } if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            FailureKind::DiskFull
+        }
+        Error::Corrupt { .. } => FailureKind::Damaged,
+        _ => FailureKind::Other,
+    }
+}
