@@ -1,4 +1,4 @@
-//! Errors of requests, and the one place that makes them of refusals by the Raft core and the state machine.
+//! Request errors, and their conversion from the rejections of the Raft core and the state machine.
 
 use bytes::Bytes;
 use d_engine_core::KvReject;

@@ -1,4 +1,4 @@
-//! The Hello: what two nodes compare before they exchange messages.
+//! The Hello handshake, which two nodes exchange and compare before any other message.
 
 /// Protocol versions that this build speaks with its peers.
 pub const PROTOCOL_VERSIONS: std::ops::RangeInclusive<u32> = 1..=1;

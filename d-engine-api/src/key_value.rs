@@ -1,4 +1,4 @@
-//! The typed calls of the key-value store: the same for a node in process and for a client.
+//! The typed key-value API, which is the same for an in-process node and a remote client.
 //!
 //! [`KeyValue`] turns each call into a command or a query, and its outcome into a response. A [`KvCalls`] carries them
 //! to the state machine, in this process or over the network.

@@ -1,4 +1,4 @@
-//! How long a message may be, at most.
+//! Maximum message sizes.
 
 /// Bytes of one command or query on the wire, at most; servers are usually configured for less.
 pub const COMMAND_LEN_MAX: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! What a node reports about its background work: consistency checks, scrubs, repairs and the backup.
+//! Reports on a node's background work: consistency checks, scrubs, repairs and the backup.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! Metrics: each described once, and given to the recorder of the process now and then.
+//! Metric definitions, and their periodic export to the process's recorder.
 //!
-//! Hot paths add to a [`Total`] of their node and touch no recorder. So a process without one pays for an addition, and a recorder
-//! that is installed late misses only what was counted before.
+//! Hot paths add to a per-node [`Total`] and never touch the recorder. A process without a recorder therefore pays for
+//! one addition, and a recorder that is installed late misses only the earlier counts.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! Judges whether a node can serve. Whatever says so asks here: `/readyz`, gRPC health, metrics and the status.
+//! Decides whether a node is ready to serve. `/readyz`, gRPC health checks, the metrics and the status all use it.
 
 use super::NodeStatus;
 

@@ -1,4 +1,4 @@
-//! What clients may take of a server, all of them together and each one.
+//! Limits on the server resources that clients may use, in total and per client.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Snapshots in transfer: from a leader to another node, and from a node to a client.
+//! Types for snapshot transfers, from a leader to another node and from a node to a client.
 
 use async_trait::async_trait;
 use bytes::Bytes;

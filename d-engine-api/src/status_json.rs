@@ -1,4 +1,4 @@
-//! A node's status as JSON: the names that `d-engine status -o json`, `/status.json` and `/cluster.json` have in common.
+//! A node's status as JSON, with the field names shared by `d-engine status -o json`, `/status.json` and `/cluster.json`.
 
 use serde_json::{Value, json};
 

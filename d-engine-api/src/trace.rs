@@ -1,7 +1,7 @@
-//! Which trace a call belongs to, from its caller over every node that handles it.
+//! The trace context of a request, propagated from its caller to every node that handles it.
 //!
-//! A call has a [`Trace`] while somebody listens to spans of the target [`REQUESTS`], or its caller has sent the ids of a trace.
-//! Without both it costs a comparison.
+//! A request has a [`Trace`] if a subscriber has enabled the target [`REQUESTS`], or if its caller sent trace ids.
+//! Otherwise, tracing costs one comparison.
 
 use std::cell::Cell;
 use std::fmt;

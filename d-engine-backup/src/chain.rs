@@ -1,4 +1,4 @@
-//! The listing of one cluster's objects, and what follows from it: what can be restored, what is missing and what has expired.
+//! Derives the restorable ranges, the gaps and the expired objects from the listing of one cluster's backup.
 
 use std::ops::RangeInclusive;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! Tells apart two clusters that were restored from the same archive.
+//! Distinguishes two clusters that were restored from the same archive.
 //!
 //! They have the same cluster id and the same incarnations, and their logs can be compared only until they are purged. So each member
 //! draws a random number, and keeps it in the names of two empty files:

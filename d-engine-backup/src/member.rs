@@ -1,4 +1,4 @@
-//! What every member does: note when entries were applied, hold the log that has not been uploaded, and report the lag.
+//! The backup task of every member: records when entries were applied, holds the log until it is uploaded, and reports the lag.
 //!
 //! No fencing is needed. Only committed entries are uploaded, so a deposed leader can only add copies of what its successor uploads.
 

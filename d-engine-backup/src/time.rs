@@ -1,4 +1,4 @@
-//! Times as people type them, and as this crate stores and prints them.
+//! Parses, stores and formats points in time.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! What the leader does: upload the log, upload bases, and delete what has expired.
+//! The leader's backup task: uploads the log and the bases, and deletes expired objects.
 //!
 //! The log does not wait for a periodic base, however large that is. It waits only for the base that begins a stretch.
 

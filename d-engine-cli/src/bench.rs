@@ -1,4 +1,4 @@
-//! bench: measures rate and latency of a running cluster under load, in closed or open loop, through one client.
+//! `bench`: measures the throughput and latency of a running cluster through one client, in a closed or open loop.
 //!
 //! All its keys have one prefix and are removed at the end. Do not use it on a cluster that others depend on.
 

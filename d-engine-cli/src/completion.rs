@@ -1,4 +1,4 @@
-//! completion: prints the script that lets a shell complete commands and flags.
+//! `completion`: prints a shell completion script.
 
 use clap::{Args, Command};
 use clap_complete::Shell;

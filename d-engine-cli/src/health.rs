@@ -1,4 +1,4 @@
-//! health: asks one node whether it can serve, as a load balancer does. It needs neither a token nor certificates.
+//! `health`: checks whether one node is ready, as a load balancer would. It requires neither a token nor certificates.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! man: writes the manual pages, which are made from the same text as `--help`.
+//! `man`: generates the manual pages from the same text as `--help`.
 
 use std::io;
 use std::path::{Path, PathBuf};

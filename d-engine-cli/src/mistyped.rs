@@ -1,4 +1,4 @@
-//! What a mistyped command was probably meant to be, where clap finds nothing similar.
+//! Suggests a command for a mistyped one when clap finds nothing similar.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! What distinguishes one program built on this library from another: its name, its backends and its application.
+//! The identity of a program built on this library: its name, its backends and its application.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,8 +1,8 @@
-//! The file log.
+//! Benchmarks of the file log.
 //!
-//! `cargo bench -p d-engine-file --bench log`, on a quiet machine; the directory is `D_ENGINE_BENCH_DIR`, else the
-//! system's temporary one, which must not be in memory for the figures of syncs to mean anything.
-//! `cargo xtask bench log` compares this log with the raw device and with other logs.
+//! Run `cargo bench -p d-engine-file --bench log` on an idle machine. Files go to `D_ENGINE_BENCH_DIR`, or else to the
+//! temporary directory, which must not be in memory if the fsync figures are to mean anything. `cargo xtask bench log`
+//! compares this log with the raw device and with other logs.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, reason = "a benchmark")]

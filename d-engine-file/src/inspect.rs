@@ -1,7 +1,7 @@
-//! Looks at a directory without changing it, damage included: what opening would refuse is described here.
+//! Read-only inspection of a directory, including damage that would prevent it from being opened.
 //!
-//! Everything goes through [`ReadOnlyDisk`], which has no way to write. A directory that a node has open is not looked
-//! at: what is being written would look like damage.
+//! All I/O goes through [`ReadOnlyDisk`], which cannot write. A directory that a node has open is not inspected,
+//! because writes in progress would look like damage.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

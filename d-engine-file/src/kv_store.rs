@@ -1,8 +1,8 @@
-//! The key-value store of the file backend: the whole map in memory, and a checkpoint file of it.
+//! The key-value store of the file backend: an in-memory map with a checkpoint file.
 //!
-//! There is no second journal: after a restart the node applies again what the Raft log holds behind the last checkpoint. A
-//! checkpoint is always written whole, into a temporary file that replaces the old one once it is synced, so that a crash
-//! at any moment leaves the old one or the new one. Nothing here knows what the records mean.
+//! There is no second journal: after a restart, the node replays the Raft log from the last checkpoint. A checkpoint is
+//! always written in full to a temporary file, which replaces the old one after an fsync, so a crash leaves either the
+//! old checkpoint or the new one. This module does not interpret the records.
 //!
 //! ```text
 //! <dir>/LOCK            held while the store is open

@@ -14,10 +14,10 @@
 //! * [`FileStorageEngine`]: the Raft log ([`FileLogStore`]) and the hard state ([`FileMetaStore`]).
 //! * [`FileKvStore`]: a key-value store whose journal is the Raft log.
 //!
-//! The formats are described at the top of the files in `format` and in `d_engine_core::slot`; every file
-//! carries a version. Opening reads the seals of all segments but the last; damage in a sealed one is found by the read that
-//! meets it, and by [`FileLogStore::verify`]. If the last flush came less than about 100 ms before a crash, damage to
-//! its batches cannot be distinguished from a torn write.
+//! The formats are described at the top of the files in `format` and in `d_engine_core::slot`; every file carries a
+//! version. Opening reads only the seals of all segments but the last, so damage in a sealed segment is detected by the
+//! read that hits it, or by [`FileLogStore::verify`]. If the last flush came less than about 100 ms before a crash,
+//! damage to its batches cannot be distinguished from a torn write.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

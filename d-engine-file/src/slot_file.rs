@@ -1,6 +1,6 @@
 //! A slot file on disk: state that is replaced as a whole, atomically and durably.
 //!
-//! The bytes are core's; here are the reads, writes and syncs, and nothing about what a payload means.
+//! `d-engine-core` defines the format. This module does the reads, writes and fsyncs, and does not interpret the payload.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Full disks of three kinds: one that overwrites in place, one that needs space for what a copy shares, and one that needs
-//! space for everything.
+//! Full disks on three kinds of file system: overwriting in place, copying shared blocks on write, and always copying on write.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 

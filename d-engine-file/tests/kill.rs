@@ -1,4 +1,4 @@
-//! A process that is killed at any moment has lost nothing that it acknowledged.
+//! Killing a process at any moment loses nothing that it acknowledged.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

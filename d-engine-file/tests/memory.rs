@@ -1,4 +1,4 @@
-//! The memory of the log and of the key-value stores, counted by the allocator.
+//! The memory usage of the log and the key-value stores, measured by the allocator.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(unsafe_code, reason = "an allocator that counts is unsafe to write, and there is no other way to count")]

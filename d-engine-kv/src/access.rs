@@ -1,6 +1,6 @@
-//! Who may do what, as the log has made it: a table in memory of what the store holds.
+//! The replicated users and permissions: an in-memory table that mirrors the store.
 //!
-//! Here is only what changes it. Whether a request is allowed is checked where it comes in, before it is proposed.
+//! This module only applies changes. Requests are authorised where they arrive, before they are proposed.
 
 mod roles;
 

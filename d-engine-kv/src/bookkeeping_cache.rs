@@ -1,8 +1,8 @@
-//! A copy of the store's bookkeeping record in memory: what a reader of one key needs of it costs a few loads of a cache line
-//! that all readers share, instead of a second look into the store.
+//! An in-memory copy of the store's bookkeeping record. A single-key read loads it from one shared cache line, instead
+//! of making a second lookup in the store.
 //!
-//! The version is odd as long as the store may hold what the numbers do not say. Who finds it even, and the same before and
-//! after, has read what belongs together.
+//! It works like a seqlock: the version is odd while the store may differ from the copy. A reader that sees the same
+//! even version before and after its read has a consistent result.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! Changes of keys, as a chunk hands them to the history and to watches.
+//! Changes to keys, which a chunk passes to the history and to watches.
 
 use bytes::Bytes;
 

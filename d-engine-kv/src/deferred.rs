@@ -1,5 +1,5 @@
-//! What a chunk collects about a large deletion instead of a write for each key: the list of keys for the history, and as many
-//! changes as watches can use.
+//! The data that a chunk collects for a large deletion instead of writing each key: the key list for the history, and
+//! as many changes as watches can use.
 
 use bytes::Bytes;
 use d_engine_core::WriteBatch;

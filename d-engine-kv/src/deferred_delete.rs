@@ -1,4 +1,4 @@
-//! A store in which large deletions take effect at once, and are carried out later in small steps.
+//! A store wrapper in which large deletions take effect immediately, and are executed later in small steps.
 //!
 //! Removing a million records takes seconds, and a batch that does so needs more memory than the records. So the entry stores only
 //! a [`Removal`]. Until [`SweptStore::sweep`] has completed it, every read returns exactly the pairs that the store will hold

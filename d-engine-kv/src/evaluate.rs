@@ -1,7 +1,7 @@
-//! What a chunk of commands does: from the entries and the records they touch to one batch and one outcome per entry.
+//! Evaluates a chunk of commands: turns the entries and the records they touch into one write batch and one outcome per entry.
 //!
-//! It reads the store and never writes it: a chunk that cannot be evaluated leaves no trace there. Its results depend on
-//! entries and stored state alone.
+//! Evaluation reads the store but never writes to it, so a chunk that fails leaves no trace there. The results depend
+//! only on the entries and the stored state.
 
 use bytes::Bytes;
 use d_engine_core::command::{EncodedPut, KvOp, SessionHeader, check_key};

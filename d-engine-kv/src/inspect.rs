@@ -1,4 +1,4 @@
-//! What a portable snapshot holds, for people who keep snapshots.
+//! Summarises the contents of a portable snapshot, for operators.
 
 use std::io::Read;
 

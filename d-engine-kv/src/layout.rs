@@ -1,27 +1,27 @@
-//! Where the machine keeps what in its store.
+//! The layout of the state machine's keys in its store.
 //!
 //! | key | value |
 //! |---|---|
 //! | `0x00 "A"` + node | the URLs at which the member serves the etcd API; for node 0, the ages of revisions |
 //! | `0x00 "G"` + name | the role: its grants |
-//! | `0x00 "K"` + lease + user key | nothing: the key belongs to the lease |
-//! | `0x00 "L"` + lease | the lease: its time, what is left of it, its renewals |
+//! | `0x00 "K"` + lease + user key | empty: marks that the key belongs to the lease |
+//! | `0x00 "L"` + lease | the lease: its TTL, remaining time and renewals |
 //! | `0x00 "R"` + session + number | the outcome of that command of the session |
 //! | `0x00 "S"` + session | the session: lowest unanswered number, last entry |
-//! | `0x00 "U"` + name | the user: its rights, and hashes of its secrets |
+//! | `0x00 "U"` + name | the user: its permissions, and hashes of its secrets |
 //! | `0x00 "access"` | whether access control is on |
 //! | `0x00 "app"` | the installed application: its name, version and time (`installed.rs`) |
 //! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
-//! | `0x00 "settings"` | what commands have set: limit of sessions, next lease, history, the jump after a restore |
+//! | `0x00 "settings"` | replicated settings: session limit, next lease, history, the revision bump after a restore |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
 //! | `0x01` + user key | that key's record |
-//! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it; nothing: there was none |
-//! | `0x03` + number | the history of watches, from one run to the next; no part of the replicated state |
-//! | `0x04` + revision | the keys that it changed, each with its length in front (u32, little-endian) |
+//! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it; empty if there was none |
+//! | `0x03` + number | the watch history, saved across a restart; not part of the replicated state |
+//! | `0x04` + revision | the keys that it changed, each prefixed with its length (u32, little-endian) |
 //!
-//! `0x02` and `0x04` are the history, if it is kept. In an escaped key `0x00` is `0x00 0xff`, so that keys stand in their order,
-//! whatever follows. Numbers in keys are big-endian, so that they stand in order. All of it is the store's own data, so that one batch changes
-//! records and bookkeeping together.
+//! `0x02` and `0x04` hold the history, if it is enabled. In an escaped key, `0x00` becomes `0x00 0xff`, so that keys
+//! sort correctly whatever follows them. Numbers in keys are big-endian for the same reason. Everything is in the same
+//! store, so that one batch updates records and bookkeeping atomically.
 
 use std::ops::Bound;
 

@@ -1,9 +1,9 @@
-//! The leader's count of the time that leases have left, by its own monotonic clock.
+//! Tracks the remaining time of leases on the leader, using its monotonic clock.
 //!
-//! It decides nothing: what it finds due goes through the log as a command, which does nothing to a lease that has been
-//! renewed since. A lease that begins or is renewed counts from the first clock tick after its entry was applied, and
-//! a new leader begins with what the log said was left last: so no lease ends early, and one ends late by at most the time
-//! since the last note per change of leader.
+//! It changes no state itself: an expiry goes through the log as a command, which has no effect if the lease has been
+//! renewed since. A new or renewed lease counts from the first tick after its entry was applied, and a new leader
+//! starts from the last remaining time in the log. So no lease expires early, and each leader change delays expiry by
+//! at most the time since the remaining time was last logged.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;

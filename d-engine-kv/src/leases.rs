@@ -1,6 +1,6 @@
-//! The leases as the log has made them: a table in memory of what the store holds.
+//! The replicated leases: an in-memory table that mirrors the store.
 //!
-//! Nothing here counts time; that is the leader's clock (`lease_clock.rs`), and what it decides comes back through the log.
+//! This module does not track time. The leader's clock does (`lease_clock.rs`), and its decisions arrive through the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

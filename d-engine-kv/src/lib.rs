@@ -1,10 +1,11 @@
 //! The replicated key-value state machine of d-engine, over any [`KvStore`](d_engine_core::KvStore).
 //!
-//! [`KvStateMachine::new`] turns an ordered map with atomic batches into a whole state machine. The commands, outcomes,
-//! queries and answers that it speaks are core's [`command`](d_engine_core::command) module; here is what they do.
+//! [`KvStateMachine::new`] turns an ordered map with atomic batches into a complete state machine. Its commands,
+//! outcomes, queries and responses are defined in the [`command`](d_engine_core::command) module of `d-engine-core`;
+//! this crate executes them.
 //!
-//! Nothing here knows of consensus or networks, and the state is a function of the applied entries alone. The leader counts
-//! the time of leases separately, and what it decides comes back through the log.
+//! The crate knows nothing about consensus or networking, and the state depends only on the applied entries. The leader
+//! times leases separately, and its decisions arrive through the log.
 
 mod access;
 pub mod app;

@@ -1,4 +1,4 @@
-//! Encodes the outcomes of a chunk, those of puts into one allocation.
+//! Encodes the outcomes of a chunk. The outcomes of puts share one allocation.
 
 use bytes::{Bytes, BytesMut};
 use d_engine_core::KvOutcome;

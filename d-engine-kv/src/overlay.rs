@@ -1,6 +1,6 @@
-//! The records as the commands of a chunk see and change them, on top of a store that does not change meanwhile.
+//! Buffers a chunk's changes to records, on top of a store that does not change meanwhile.
 //!
-//! The hash tables only find a key's slot; their order is never looked at.
+//! The hash tables are used only to find a key's slot, so their iteration order never matters.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;

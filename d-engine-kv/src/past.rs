@@ -1,7 +1,8 @@
-//! Earlier revisions, as far as history is kept: what keys held, and what changed.
+//! Reads of past revisions within the retained history: earlier values, and what changed.
 //!
-//! Each change leaves the record before it, by key and revision, and its key by revision. So the record of a key at revision R is
-//! the one before its first change after R; without such a change it is the present one. Reads of the present never look here.
+//! Each change stores the previous record under its key and revision, and lists its key under the revision. A key's
+//! record at revision R is therefore the previous record of its first change after R, or the current record if there is
+//! no such change. Reads of the current revision never use this data.
 
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KvReject, KvView, Reader, Result, WriteBatch};

@@ -1,4 +1,4 @@
-//! Answers to queries, from one point in time of the store.
+//! Evaluates queries against a point-in-time view of the store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What the store holds for one key: `version u8 = 1 | create | changed | sets | lease | value`.
+//! The stored record of one key: `version u8 = 1 | create | changed | sets | lease | value`.
 //!
-//! The four numbers are LEB128; `changed` is how far the mod revision lies behind the create revision. The value comes
-//! last, so that a read slices it out of the stored bytes.
+//! The four numbers are LEB128, and `changed` is the mod revision minus the create revision. The value comes last, so
+//! that a read can slice it out of the stored bytes.
 
 use bytes::{Buf, Bytes};
 use d_engine_core::{Error, KvRecord, Result};

@@ -1,4 +1,4 @@
-//! Memory for the records that a chunk makes.
+//! Allocates the records that a chunk creates.
 
 use bytes::{Bytes, BytesMut};
 use d_engine_core::{SHORT_VALUE_MAX, compact_bytes};

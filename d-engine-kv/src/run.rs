@@ -1,4 +1,4 @@
-//! What each kind of command does to records and tables.
+//! Executes each kind of command against the records and tables.
 
 use bytes::Bytes;
 use d_engine_core::command::{

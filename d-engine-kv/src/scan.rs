@@ -1,4 +1,4 @@
-//! Walking through a part of the store without holding it in memory.
+//! Iterates over a range of the store without loading all of it into memory.
 
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};

@@ -1,9 +1,9 @@
-//! Sessions: what makes a retried command one that is applied once. A table in memory of what the store holds.
+//! Client sessions, which ensure that a retried command is applied only once: an in-memory table that mirrors the store.
 //!
-//! Opened, used, closed and evicted by the log alone, so that every replica agrees on what a session still knows.
+//! Only log entries open, use, close and evict sessions, so every replica agrees on what a session remembers.
 //!
-//! Short answers, which are nearly all, stand in the session's own record: it is written once in each chunk, while a
-//! record for each answer would be one write when it is given and one more when it is no longer asked for.
+//! Short results, which are nearly all of them, are stored in the session's own record, which is written once per
+//! chunk. A separate record would cost one write to store each result and another to delete it.
 
 mod answers;
 

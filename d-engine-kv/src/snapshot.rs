@@ -1,7 +1,8 @@
-//! Portable snapshots: leases, sessions and records as the store holds them, in core's block format, equal on every backend.
+//! Portable snapshots: the stored leases, sessions and records in the block format of `d-engine-core`, identical on
+//! every backend.
 //!
-//! Last applied entry and revision stand in the header, the number of keys is counted; so the bookkeeping record itself
-//! is not among the records. Keys keep their store prefix, which says of what kind a record is.
+//! The last applied entry and the revision are in the header, and the keys are counted on load, so the bookkeeping
+//! record is not included. Keys keep their store prefix, which identifies the kind of record.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

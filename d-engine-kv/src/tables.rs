@@ -1,4 +1,4 @@
-//! What the machine keeps in memory besides the records: leases, sessions, users, settings and the application.
+//! The state machine's in-memory tables: leases, sessions, users, settings and the application.
 
 use std::collections::BTreeMap;
 

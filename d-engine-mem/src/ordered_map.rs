@@ -1,12 +1,12 @@
 //! An ordered map of byte strings whose point-in-time views cost O(1).
 //!
-//! Two levels: a sorted vector of chunks, each a leaf of pairs with their order, both behind `Arc`. A view is a clone of the
-//! outer `Arc`. A write copies what a view still shares: once per view the vector of chunks (one element per about two
-//! hundred pairs), and the tables of each leaf that it changes, but not the bytes of its pairs.
+//! The map has two levels, both behind `Arc`: a sorted vector of chunks, each of which is a leaf of ordered pairs. A
+//! view is a clone of the outer `Arc`. A write copies what a view still shares: the vector of chunks once per view (one
+//! element per about 200 pairs), and the tables of each leaf that it changes, but not the bytes of the pairs.
 //!
-//! One key is looked up by its hash within its chunk, and waits for two cache lines that are likely to be far away: the pair's
-//! offset and its bytes. The hash table costs four bytes for each pair that a chunk has room for (about six per key), and is
-//! part of the chunk, so that views have it too.
+//! A single key is looked up by hash within its chunk, which likely costs two cache misses: the pair's offset and its
+//! bytes. The hash table costs four bytes per slot of a chunk (about six per key). It is part of the chunk, so views
+//! have it too.
 //!
 //! The map knows nothing of locks or durability.
 

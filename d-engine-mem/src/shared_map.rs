@@ -1,8 +1,8 @@
-//! One map for many readers and one writer at a time.
+//! An ordered map for many concurrent readers and one writer at a time.
 //!
-//! Readers that share one lock write to its cache line twice per read, and two of them together are slower than one alone.
-//! So there are several locks, each with a handle of the same map, and a thread always takes the same one. A write takes them
-//! all and puts the other handles away while it changes the map, so that nothing of it has to be copied.
+//! Each read writes twice to its lock's cache line, so two readers that share a lock are slower than one alone. The
+//! lock is therefore sharded: each shard holds a handle to the same map, and a thread always uses the same shard. A
+//! write locks all shards and drops the other handles while it changes the map, so that nothing has to be copied.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! What a node's port has carried: calls of clients by method and code, and bytes.
+//! Traffic counters of a node's port: client calls by method and status code, and bytes.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
-//! The log on RocksDB.
+//! Benchmarks of the RocksDB log.
 //!
-//! `cargo bench -p d-engine-rocksdb --bench log`, on a quiet machine; the directory is `D_ENGINE_BENCH_DIR`, else the
-//! system's temporary one. `cargo xtask bench storage` runs this beside the others.
+//! Run `cargo bench -p d-engine-rocksdb --bench log` on an idle machine. Files go to `D_ENGINE_BENCH_DIR`, or else to
+//! the temporary directory. `cargo xtask bench storage` runs it with the other storage benchmarks.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, reason = "a benchmark")]

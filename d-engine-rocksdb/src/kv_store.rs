@@ -1,8 +1,7 @@
-//! The state machine's data in RocksDB: a directory for each generation of the content, and a file that says which one
-//! counts.
+//! The state machine's data in RocksDB: one directory per generation of the data, and a file that names the current one.
 //!
-//! There is no write-ahead log: the Raft log has that role. RocksDB writes its memory to files in the order of the batches, so
-//! that a crash leaves the state after a prefix of them, and the node applies the rest again from the Raft log.
+//! There is no write-ahead log, because the Raft log has that role. RocksDB flushes its memtables in batch order, so a
+//! crash leaves the state after a prefix of the batches, and the node replays the rest from the Raft log.
 
 use std::fs;
 use std::io;

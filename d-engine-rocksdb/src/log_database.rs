@@ -1,5 +1,5 @@
-//! The database of the Raft log and the hard state: one RocksDB with a column family for each, one write-ahead log, one
-//! sync for all callers that wait. Nothing here knows what is stored.
+//! The database for the Raft log and the hard state: one RocksDB instance with a column family for each. They share one
+//! write-ahead log, and one fsync serves all waiting callers. This module does not interpret the data.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Checks RocksDB's write-ahead log before RocksDB opens it.
 //!
-//! RocksDB cannot tell a write that a crash interrupted from damage: a changed length near the end of such a file looks
-//! to it like the end, and what follows is forgotten without an error. So this is decided here: each batch carries the
-//! sequence number up to which the log had been synced when it was written ([`Evidence`]). A bad record is damage if a
-//! later batch proves that it had been durable; else it is a torn tail and cut.
+//! RocksDB cannot distinguish a torn write from damage: it takes a corrupt length near the end of the file for the end,
+//! and silently drops what follows. This module decides instead. Each batch carries the sequence number up to which the
+//! log had been synced when it was written ([`Evidence`]). A bad record is damage if a later batch proves that it was
+//! durable; otherwise it is a torn tail, and is truncated.
 
 use std::fs::{self, File};
 use std::io::Read;

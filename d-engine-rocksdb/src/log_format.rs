@@ -1,9 +1,9 @@
-//! The format of RocksDB's two kinds of log files, the write-ahead log and the manifest, as far as it must be read to tell
-//! a write that a crash interrupted from damage. Nothing here touches a file.
+//! Parses the format of RocksDB's write-ahead log and manifest, as far as needed to distinguish a torn write from
+//! damage. No I/O.
 //!
-//! Blocks of 32 KiB; fragments in them of a masked CRC-32C of kind and payload, the payload's length (u16), the kind, and
-//! the payload. A record is one fragment, or split into several at the ends of blocks, anywhere: its first fragment may
-//! be without payload. Fewer than 7 bytes at the end of a block are left unused.
+//! A file consists of 32 KiB blocks, which contain fragments. A fragment is a masked CRC-32C of the kind and payload,
+//! the payload's length (u16), the kind, and the payload. A record is one fragment, or is split into several at block
+//! boundaries, and its first fragment may be empty. If fewer than 7 bytes remain in a block, they are left unused.
 
 use crate::crc32c;
 

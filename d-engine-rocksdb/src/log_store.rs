@@ -1,7 +1,7 @@
-//! The Raft log in one column family: an entry, as encoded, under its index in big-endian order.
+//! The Raft log in one column family, which maps each big-endian index to the encoded entry.
 //!
-//! A call is one batch, hence one step for a crash. What removes many entries is one range deletion, and reads never look
-//! at what lies below the beginning of the log. Where that is stands in the column family of small records:
+//! Each call writes one batch, so it is atomic in a crash. Many entries are removed with one range deletion, and reads
+//! never go below the start of the log. That position is stored in the column family for small records:
 //!
 //! ```text
 //! log_state    checksum u32, version u8, purged term u64, purged index u64

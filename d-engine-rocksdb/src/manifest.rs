@@ -1,14 +1,16 @@
 //! Checks RocksDB's manifest, the list of its files, before RocksDB opens it.
 //!
-//! RocksDB writes the records of all who change the list at the time, and then syncs once; a new manifest is synced before
-//! `CURRENT` names it. It promises no more, so a loss of power may leave any of the records after the last sync, and a bad
-//! record with sound ones behind it need not be damage. RocksDB itself forgets without an error what follows a changed
-//! length, and refuses a page of zeros. So this is decided here:
+//! RocksDB writes the records of all concurrent changes and then syncs once, and it syncs a new manifest before
+//! `CURRENT` names it. It guarantees nothing more, so a power loss may keep any subset of the records after the last
+//! sync, and a bad record followed by intact ones need not be damage. RocksDB itself silently drops what follows a
+//! corrupt length, and rejects a page of zeros. This module decides instead:
 //!
-//! * After each open and flush the manifest is synced and its length saved in another file ([`note_synced`]). A bad record before
-//!   that place is damage, as is one in a manifest without such a note: it was synced whole when it got its name.
-//! * A bad record after it is a torn end and cut. What followed it then either never happened, or RocksDB finds that files
-//!   are missing, or the write-ahead log begins after what the manifest knows ([`Manifest::last_sequence`]).
+//! * After each open and flush, the manifest is synced and its length is saved in another file ([`note_synced`]). A bad
+//!   record before that offset is damage. So is one in a manifest without a saved length, which was fully synced when
+//!   it got its name.
+//! * A bad record after that offset is a torn tail, and is truncated. Then either the later changes never happened, or
+//!   RocksDB finds that files are missing, or the write-ahead log starts after the manifest's last sequence number
+//!   ([`Manifest::last_sequence`]).
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! How RocksDB is set up.
+//! The RocksDB options.
 
 use rocksdb::{
     BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions,

@@ -1,4 +1,4 @@
-//! The published targets of a log, timed: 10,000 entries of 256 bytes, on a quiet machine.
+//! Checks the published performance targets of a log, with 10,000 entries of 256 bytes. Requires an idle machine.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests that print what they measure")]
 

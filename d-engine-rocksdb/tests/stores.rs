@@ -1,4 +1,4 @@
-//! What is special to this backend: its directories, damage that it names, installs that are interrupted, old views.
+//! Behaviour specific to this backend: its directories, damage reports, interrupted installations and old views.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 

@@ -1,7 +1,7 @@
-//! The log on sled. Its syncs are what sled and this crate make of them; it does not promise to survive a loss of power.
+//! Benchmarks of the sled log. Its flushes are not comparable to an fsync, because it does not promise to survive power loss.
 //!
-//! `cargo bench -p d-engine-sled --bench log`, on a quiet machine; the directory is `D_ENGINE_BENCH_DIR`, else the
-//! system's temporary one. `cargo xtask bench storage` runs this beside the others.
+//! Run `cargo bench -p d-engine-sled --bench log` on an idle machine. Files go to `D_ENGINE_BENCH_DIR`, or else to the
+//! temporary directory. `cargo xtask bench storage` runs it with the other storage benchmarks.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, reason = "a benchmark")]

@@ -1,4 +1,4 @@
-//! The state machine's data in sled: one tree per generation of the content, and the number of the one that counts.
+//! The state machine's data in sled: one tree per generation of the data, and the number of the current one.
 
 use std::fmt;
 use std::path::Path;

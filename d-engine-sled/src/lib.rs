@@ -11,24 +11,24 @@
 //! * [`SledStorageEngine`]: the Raft log ([`SledLogStore`]) and the hard state ([`SledMetaStore`]).
 //! * [`SledKvStore`]: a key-value store for the state machine.
 //!
-//! # What is known to be weak
+//! # Known weaknesses
 //!
-//! * **It does not promise to survive a loss of power**, and
-//!   [`survives_power_loss`](d_engine_core::StorageEngine::survives_power_loss) says so: a node on this log votes in a
-//!   cluster of several nodes only with `allow_unsafe_voters`. sled's `flush` is `sync_file_range` on Linux, which writes
-//!   neither the length of the file nor the device's cache. This crate syncs sled's files after each flush, which makes
-//!   a flushed write durable at that moment. But sled moves live pages and then overwrites the place they came from, in
-//!   between with nothing but `sync_file_range`; a loss of power there can take pages that had been durable.
-//! * **Damage can look like a shorter log.** sled takes a damaged place for the end of its own log. What it still shows
-//!   is checked (every entry has a checksum, a hole is `Corrupt`), but that newer entries or the hard state are gone
-//!   cannot be seen. Some damage makes sled panic when it opens; that is caught and reported as `Corrupt`.
-//! * **A write that fails can cost the store.** After an input/output error in one of sled's own writes the next open may
-//!   find damage. A full disk, too, is an error until the store is reopened.
-//! * **It writes much more than it is given**, keeps removed data for a while, and writes large values into files of
-//!   their own.
-//! * Version 0.34 gets no fixes any more, and the next one is not finished.
+//! * **It does not promise to survive a power loss**, as
+//!   [`survives_power_loss`](d_engine_core::StorageEngine::survives_power_loss) reports. A node on this log votes in a
+//!   multi-node cluster only with `allow_unsafe_voters`. On Linux, sled's `flush` is `sync_file_range`, which persists
+//!   neither the file's length nor the device's cache. This crate syncs sled's files after each flush, which makes a
+//!   flushed write durable at that moment. But sled moves live pages and then overwrites their old location, with only
+//!   `sync_file_range` in between, so a power loss at that point can lose pages that were durable.
+//! * **Damage can look like a shorter log.** sled treats a damaged record as the end of its own log. The remaining data
+//!   is checked (every entry has a checksum, and a hole is `Corrupt`), but the loss of newer entries or of the hard
+//!   state cannot be detected. Some damage makes sled panic on opening; that is caught and reported as `Corrupt`.
+//! * **A failed write can destroy the store.** After an I/O error in one of sled's own writes, the next open may find
+//!   damage. A full disk is also an error until the store is reopened.
+//! * **Write amplification is high.** sled also keeps removed data for a while, and writes large values to separate
+//!   files.
+//! * Version 0.34 no longer gets fixes, and its successor is unfinished.
 //!
-//! A process that is killed loses nothing that was flushed. For production there is `d-engine-file`.
+//! A process that is killed loses nothing that was flushed. In production, use `d-engine-file`.
 
 use std::path::Path;
 use std::sync::Arc;

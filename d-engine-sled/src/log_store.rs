@@ -5,9 +5,9 @@
 //! 1 | epoch | index        an entry, as encoded; both numbers in big-endian order
 //! ```
 //!
-//! A call is one batch of the tree, hence one step for a crash. What would need many removals in one step changes the
-//! state instead: entries at or below the boundary and entries of an older epoch do not exist any more, and are removed
-//! afterwards, or when the log is opened.
+//! Each call writes one batch, so it is atomic in a crash. An operation that would need many atomic removals changes
+//! the state instead: entries at or below the boundary, and entries of an older epoch, become invisible. They are
+//! removed afterwards, or when the log is next opened.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! What is special to this backend: failures poison, damage that can be seen is reported, sled closes its files in time.
+//! Behaviour specific to this backend: failures poison the store, detectable damage is reported, and files are closed promptly.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

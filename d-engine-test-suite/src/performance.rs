@@ -1,4 +1,4 @@
-//! Timed checks. They are rough on purpose, run on demand only, and never decide whether a law holds.
+//! Coarse timed checks. They run only on demand, and never decide whether a law holds.
 
 use std::time::{Duration, Instant};
 

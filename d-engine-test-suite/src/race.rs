@@ -1,4 +1,4 @@
-//! Makes readers and a writer run at the same time: threads that are merely started together may run one after the other.
+//! Makes readers and a writer overlap. Threads that are merely started together may still run one after the other.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Opens a store again that was just closed, though a process that is being started may hold its lock for a moment.
+//! Reopens a store that was just closed, even though a process being spawned may briefly hold its lock.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Snapshots that travel between backends: what one store's view writes, every other one installs.
+//! Checks snapshot portability: every backend installs the snapshots that every other one writes.
 
 use std::fs::File;
 

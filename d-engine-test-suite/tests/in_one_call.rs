@@ -1,6 +1,6 @@
-//! The guides' form, as its users see it: a builder that knows no other place than its own, and all laws in one call.
+//! The usage shown in the guides: a builder that cannot be given a directory, and all laws in one call.
 //!
-//! A file of its own: the processes that it starts hold for a moment what other tests have locked.
+//! This is a separate program, because the processes that it starts briefly hold the file locks of other tests.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(dead_code, reason = "the toys have more than is used here")]

@@ -1,4 +1,4 @@
-//! What the core provides for authors keeps the laws: machines with their state in memory, and a log in a key-value store.
+//! The helpers of `d-engine-core` obey the laws: in-memory state machines, and a log in a key-value store.
 //!
 //! The log in a durable store is checked with the template.
 

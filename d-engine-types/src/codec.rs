@@ -1,4 +1,4 @@
-//! Little-endian reading and checksums, shared by everything in this crate that has bytes on disk.
+//! Little-endian decoding and checksums, shared by this crate's on-disk formats.
 
 use bytes::Bytes;
 

@@ -1,8 +1,8 @@
 //! Short byte strings in one allocation.
 //!
-//! `Bytes` made from a vector keep their reference count in a second allocation as soon as they are cloned. A state of
-//! millions of small records then has twice as many allocations as records, and each clone and each drop visits a cache line
-//! that nothing else needs.
+//! `Bytes` created from a vector move their reference count to a second allocation when first cloned. A state with
+//! millions of small records would then have two allocations per record, and each clone and drop would touch an extra
+//! cache line.
 
 use bytes::Bytes;
 

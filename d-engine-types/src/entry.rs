@@ -1,7 +1,7 @@
-//! An entry of the Raft log, and its versioned, checksummed bytes.
+//! A Raft log entry, and its versioned, checksummed encoding.
 //!
-//! Adaptors store what [`Entry::encode`] gives them and read it back with [`Entry::decode`]; none of them serialises fields
-//! itself, so a new field breaks nobody.
+//! Adaptors store the output of [`Entry::encode`] and read it back with [`Entry::decode`]. They never serialise the
+//! fields themselves, so adding a field breaks none of them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Entries whose bytes lie together.
+//! Creates entries whose encodings share one buffer.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The one error type of the storage contract. It never carries what a *command* did wrong: that is a result.
+//! The error type of the storage traits. A command's own failure is never an error of this type, but part of its result.
 
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;

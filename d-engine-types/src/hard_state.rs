@@ -1,4 +1,4 @@
-//! What a server must not forget besides its log, and its versioned, checksummed bytes.
+//! The state that a server must persist in addition to its log, and its versioned, checksummed encoding.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The members of a cluster, and their versioned, checksummed bytes.
+//! The membership of a cluster, and its versioned, checksummed encoding.
 
 use bytes::Bytes;
 

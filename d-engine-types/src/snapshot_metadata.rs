@@ -1,4 +1,4 @@
-//! What the engine knows about a snapshot, and its bytes.
+//! The metadata of a snapshot, and its encoding.
 
 use std::fmt;
 

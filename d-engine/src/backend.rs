@@ -1,4 +1,4 @@
-//! Backends and storage engines without their types, so that a node can choose one at run time.
+//! Type-erased backends and storage engines, so that a node can choose one at run time.
 
 use std::path::Path;
 use std::sync::Arc;

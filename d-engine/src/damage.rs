@@ -1,4 +1,4 @@
-//! What a data directory records about its own damage: the repair that is due, and the repairs that are done.
+//! A data directory's record of its own damage: the pending repair, and the completed ones.
 
 mod failed_apply;
 mod journal;

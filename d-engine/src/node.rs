@@ -1,4 +1,4 @@
-//! A running node, as the application sees it.
+//! The application's handle to a running node.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! New clusters from what is left of old ones: a directory from an archive, a cluster of one from a surviving directory.
+//! Disaster recovery: restores a data directory from an archive, or makes a single-node cluster from a surviving directory.
 //!
-//! Both make a directory that starts like one whose log is purged up to its snapshot: the state machine holds the snapshot,
-//! the snapshot lies in the engine's store with the new membership, the log begins after it, and the hard state, written
-//! last, belongs to the new cluster. The new cluster has another id, so that nodes of the old one are refused by name.
+//! Both produce a directory that looks like one whose log was purged up to its snapshot. The state machine holds the
+//! snapshot's state, the snapshot is in the engine's store with the new membership, and the log starts after it. The
+//! hard state is written last and belongs to the new cluster. That cluster has a new id, so it rejects nodes of the old
+//! one.
 
 mod recover;
 mod replace;

@@ -1,4 +1,4 @@
-//! What nodes report as metrics, and to whom it belongs.
+//! The metrics that nodes report, and the node to which each is attributed.
 #![cfg(feature = "prometheus")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 

@@ -1,4 +1,4 @@
-//! The power goes while an archive is saved, restored, or a directory recovered: on a file system that really loses it.
+//! Power cuts while saving or restoring an archive or recovering a directory, on a file system that really loses unsynced data.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests")]
 #![cfg(all(feature = "embedded", feature = "test-suite"))]
 

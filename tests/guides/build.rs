@@ -1,8 +1,8 @@
-//! Makes tests of the Rust code on the pages.
+//! Generates tests from the Rust code in the documentation.
 //!
-//! The blocks of a page are one program, in their order: an async function that returns `Result<(), Box<dyn Error>>`. A block
-//! that has a `main` is a program of its own, and one that has tests is a module. As rustdoc has it, lines after `# ` are code that
-//! the page does not need, and a block is only compiled if `no_run` follows its language or its `main` is empty.
+//! The blocks of a page, in order, form one program: an async function that returns `Result<(), Box<dyn Error>>`. A
+//! block with a `main` is a separate program, and a block with tests is a module. As in rustdoc, lines that start with
+//! `# ` are hidden code. A block is compiled but not run if it is marked `no_run` or its `main` is empty.
 
 use std::fs;
 use std::io::{Error, Write as _};

@@ -1,4 +1,4 @@
-//! The Rust code on the pages runs, and the defaults that they name are those of the code.
+//! The Rust code in the documentation runs, and the documented defaults match the code.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,

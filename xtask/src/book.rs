@@ -1,7 +1,7 @@
-//! `cargo xtask book`: the pages of `docs/`, which are read on a code-hosting site and, built by mdBook, as a book.
+//! `cargo xtask book`: checks the pages in `docs/`, which are read both on a code-hosting site and as an mdBook.
 //!
-//! Checks that links lead somewhere, that every page is in the summary, and that commands print what the pages show. Writes only
-//! what commands print, and only if asked to.
+//! It checks that links resolve, that every page is in the summary, and that commands print what the pages show. It
+//! writes only command output, and only on request.
 
 mod generated;
 mod links;

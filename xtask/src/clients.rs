@@ -1,7 +1,7 @@
-//! Checks the clients in other languages the way their users set them up: a copy of the folder and of `proto/`, the commands of
-//! docs/languages.md, then the folder's check program, which starts its nodes itself.
+//! Tests the clients in other languages as their users set them up: copies the folder and `proto/`, runs the commands
+//! in docs/languages.md, and then runs the folder's check program, which starts its own nodes.
 //!
-//! The copy is below the target directory, with everything that is installed or generated. `--install` installs the client's
+//! The copy, and everything installed or generated, is in the target directory. `--install` installs the client's
 //! packages there; `.ci/install clients` also installs the languages.
 
 use std::fs;

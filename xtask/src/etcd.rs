@@ -1,7 +1,8 @@
 //! Runs the test suites of etcd's clients against d-engine and etcd.
 //!
-//! Real etcd is the reference: d-engine must pass what etcd passes, but for the tests that a suite lists with a reason. Each part
-//! of a suite gets three new nodes in network and process namespaces, so fixed ports do no harm, and no server outlives its part.
+//! Real etcd is the reference: d-engine must pass what etcd passes, except for the tests that a suite lists with a
+//! reason. Each part of a suite gets three new nodes in network and process namespaces, so fixed ports do no harm, and
+//! no server outlives its part.
 
 use std::path::PathBuf;
 use std::process::Command;

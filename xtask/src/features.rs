@@ -1,4 +1,4 @@
-//! Compiles d-engine and its binary with other features than the default: no other build notices what is missing then.
+//! Compiles d-engine and its binary with non-default feature sets, which no other build covers.
 
 use crate::{Failed, cargo};
 

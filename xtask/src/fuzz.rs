@@ -1,5 +1,5 @@
-//! `cargo xtask fuzz`: builds the programs of `fuzz/` for libFuzzer and runs them, without cargo-fuzz and on the one
-//! stable toolchain. Inputs of interest and findings go to `target/fuzz`, never into the source tree.
+//! `cargo xtask fuzz`: builds and runs the libFuzzer programs in `fuzz/` on the stable toolchain, without cargo-fuzz.
+//! Interesting inputs and findings go to `target/fuzz`, never into the source tree.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! `cargo xtask package`: packages of every library and of the binary, under their names at the registry; and proof that they work.
+//! `cargo xtask package`: packages every library and the binary under their registry names, and verifies that they work.
 //!
-//! Cargo's own check builds each package from the ground up, and RocksDB with it. So cargo only makes the packages here, and they are
-//! built as members of one workspace, with the versions of this repository's lock file.
+//! Cargo's own verification builds each package from scratch, including RocksDB. So Cargo only creates the packages
+//! here, and they are built as members of one workspace, with the versions in this repository's lock file.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Runs a child process with a log file and a time limit.
 //!
-//! Every line of its output goes to the log and to a callback, in the order in which it was written. While the callback prints
-//! nothing, a line every 30 seconds says that the process still runs. At its limit it is killed with all its descendants.
+//! Every line of output goes to the log and to a callback, in order. While the callback prints nothing, a line every 30
+//! seconds shows that the process is still running. At the time limit, it is killed with all its descendants.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

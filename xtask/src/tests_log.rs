@@ -1,4 +1,4 @@
-//! Reads the output of `cargo test`: how many passed, which failed, and what the failed ones said.
+//! Parses the output of `cargo test`: the number of passed tests, and the names and output of failed ones.
 
 /// Lines that are kept of one failed test's output.
 const LINES_PER_FAILURE: usize = 40;

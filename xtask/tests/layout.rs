@@ -1,4 +1,4 @@
-//! The layout rules that a machine can read: which crate may know which, and that the documents name what there is.
+//! Checks the layout rules: which crate may depend on which, and that the documents name things that exist.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 

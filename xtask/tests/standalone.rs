@@ -1,6 +1,6 @@
 //! The template and the SQLite example work outside the checkout: a shell does what their README files say, and every law holds.
 //!
-//! The copies lie in one place for each checkout, next to a link to it, so that only what has changed is built again.
+//! The copies are kept in one directory per checkout, next to a link to it, so that only what has changed is rebuilt.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test")]

@@ -1,4 +1,4 @@
-//! The committed figures, and the comparison with new counts.
+//! The committed baseline, and its comparison with new counts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

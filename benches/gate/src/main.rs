@@ -1,4 +1,4 @@
-//! Counts what one operation costs, and fails when it costs more than the committed figures say.
+//! Counts the cost of each operation, and fails if it exceeds the committed baseline.
 //!
 //! Unlike times, counts do not depend on how busy the machine is, so that any machine can check them. Allocations are counted in
 //! this process. strace counts the system calls of two runs with different numbers of operations, and their difference excludes

@@ -1,5 +1,5 @@
-//! Measures several systems in alternating rounds, so that a disturbance of the machine hits all of them. The others are stopped
-//! (SIGSTOP) meanwhile. Ratios are computed within each round.
+//! Measures several systems in alternating rounds, so that noise on the machine affects them all. The other systems are
+//! stopped (SIGSTOP) meanwhile. Ratios are computed within each round.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

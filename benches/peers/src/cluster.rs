@@ -1,4 +1,4 @@
-//! Three nodes under the same load: 8-byte keys that exist, values of one size, everything on loopback and one disk.
+//! Compares three-node clusters under the same load: existing 8-byte keys and fixed-size values, on loopback and one disk.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Consensus without disk, network and encoding, in the shape of openraft's own benchmark: three nodes in one process that pass
-//! messages in memory, logs in memory, a state machine that counts, commands of a few bytes.
+//! Compares consensus without disk, network or encoding, in the style of openraft's own benchmark: three nodes in one
+//! process, with in-memory messages and logs, a counting state machine and commands of a few bytes.
 
 use std::path::Path;
 

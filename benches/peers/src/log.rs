@@ -1,7 +1,7 @@
 //! Compares logs: the same entries, appended and synced batch by batch.
 //!
-//! Rounds alternate between the logs, so that a disturbance of the machine hits all of them, and the first log rotates. A ratio is
-//! the median of the ratios of the rounds.
+//! Rounds alternate between the logs, so that noise on the machine affects them all, and the starting log rotates. Each
+//! ratio is the median of the per-round ratios.
 
 use std::error::Error;
 use std::path::Path;

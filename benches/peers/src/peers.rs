@@ -1,4 +1,4 @@
-//! The versions of other systems, from the lock file of this build.
+//! The versions of the other systems, read from this build's lock file.
 
 /// The version of a package.
 pub fn locked_version(name: &str) -> Option<&'static str> {

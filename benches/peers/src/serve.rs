@@ -1,5 +1,5 @@
-//! The process of one system: starts it and answers the requests of the controlling process, each a line of JSON, until its standard
-//! input ends. Lines that do not begin with a brace are output of the system itself.
+//! The process that runs one system. It serves the controlling process's requests, one JSON line each, until its
+//! standard input closes. Lines that do not start with a brace are the system's own output.
 
 use std::io::BufRead;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Unary gRPC calls over a few connections, as from clients in any language.
+//! Unary gRPC calls over a few connections, as a client in any language would make them.
 
 use bytes::Bytes;
 use cluster_bench::{Work, key_of};

@@ -1,9 +1,9 @@
 //! Rejects a request whose response would be longer than the client accepts, before the response is built or the write is applied.
 //!
-//! A gRPC library drops a response of more than 4 MiB, unless configured otherwise, and reports RESOURCE_EXHAUSTED: for
-//! a write that was applied, and is applied again at every retry. So the length of the response is estimated from this
-//! node's own copy of the data. The data may change until the write is applied: a response that is too long then is
-//! replaced by [`Unknown`](crate::ClientError::Unknown).
+//! By default, a gRPC library drops a response of more than 4 MiB and reports RESOURCE_EXHAUSTED. The write has been
+//! applied by then, and every retry applies it again. The response size is therefore estimated in advance from this
+//! node's copy of the data. If the data changes before the write is applied and the response is too large after all, it
+//! is replaced by [`Unknown`](crate::ClientError::Unknown).
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvCompare, KvOp, KvRange, KvTest, KvTxn, MAX_KEY_LEN, MAX_PREV_BYTES};

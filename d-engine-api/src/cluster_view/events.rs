@@ -1,4 +1,4 @@
-//! The last events of a cluster from those of its nodes.
+//! Merges the nodes' recent events into one list for the cluster.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! The view and its reports as JSON, with the names that `d-engine status -o json` has.
+//! The cluster view and its reports as JSON, with the field names of `d-engine status -o json`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! How much a cluster does: the rates between successive answers of its nodes.
+//! The load on a cluster, as rates computed from successive reports of its nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Finds the members of a cluster among the answers of several addresses.
+//! Identifies the members of a cluster from the responses of several addresses.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! Judges a whole cluster by what its nodes say: who takes part, who is behind, how many more nodes may fail. No I/O.
+//! Assesses a cluster from its nodes' reports: which members participate, which lag, and how many more may fail. No I/O.
 //!
 //! `status`, `top`, `/cluster.json` and the page `/ui` show this view, so that they agree.
 

@@ -1,4 +1,4 @@
-//! What the view says about clusters in all states.
+//! Tests of the cluster view for clusters in every state.
 
 use super::members::reference;
 use super::*;

@@ -1,8 +1,8 @@
-//! A queue of claims, for example to a lock: the oldest claim has its turn.
+//! A queue of claims, for example on a lock. The oldest claim is the holder.
 //!
-//! Each claim is a key with its own lease. The revision at which the key was created is the claim's place in the queue and its
-//! fencing token: later claims have larger ones. Each claim waits for the one right before it, so that the end of a claim wakes
-//! one process and not all.
+//! Each claim is a key with its own lease. The key's create revision is both the claim's position in the queue and its
+//! fencing token, so later claims have larger tokens. Each claim waits only for its predecessor, so releasing a claim
+//! wakes one process rather than all of them.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A copy of the keys below a prefix that a watch keeps up to date.
+//! A local copy of the keys under a prefix, kept up to date by a watch.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A state machine that remembers its commands, and nodes and backups around it.
+//! Shared fixtures: a state machine that records its commands, and helpers for nodes and backups.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! snapshot inspect: verifies an archive and shows what it holds.
+//! `snapshot inspect`: verifies an archive and shows its contents.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Archives: the state of a cluster as one file, and new clusters from such files or from a surviving directory.
+//! Commands that save a cluster's state as an archive, and create a new cluster from an archive or a surviving directory.
 
 mod inspect;
 pub(crate) mod recover;

@@ -1,4 +1,4 @@
-//! recover: makes a cluster of one from the directory of a stopped node, when the quorum is lost for good.
+//! `recover`: creates a single-node cluster from a stopped node's directory after a permanent loss of quorum.
 
 use std::io::{BufRead as _, IsTerminal as _};
 use std::path::PathBuf;

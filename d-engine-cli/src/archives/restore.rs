@@ -1,4 +1,4 @@
-//! snapshot restore: one node of a new cluster from an archive.
+//! `snapshot restore`: creates one node of a new cluster from an archive.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! snapshot save: an archive of a running cluster's state.
+//! `snapshot save`: saves the state of a running cluster as an archive.
 
 use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! certs: makes certificates to try TLS with, or for a cluster without an authority of its own.
+//! `certs`: generates certificates for trying out TLS, or for a cluster without its own CA.
 
 pub(crate) mod set;
 

@@ -1,4 +1,4 @@
-//! leader: who leads, and leadership transfer.
+//! `leader`: shows the leader, or transfers leadership.
 
 use clap::Subcommand;
 use d_engine_net::Operation;

@@ -1,4 +1,4 @@
-//! member: lists, adds, promotes, removes and replaces members, through any node of the cluster.
+//! `member`: lists, adds, promotes, removes and replaces members, through any node of the cluster.
 
 use std::time::{Duration, Instant};
 

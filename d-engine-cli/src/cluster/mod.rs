@@ -1,4 +1,4 @@
-//! Commands about the cluster itself: who leads, who is behind, who the members are, who may do what.
+//! Cluster administration commands: leadership, status, membership and access control.
 
 pub(crate) mod access;
 pub(crate) mod leader;

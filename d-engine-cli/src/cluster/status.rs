@@ -1,4 +1,4 @@
-//! status: who leads, how far each node is behind, how many more nodes may fail. It fails if nothing can be written.
+//! `status`: shows the leader, each node's lag and the fault tolerance. It fails if the cluster cannot accept writes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! verify: compares the state of all replicas.
+//! `verify`: compares the state of all replicas.
 
 use std::time::Duration;
 

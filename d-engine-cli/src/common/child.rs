@@ -1,4 +1,4 @@
-//! Commands that users give to `lock`, `elect` and `watch`: they run as children, and get the signals of this process.
+//! Runs the user's command for `lock`, `elect` and `watch` as a child process, and forwards signals to it.
 
 use std::ffi::OsString;
 use std::future::poll_fn;

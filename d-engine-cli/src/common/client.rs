@@ -1,4 +1,4 @@
-//! The options of every command that asks a running cluster: where it is, how long to wait, how to print.
+//! Options shared by all client commands: endpoints, timeout and output format.
 
 use std::path::PathBuf;
 use std::time::Duration;

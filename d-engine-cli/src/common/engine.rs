@@ -1,4 +1,4 @@
-//! Storage engines by name, and what to do where this build lacks one.
+//! Looks up storage engines by name, and explains how to get one that this build lacks.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use d_engine::config::Engine;

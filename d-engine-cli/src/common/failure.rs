@@ -1,4 +1,4 @@
-//! Why a command fails: the reason, the exit code, and the command to try next.
+//! A command's failure: the reason, the exit code, and the command to try next.
 
 use std::borrow::Borrow;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! What commands read: keys, values and times on the command line, standard input, text files.
+//! Command input: keys, values and durations from the command line, standard input or text files.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! What all commands share: where the cluster is, what is typed in, what is printed, and how a command fails.
+//! Code shared by all commands: connection options, input, output and errors.
 
 pub(crate) mod allocator;
 pub(crate) mod child;

@@ -1,4 +1,4 @@
-//! How a static binary looks host names up.
+//! Host name resolution in a static binary.
 
 /// Makes a binary with glibc inside look names up by `/etc/hosts` and DNS alone.
 ///

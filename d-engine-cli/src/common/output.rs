@@ -1,4 +1,4 @@
-//! Answers, in three formats, on standard output; everything else on standard error. Nothing is coloured.
+//! Prints results to standard output in one of three formats, and everything else to standard error, without colour.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _};

@@ -1,7 +1,7 @@
-//! Standard output and standard error. Writing to them never panics, and never blocks or ends a node.
+//! Standard output and standard error. Writing to them never panics, and never blocks or stops a node.
 //!
-//! A command writes at once and remembers whether that failed. A process that is a node or runs nodes calls [`never_wait`]
-//! first: then one thread for each stream writes, and lines that a slow reader does not take are dropped.
+//! A command writes immediately and remembers whether that failed. A process that runs nodes calls [`never_wait`]
+//! first. Each stream is then written by its own thread, and lines are dropped if the reader is too slow.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Temporary directories. One that a killed process has left is removed by the next command that makes one.
+//! Temporary directories. Those left by a killed process are removed by the next command that creates one.
 
 use std::fs::{self, File};
 use std::io;

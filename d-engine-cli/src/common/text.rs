@@ -1,4 +1,4 @@
-//! Text for people: tables, bytes, numbers.
+//! Human-readable formatting of tables, bytes and numbers.
 
 /// Characters of a key or a value in a table or in a sentence; of a column that others follow.
 const CELL_MAX: usize = 80;

@@ -1,4 +1,4 @@
-//! elect: runs a command while this process leads others, or shows who does.
+//! `elect`: runs a command while this process is the elected leader, or shows the current leader.
 
 use std::ffi::OsString;
 

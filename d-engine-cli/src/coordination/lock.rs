@@ -1,4 +1,4 @@
-//! lock: runs a command while it holds a lock.
+//! `lock`: runs a command while holding a lock.
 
 use clap::Args;
 

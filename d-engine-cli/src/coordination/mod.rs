@@ -1,4 +1,4 @@
-//! lock, elect: hold something that one process in the cluster holds at a time, for as long as a command runs.
+//! `lock` and `elect`: hold a cluster-wide exclusive claim for as long as a command runs.
 
 pub(crate) mod elect;
 pub(crate) mod lock;

@@ -1,6 +1,6 @@
-//! The clocks of the nodes, compared with this machine's: how far apart they are, and whether they run at the same rate.
+//! Checks the offset and drift of the nodes' clocks against this machine's.
 //!
-//! A node answers between the question and the arrival of the answer; half of that time is how exact a comparison can be.
+//! A node reads its clock between the request and the response, so a comparison is accurate to half the round-trip time.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The cluster as a whole: its members, how they reach each other, how many may fail, what they have in common.
+//! Cluster-wide checks: membership, connectivity, fault tolerance, and the properties that members should share.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Disks of nodes: how long a sync takes, what is left, and whether files survive there.
+//! Checks the nodes' disks: fsync latency, free space and durability.
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, SeekFrom, Write as _};

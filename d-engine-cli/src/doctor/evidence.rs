@@ -1,6 +1,6 @@
-//! What the nodes of a cluster say: their view of it, and what each finds out about its machine.
+//! Collects each node's view of the cluster and its host diagnostics.
 //!
-//! All are asked at the same time, and nobody is waited for for long.
+//! All nodes are queried concurrently, with a short timeout.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What a check has found: the verdict, what was found and expected, and what to do.
+//! The result of one check: the verdict, the actual and expected values, and the remedy.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! This machine, before a node is started on it: its disk, its port, the names of the others, the certificates.
+//! Preflight checks of this machine: its disk, its port, the other members' host names and the certificates.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};

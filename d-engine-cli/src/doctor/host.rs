@@ -1,4 +1,4 @@
-//! Machines that run nodes, or are to: descriptors, memory, swap, where the time comes from.
+//! Checks the hosts of nodes: file descriptors, memory, swap and the clock source.
 
 use d_engine_net::{Host, InspectedSettings};
 

@@ -1,4 +1,4 @@
-//! doctor: checks a running cluster, and a machine before a node is started on it. A verdict for each check, and what to do.
+//! `doctor`: checks a running cluster, or a machine before a node starts on it, and gives a verdict and advice for each check.
 
 mod access;
 mod clocks;

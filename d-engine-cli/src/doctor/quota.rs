@@ -1,4 +1,4 @@
-//! The quota on the data that the nodes keep in memory.
+//! Checks the nodes' memory quota.
 
 use d_engine_net::Quota;
 

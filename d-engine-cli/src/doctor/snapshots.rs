@@ -1,4 +1,4 @@
-//! Snapshots, without which the log grows until the disk is full.
+//! Checks that nodes take snapshots, without which the log grows until the disk is full.
 
 use super::evidence::{Evidence, Examined, Told};
 use super::finding::{Finding, named};

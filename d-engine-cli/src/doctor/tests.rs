@@ -1,4 +1,4 @@
-//! What doctor says about clusters in all states.
+//! Tests of `doctor`'s findings for clusters in every state.
 
 use d_engine_net::{
     CertificateStatus, ClusterView, ListenerStatus, MemberStatus, NodeAnswer, NodeReport, NodeStatus, Reach,

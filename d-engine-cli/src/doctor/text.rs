@@ -1,4 +1,4 @@
-//! Sizes and times in words.
+//! Human-readable sizes and durations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! cas: changes a key if it holds what is expected (compare and swap).
+//! `cas`: changes a key if it has the expected value (compare-and-swap).
 
 use std::ffi::OsString;
 

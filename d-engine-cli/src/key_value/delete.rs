@@ -1,4 +1,4 @@
-//! delete: removes a key, or a range of keys.
+//! `delete`: removes a key, or a range of keys.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! get: reads a key, or lists several as `range` does.
+//! `get`: reads a key, or lists several as `range` does.
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;

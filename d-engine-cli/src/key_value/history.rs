@@ -1,4 +1,4 @@
-//! history: which earlier revisions can be read, and for how long.
+//! `history`: shows or sets which past revisions can be read, and for how long.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! lease: a lease removes its keys when it ends, unless a client keeps it alive.
+//! `lease`: manages leases, which delete their keys when they expire unless a client keeps them alive.
 
 use std::time::{Duration, Instant};
 

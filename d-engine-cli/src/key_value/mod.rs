@@ -1,4 +1,4 @@
-//! Commands about keys, which ask a running cluster.
+//! The key-value commands, which run against a live cluster.
 
 mod cas;
 mod delete;

@@ -1,4 +1,4 @@
-//! put: sets a key, and may attach it to a lease.
+//! `put`: sets a key, and may attach it to a lease.
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! range: lists records in the order of their keys.
+//! `range`: lists records in key order.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! How records and keys are printed.
+//! Formatting of records and keys.
 
 use bytes::Bytes;
 use d_engine::KvRecord;

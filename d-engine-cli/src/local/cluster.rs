@@ -1,7 +1,7 @@
 //! A cluster on loopback ports whose nodes are child processes of this program.
 //!
-//! A node ends when its standard input closes, so none survives this process even if that is killed. The files of a temporary
-//! cluster then stay until the next demo.
+//! A node exits when its standard input closes, so none outlives this process, even if it is killed. In that case, the
+//! files of a temporary cluster remain until the next demo.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

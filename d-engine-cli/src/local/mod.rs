@@ -1,4 +1,4 @@
-//! Whole clusters on this machine, each node a process: `up` and `demo`.
+//! `up` and `demo`: local clusters with one process per node.
 
 mod cluster;
 pub(crate) mod demo;

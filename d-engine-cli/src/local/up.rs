@@ -1,6 +1,6 @@
-//! up: runs a cluster on this machine until it is interrupted.
+//! `up`: runs a cluster on this machine until it is interrupted.
 //!
-//! Its directory holds the nodes' addresses, so that the next `up` starts the same cluster. A node that has ended is not
+//! Its directory stores the nodes' addresses, so that the next `up` starts the same cluster. A node that exits is not
 //! restarted, so that the cause of a failure can be examined.
 
 use std::path::PathBuf;

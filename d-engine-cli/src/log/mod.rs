@@ -1,4 +1,4 @@
-//! log inspect, log check: what the log directory of a stopped node holds. Nothing in it is changed.
+//! `log inspect` and `log check`: read-only inspection of a stopped node's log directory.
 
 mod copy;
 mod print;

@@ -1,4 +1,4 @@
-//! How the content of a log directory is printed.
+//! Prints the contents of a log directory.
 
 use d_engine::file::{SegmentPart, SegmentView};
 use d_engine::storage::LogSummary;

@@ -1,4 +1,4 @@
-//! What a log directory holds, in one form for every storage engine.
+//! An engine-independent description of a log directory's contents.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! serve --check: everything that would keep the node from starting, at once.
+//! `serve --check`: reports everything that would prevent the node from starting.
 
 use std::collections::BTreeSet;
 

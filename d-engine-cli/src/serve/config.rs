@@ -1,4 +1,4 @@
-//! config: a node's configuration, its values with their origins, its mistakes, and a file to begin with.
+//! `config`: creates, checks and explains a node's configuration.
 
 mod check;
 mod explain;

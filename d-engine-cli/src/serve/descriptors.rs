@@ -1,4 +1,4 @@
-//! The limit of file descriptors: each connection takes one, and the storage takes some.
+//! The file descriptor limit, which must cover one descriptor per connection and several for storage.
 
 /// macOS allows no more than this, whatever its hard limit says.
 #[cfg(unix)]

@@ -1,5 +1,4 @@
-//! What a node logs for its operator while it runs: each new leader, each problem, and the end of the problem. Each is logged
-//! once.
+//! Logs each new leader, each problem and its resolution for the operator, once each.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The log of a node: messages for its operator and the audit log, which no filter hides, and everything else that passes the filter.
+//! A node's logging. Operator messages and the audit log are always written; other events must pass the filter.
 //!
 //! The operator's messages go to standard output, warnings and the rest to standard error, each line with its time; with
 //! `--log-json` every line of both is a JSON object. A slow reader never delays the node.

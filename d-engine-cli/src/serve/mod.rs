@@ -1,6 +1,6 @@
-//! serve: runs one node until it is interrupted.
+//! `serve`: runs one node until it is interrupted.
 //!
-//! It logs the start, each new leader, what is wrong, and the end (`log.rs`), and tells the service manager (`supervisor.rs`).
+//! It logs startup, leader changes, problems and shutdown (`log.rs`), and notifies the service manager (`supervisor.rs`).
 
 mod check;
 pub(crate) mod config;

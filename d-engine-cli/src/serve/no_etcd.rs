@@ -1,4 +1,4 @@
-//! In place of `etcd.rs` in a build without the feature `etcd`: the port is refused.
+//! Replaces `etcd.rs` in a build without the feature `etcd`, and rejects the etcd port.
 
 use d_engine::{Explained, Node, NodeConfig};
 

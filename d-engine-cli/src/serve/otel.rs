@@ -1,4 +1,4 @@
-//! Exports the spans of requests over OTLP. OpenTelemetry's environment variables say where to, under which name and how many.
+//! Exports request spans over OTLP. OpenTelemetry's environment variables set the endpoint, service name and sampling.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};

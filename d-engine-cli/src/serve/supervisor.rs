@@ -1,6 +1,6 @@
-//! What the service manager is told (systemd's `Type=notify`): that the node is ready, how it is, that it lives, and that it ends.
+//! Service manager notifications (systemd's `Type=notify`): readiness, status, watchdog pings and shutdown.
 //!
-//! It asks for this by the variable `NOTIFY_SOCKET`; without that, nothing is sent.
+//! Nothing is sent unless the service manager sets `NOTIFY_SOCKET`.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,4 +1,4 @@
-//! Warnings about flags and files that contradict the cluster's membership, or that found a cluster by mistake.
+//! Warnings about flags and files that contradict the cluster's membership, or that bootstrap a cluster by mistake.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Archives of running clusters, and new clusters from them.
+//! Saving archives of running clusters, and restoring new clusters from them.
 
 use std::fs;
 use std::path::Path;

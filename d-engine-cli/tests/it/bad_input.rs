@@ -1,4 +1,4 @@
-//! Errors say what is wrong, name the next command to try, and come in time.
+//! Errors are prompt, say what is wrong, and name the next command to try.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Commands about the cluster: members join, leave and lead, and `status` shows the present state.
+//! Cluster commands: members join, leave and take over leadership, and `status` shows the current state.
 
 use crate::common::{Cluster, Server, eventually, free_address, run};
 

@@ -1,4 +1,4 @@
-//! `lock` and `elect`: commands run one at a time and in order, get signals, and end when the lock is lost.
+//! `lock` and `elect`: commands run one at a time and in order, receive signals, and are stopped when the lock is lost.
 
 use std::fs::read_to_string;
 use std::os::unix::process::CommandExt as _;

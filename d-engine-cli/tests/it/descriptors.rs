@@ -1,4 +1,4 @@
-//! Clients that hold all connections they can get block neither the storage of a node nor the other nodes.
+//! Clients that exhaust the connection limit block neither a node's storage nor its peers.
 #![cfg(target_os = "linux")]
 
 use std::io::{Read as _, Write as _};

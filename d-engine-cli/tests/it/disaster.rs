@@ -1,4 +1,4 @@
-//! What is left of a cluster becomes a new one: from an archive, and from a single surviving directory.
+//! Disaster recovery: a new cluster from an archive, and from a single surviving directory.
 
 use std::collections::BTreeMap;
 use std::fs;

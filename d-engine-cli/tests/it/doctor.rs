@@ -1,4 +1,4 @@
-//! doctor on real clusters, healthy and sick, and on this machine before a node is started.
+//! `doctor` on healthy and unhealthy clusters, and on this machine before a node starts.
 
 use std::time::{Duration, Instant};
 

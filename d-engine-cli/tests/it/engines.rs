@@ -1,4 +1,4 @@
-//! Every storage engine from the binary.
+//! The binary runs on every storage engine.
 
 #[cfg(any(feature = "redb", feature = "sled", feature = "rocksdb"))]
 use crate::common::run;

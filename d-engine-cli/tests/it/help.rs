@@ -1,4 +1,4 @@
-//! What the binary says about itself: suggestions, completion, manual pages.
+//! The binary's help: suggestions, shell completion and manual pages.
 
 use std::process::{Command, Stdio};
 

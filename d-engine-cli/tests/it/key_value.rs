@@ -1,4 +1,4 @@
-//! Commands about keys. What programs read is exact: bytes come back unchanged, and every printed key can be used in a command.
+//! The key-value commands. Machine-readable output is exact: bytes round-trip, and every printed key is valid input.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

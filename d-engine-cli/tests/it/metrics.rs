@@ -1,4 +1,4 @@
-//! What nodes export at `/metrics` is what the documentation, the alert rules and the dashboard name.
+//! The metrics at `/metrics` match those in the documentation, the alert rules and the dashboard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};

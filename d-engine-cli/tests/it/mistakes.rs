@@ -1,4 +1,4 @@
-//! Nodes with wrong addresses, or that found a cluster by mistake, cause warnings and are recognised by `status`.
+//! Nodes that have wrong addresses or bootstrap a cluster by mistake cause warnings, and `status` detects them.
 
 use crate::common::{Cluster, Server, eventually, free_address, json, run};
 

@@ -1,4 +1,4 @@
-//! Standard output and error: a node needs no reader, and a command reports when its answer is lost.
+//! Standard output and error: a node runs without a reader, and a command reports when its output is lost.
 
 use std::fs::{File, read_to_string};
 use std::io::{PipeReader, PipeWriter, Write as _, pipe};

@@ -1,4 +1,4 @@
-//! What a service manager such as systemd learns from `serve`, and a container's health check from `health`.
+//! Notifications from `serve` to a service manager such as systemd, and `health` as a container health check.
 
 #![cfg(unix)]
 

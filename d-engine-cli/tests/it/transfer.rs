@@ -1,4 +1,4 @@
-//! `export` and `import`: keys move between clusters and to and from consul, whatever they hold.
+//! `export` and `import`: keys with any contents move between clusters, and to and from Consul.
 
 use std::fs::{read, read_to_string, write};
 

@@ -1,4 +1,4 @@
-//! Nodes that are empty or removed turn clients away, and the advice fits the situation.
+//! Empty and removed nodes reject clients with advice that fits the situation.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

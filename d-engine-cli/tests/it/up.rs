@@ -1,4 +1,4 @@
-//! `up`: a cluster that stays until it is interrupted, and comes up again from its directory.
+//! `up`: a cluster runs until it is interrupted, and restarts from its directory.
 
 use std::net::TcpListener;
 use std::path::Path;

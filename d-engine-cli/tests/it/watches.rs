@@ -1,4 +1,4 @@
-//! `watch` continues after all nodes were killed, and ends as its flags say.
+//! `watch` resumes after all nodes were killed, and exits as its flags specify.
 
 use std::fs::read_to_string;
 

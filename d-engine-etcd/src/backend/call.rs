@@ -1,4 +1,4 @@
-//! One call: the node behind the access control of its caller.
+//! One request's access to the node, subject to its caller's permissions.
 
 use std::ops::Deref;
 use std::sync::Arc;

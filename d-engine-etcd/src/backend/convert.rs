@@ -1,6 +1,7 @@
 //! Revisions, ranges and records in etcd's form.
 //!
-//! An empty etcd is at revision 1 and an empty machine at 0. Throughout the server an `i64` is etcd's revision and a `u64` the machine's.
+//! An empty etcd is at revision 1, and an empty state machine at 0. Throughout the server, an `i64` is an etcd revision
+//! and a `u64` is a state machine revision.
 
 use bytes::Bytes;
 use d_engine::KvRecord;

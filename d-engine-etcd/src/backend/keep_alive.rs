@@ -1,4 +1,4 @@
-//! Renews the leases of all clients together: at most one log entry in 25 ms, however many keep-alives arrive.
+//! Batches the lease renewals of all clients into at most one log entry per 25 ms, however many keep-alives arrive.
 
 use std::time::Duration;
 

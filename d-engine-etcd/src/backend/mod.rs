@@ -1,4 +1,4 @@
-//! The node as etcd's services use it: shared state, one call, and etcd's forms of records and errors.
+//! Adapts the node for the etcd services: shared state, per-request access, and etcd's forms of records and errors.
 
 mod call;
 pub(crate) mod convert;

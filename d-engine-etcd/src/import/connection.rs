@@ -1,4 +1,4 @@
-//! Sends reads to etcd: logs in, and turns to the next member when one fails.
+//! Sends reads to etcd: authenticates, and fails over to the next member.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! Why an import fails.
+//! Import errors.
 
 use bytes::Bytes;
 use d_engine::ClientError;

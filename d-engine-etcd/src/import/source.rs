@@ -1,4 +1,4 @@
-//! Where a running etcd is, and how to log in.
+//! The endpoints and credentials of a running etcd.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The JSON gateway: `POST /v3/…` with messages in protobuf's JSON form; a stream has one on each line.
+//! The JSON gateway: `POST /v3/…` with messages in protobuf's JSON mapping. A stream has one message per line.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;

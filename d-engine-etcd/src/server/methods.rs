@@ -1,4 +1,4 @@
-//! Every method with its names in gRPC and in the gateway. Both call it with encoded messages.
+//! The table of methods, with their gRPC and gateway names. Both protocols call a method with encoded messages.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `/metrics` under etcd's names, for the dashboards and alerts that exist. A metric without an equal here is left out.
+//! `/metrics` under etcd's names, for existing dashboards and alerts. Metrics without an equivalent are omitted.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Takes each request to gRPC, the gateway, or a page such as `/health`.
+//! Routes each request to gRPC, the gateway, or a page such as `/health`.
 
 use std::sync::Arc;
 

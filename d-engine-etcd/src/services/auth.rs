@@ -1,4 +1,4 @@
-//! The service Auth: the users and roles of the node's access control, which guards both ports.
+//! The Auth service, backed by the users and roles of the node's access control, which guards both ports.
 
 use d_engine::command::{ADMIN_ROLE, AccessChange, AccessRole, AccessSecret, AccessUser, KeyGrant, RoleChange};
 use d_engine::{KvAnswer, KvCommand, KvQuery, ReadMode};

@@ -1,4 +1,4 @@
-//! The service Cluster. A member's id is its node id, and its peer URL the address of its node.
+//! The Cluster service. A member's id is its node id, and its peer URL is its node's address.
 
 use d_engine::config::TlsMode;
 use d_engine::{MemberStatus, Operation, ReadMode};

@@ -1,4 +1,4 @@
-//! The services Lock and Election.
+//! The Lock and Election services.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! One watch on the node's machine, as etcd's events in whole revisions.
+//! Converts one watch on the state machine into etcd events, in whole revisions.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The service Lease. etcd counts seconds, the machine milliseconds.
+//! The Lease service. etcd counts in seconds, and the state machine in milliseconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

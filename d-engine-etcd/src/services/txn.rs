@@ -1,4 +1,4 @@
-//! KV.Txn: one command of the machine. Large ranges, and ranges at an earlier revision, are read from history.
+//! KV.Txn, executed as one command. Large ranges, and ranges at a past revision, are read from history.
 
 use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn, MAX_TXN_OPS};
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};

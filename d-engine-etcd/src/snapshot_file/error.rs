@@ -1,4 +1,4 @@
-//! Why a snapshot file cannot be read.
+//! Errors from reading a snapshot file.
 
 use std::fmt::Display;
 

@@ -9,8 +9,8 @@
 //!                 transaction u64 | FNV-1a of all before u64
 //! ```
 //!
-//! A position counts from its element. Pages 0 and 1 each hold a meta; the valid one with the later transaction counts. Each
-//! bucket is a B+tree, and the values of the root bucket are the other buckets.
+//! Positions are relative to their element. Pages 0 and 1 are meta pages, and the valid one with the later transaction
+//! wins. Each bucket is a B+tree, and the values of the root bucket are the other buckets.
 
 use bytes::{Buf as _, BufMut as _};
 

@@ -1,4 +1,4 @@
-//! A batch: what one write call puts into the log, whole or not at all. Pure bytes.
+//! The format of a batch: the records that one write call appends to the log atomically. No I/O.
 //!
 //! ```text
 //!  0  magic           u32 "dBat"
@@ -17,10 +17,11 @@
 //!     data            the records' bytes, one after the other; then zeros up to a multiple of 8
 //! ```
 //!
-//! Kinds of records: 0 entry (value: its term; the data is `Entry::encode()`, and the checksum is the one it begins
-//! with), 1 truncate-from (value: the index; no data), 2 seal (a digest of the segment before, see `seal.rs`; alone in
-//! its batch; checksum over its data). The checksum of an entry is made once, by the leader; the table repeats it, which
-//! ties the bytes to this batch without another pass over them.
+//! The record kinds are 0, entry (the value is its term, the data is `Entry::encode()`, and the checksum is the one at
+//! the start of that data); 1, truncate-from (the value is the index, and there is no data); and 2, seal (a summary of
+//! the previous segment, see `seal.rs`; it is alone in its batch, and the checksum covers its data). The leader
+//! computes an entry's checksum once. The table repeats it, which ties the bytes to this batch without another pass
+//! over them.
 //!
 //! Compressed data is a seeded checksum (u32) and an LZ4 block after it. Data is compressed only if that makes it
 //! shorter.

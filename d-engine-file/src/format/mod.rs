@@ -1,4 +1,4 @@
-//! The bytes of the log on disk: segments, the batches in them, and the seals of complete segments. No I/O.
+//! The on-disk format of the log: segments, their batches, and the seals of complete segments. No I/O.
 
 pub(crate) mod batch;
 pub(crate) mod pack;

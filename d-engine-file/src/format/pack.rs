@@ -1,4 +1,4 @@
-//! Compression of a batch's data with LZ4. Pure bytes.
+//! LZ4 compression of a batch's data. No I/O.
 
 use bytes::Bytes;
 use d_engine_core::Entry;

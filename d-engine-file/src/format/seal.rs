@@ -1,7 +1,8 @@
-//! The seal of a segment: a summary of its batches, so that opening need not read them. Pure bytes.
+//! The seal of a segment: a summary of its batches, so that opening the log need not read them. No I/O.
 //!
-//! It is the first batch of the next segment, which is made only once everything in the seal is durable. Opening reads the
-//! first page of a sealed segment alone; damage behind it is found by the read that meets it, and by verifying.
+//! The seal is the first batch of the next segment, which is created only once everything that the seal describes is
+//! durable. Opening reads only the first page of a sealed segment. Later damage is detected by the read that hits it,
+//! or by verification.
 //!
 //! ```text
 //!  0  version      u8, 1

@@ -1,7 +1,7 @@
-//! The first page of a segment of the log, and positions in the log. Pure bytes.
+//! The header page of a log segment, and positions in the log. No I/O.
 //!
-//! A file `wal/{sequence:016x}.wal` gets its name only when this page is durable in it, so each such file has a valid
-//! one; anything else is damage. Little-endian, zeros up to 4096:
+//! A file is named `wal/{sequence:016x}.wal` only once this page is durable, so an invalid header page is always
+//! damage. The page is little-endian and padded with zeros to 4096 bytes:
 //!
 //! ```text
 //!  0  magic         8 bytes "d-engWAL"
@@ -19,9 +19,9 @@
 //! 96  seal length   u64, of the batch right behind this page that seals the segment before; 0: there is none
 //! ```
 //!
-//! The checksum of this page is seeded with the log's uuid and the segment's sequence, those of the batches behind it
-//! with the salt as well: bytes of another log or segment never validate here, nor does what the file held when it was
-//! another segment, or when an earlier attempt to make this one ended in a crash.
+//! This page's checksum is seeded with the log's uuid and the segment's sequence, and the batch checksums also with the
+//! salt. Stale bytes therefore never validate, whether they come from another log or segment, from the file's previous
+//! use, or from an earlier attempt to create this segment that crashed.
 
 use d_engine_core::{Error, LogId, Reader, Result};
 

@@ -1,4 +1,4 @@
-//! The operating system's file system.
+//! The implementation of the file operations on the real file system.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! Every image that a crash leaves is the log after a prefix of its write calls, with all that was flushed.
+//! Every crash image is the log after some prefix of its writes, and includes everything that was flushed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! A torn tail is cut; damage before it refuses to open, says where, and changes nothing.
+//! A torn tail is truncated. With earlier damage, opening fails, reports the location and changes nothing.
 
 use std::fs;
 use std::path::Path;

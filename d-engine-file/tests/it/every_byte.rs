@@ -1,5 +1,5 @@
-//! Every byte of a small closed log, flipped, and every file cut at every place: the log is whole, or it says where it is
-//! not. Never a hole, never a shorter log, never other bytes.
+//! Flips every byte of a small closed log, and truncates every file at every offset. The log is either intact or
+//! reports where it is damaged: it never has a hole, fewer entries or different bytes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A failed write or sync poisons the store; a full disk that is noticed in time does not.
+//! A failed write or fsync poisons the store; a full disk that is detected in advance does not.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Directories that earlier versions of the formats wrote are read for ever.
+//! Directories written in earlier format versions stay readable.
 
 use std::path::{Path, PathBuf};
 

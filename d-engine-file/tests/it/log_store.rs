@@ -1,4 +1,4 @@
-//! What the log of this crate does, on real files.
+//! The behaviour of the log on real files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Files of purged segments are written again: nobody ever sees what they held before.
+//! The files of purged segments are reused, and their old contents are never visible.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! Scrubs of open stores, and what is left of a log that cannot be opened.
+//! Scrubbing open stores, and salvaging a log that cannot be opened.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

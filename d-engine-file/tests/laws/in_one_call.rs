@@ -1,4 +1,4 @@
-//! The laws in the form of one call each, those of the engine in one directory that nobody empties.
+//! Runs each suite of laws in one call. The storage engine's laws share one directory that is never emptied.
 
 use d_engine_core::Error;
 use d_engine_test_suite::directory::Uncleaned;

@@ -1,4 +1,4 @@
-//! Processor time and context switches of processes.
+//! CPU time and context switches of processes.
 
 use std::fs;
 use std::ops::AddAssign;

@@ -1,7 +1,7 @@
-//! A load generator, closed loop or open loop, for any asynchronous call; and its figures: rates, latencies, processor time.
+//! A closed-loop or open-loop load generator for any asynchronous call, which measures throughput, latency and CPU time.
 //!
-//! [`Load::run`] measures one system. To compare several, alternate [`Load::round`] between them, so that a disturbance of the
-//! machine hits all, and make [`Figures`] of the rounds of each.
+//! [`Load::run`] measures one system. To compare several, alternate [`Load::round`] between them, so that noise on the
+//! machine affects them all, and build [`Figures`] from each system's rounds.
 
 mod cost;
 mod recorder;

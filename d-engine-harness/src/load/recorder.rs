@@ -1,7 +1,7 @@
-//! How callers record latencies during a round: a few in their own buffer, then many at once in a shared histogram.
+//! Records latencies during a round. Each caller buffers a few, and then adds them to a shared histogram.
 //!
-//! A histogram has a quarter of a MiB. One for each of a thousand callers would fit no cache, and the measurement would be one of
-//! memory access.
+//! A histogram is 256 KiB. One for each of a thousand callers would not fit in any cache, so the benchmark would
+//! measure memory access.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

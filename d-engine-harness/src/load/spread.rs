@@ -1,4 +1,4 @@
-//! The median of several rounds or runs, and how far they are apart.
+//! The median and spread of several rounds or runs.
 
 /// Lowest, median and highest of one figure in several rounds or runs.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]

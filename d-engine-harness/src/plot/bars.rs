@@ -1,4 +1,4 @@
-//! Horizontal bars in groups. Each group has its own scale, because only the bars of one group are compared.
+//! Grouped horizontal bar charts. Each group has its own scale, because bars are compared only within a group.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Lines over a common axis, with vertical marks of events.
+//! Line charts on a shared axis, with vertical markers for events.
 
 use std::fmt::Write as _;
 

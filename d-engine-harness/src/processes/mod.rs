@@ -1,6 +1,6 @@
-//! Nodes on this machine as processes: free ports, start, kill, pause, and what they use. [`LocalCluster`] is the nodes of one
-//! cluster. Of the engine this module knows only the command line of `d-engine serve`; another program that runs a node is
-//! started in the same way.
+//! Runs nodes as local processes: allocates ports, starts, kills and pauses nodes, and measures their resource usage.
+//! [`LocalCluster`] holds the nodes of one cluster. This module knows only the command line of `d-engine serve`, and
+//! starts any other program that runs a node in the same way.
 
 mod cluster;
 mod descriptors;

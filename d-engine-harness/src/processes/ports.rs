@@ -1,4 +1,4 @@
-//! Free TCP ports that no other thread or process is given at the same time.
+//! Allocates free TCP ports that no other thread or process gets at the same time.
 //!
 //! A process reserves a block of ports by binding the block's first port for UDP. That leaves the TCP ports free, works across
 //! users, and ends with the process.

@@ -1,4 +1,4 @@
-//! One process that is started, signalled, and killed when its handle is dropped.
+//! A child process that can be signalled, and is killed when its handle is dropped.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Processor time and memory of a process, from `/proc`.
+//! CPU time and memory of a process, from `/proc`.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What is allocated, counted while somebody wants to know.
+//! An allocator that counts allocations while counting is enabled.
 #![allow(unsafe_code, reason = "an allocator that counts is unsafe to write, and there is no other way to count")]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,4 +1,4 @@
-//! One line per figure: what was found, and what it has to be.
+//! Prints one line per figure, with the measured value and its target.
 
 /// What a figure has to be.
 #[derive(Debug, Clone, Copy)]

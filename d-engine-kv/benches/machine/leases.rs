@@ -1,4 +1,4 @@
-//! What a hundred thousand leases cost the leader.
+//! The cost of 100,000 leases on the leader.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

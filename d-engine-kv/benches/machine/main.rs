@@ -1,9 +1,9 @@
-//! What the state machine costs on the stores in memory and in files: applying, reads, watchers, leases, memory, snapshots.
+//! Benchmarks of the state machine on the memory and file stores: applying, reads, watchers, leases, memory and snapshots.
 //!
-//! `cargo bench -p d-engine-kv --bench machine [-- FILTER]`; less than five minutes. Criterion measures `apply`; the rest are
-//! ratios, peaks and longest times, for which it has no form: they print a line each, with the target, if there is one, and
-//! whether it is met. Each of them compares within one run, in turns. Files go to `D_ENGINE_BENCH_DIR`, else to the system's
-//! temporary directory.
+//! `cargo bench -p d-engine-kv --bench machine [-- FILTER]` takes less than five minutes. Criterion measures `apply`.
+//! The other benchmarks measure ratios, peaks and maximum times, which Criterion cannot express, so each prints a line
+//! with its target, if any, and whether it is met. Comparisons alternate within one run. Files go to
+//! `D_ENGINE_BENCH_DIR`, or else to the temporary directory.
 
 #![allow(missing_docs, reason = "criterion makes the functions")]
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark: a failed unwrap ends it")]

@@ -1,4 +1,4 @@
-//! What a pair takes in memory beside its key and its value.
+//! The memory overhead per key-value pair.
 
 use crate::allocations;
 use crate::figures::{Target, report};

@@ -1,4 +1,4 @@
-//! Gets from several threads, alone and while writes go on.
+//! Gets from several threads, with and without concurrent writes.
 
 use std::hint::black_box;
 use std::sync::Barrier;

@@ -1,4 +1,4 @@
-//! Snapshots of a million keys: time, memory above the state, and what they cost those who write meanwhile.
+//! Snapshots of a million keys: duration, extra memory, and the effect on concurrent writes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -1,4 +1,4 @@
-//! What watchers cost writers, and that each of them gets every change.
+//! The cost of watchers to writers, with a check that each watcher receives every change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

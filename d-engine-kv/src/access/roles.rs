@@ -1,4 +1,4 @@
-//! Roles, and the rights that users have by them.
+//! Roles, and the permissions that they grant to users.
 
 use d_engine_core::command::{
     ADMIN_ROLE, AccessError, AccessRole, AccessUser, MAX_GRANTS, MAX_ROLES, MAX_USER_ROLES, RoleChange,

@@ -1,4 +1,4 @@
-//! One point in time of a store, as it will be once its pending removals are complete.
+//! A point-in-time view of a store, as it will be once its pending removals are complete.
 
 use std::ops::Bound;
 

@@ -1,4 +1,5 @@
-//! The answers that one session keeps, in a ring: new numbers nearly always join at one end, and old ones leave at the other.
+//! The results that one session retains, in a ring buffer: new ones nearly always join at one end, and old ones leave
+//! at the other.
 
 use std::collections::VecDeque;
 use std::ops::Deref;

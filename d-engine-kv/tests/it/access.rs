@@ -1,4 +1,4 @@
-//! Users and their rights as the machine keeps them.
+//! Users and their permissions in the state machine.
 
 use std::collections::BTreeMap;
 

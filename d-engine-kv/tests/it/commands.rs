@@ -1,4 +1,4 @@
-//! Random commands of every kind against a model, in any chunks, on stores with and without views.
+//! Checks random commands of every kind against a model, with any chunking, on stores with and without views.
 
 use std::time::Duration;
 

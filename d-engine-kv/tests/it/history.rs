@@ -1,4 +1,4 @@
-//! History: earlier revisions can be read, and watched from, as long as they are kept.
+//! Past revisions can be read and watched from for as long as they are retained.
 
 use std::time::Duration;
 

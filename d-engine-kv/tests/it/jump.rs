@@ -1,4 +1,4 @@
-//! The jump of a restored state: nothing that the old cluster handed out is handed out again.
+//! The revision bump after a restore: nothing that the old cluster issued is issued again.
 
 use d_engine_core::command::{KeySpan, KvRange, KvReject, WatchEnd};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, StateMachine};

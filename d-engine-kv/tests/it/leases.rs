@@ -1,4 +1,4 @@
-//! Leases: virtual time, several machines that apply one log, and leaders that come and go.
+//! Leases in virtual time, on several state machines that apply one log while the leader changes.
 
 use std::time::Duration;
 

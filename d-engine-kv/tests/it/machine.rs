@@ -1,4 +1,4 @@
-//! What the key-value state machine promises, on a store with views and on one without.
+//! The guarantees of the key-value state machine, on stores with and without views.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,4 @@
-//! Sessions: commands that are proposed more than once and applied once.
+//! Sessions: a command that is proposed several times is applied once.
 
 use d_engine_core::command::{KeySpan, KvDelete, SessionHeader};
 use d_engine_core::{Entry, EntryKind, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, StateMachine};

@@ -1,4 +1,4 @@
-//! Watches: every change once and in order, whatever the chunks, the place to begin and the speed of the watcher.
+//! Watches deliver every change once and in order, whatever the chunking, the start revision and the watcher's speed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Watches end only if a change of their own keys is gone: whatever is written to others, however large, and over restarts.
+//! A watch is cancelled only if a change to its own keys is lost, regardless of large writes to other keys and of restarts.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

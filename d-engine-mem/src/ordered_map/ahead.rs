@@ -1,8 +1,7 @@
-//! Looking for several keys at once.
+//! Batched lookups, which overlap the cache misses of several keys.
 //!
-//! One key is found by way of four lines of memory, each of which tells where the next one is, and far more than a cache
-//! holds. A processor waits for many lines at a time, if it is asked for them one directly after the other: so all keys of a
-//! group take each step together.
+//! Finding a key takes four dependent loads, from far more memory than a cache holds. A CPU can wait for many cache
+//! lines at once if they are requested back to back, so all keys of a group take each step together.
 
 use std::hint::black_box;
 use std::sync::Arc;

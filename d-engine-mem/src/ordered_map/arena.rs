@@ -1,7 +1,7 @@
 //! The bytes of one leaf's short pairs, addressed by offset.
 //!
-//! They lie in pages of one size, so that any leaf can reuse what another one frees; one growing buffer for each leaf would fragment
-//! the heap. A clone shares the pages, and only the last one is ever copied, to append to it.
+//! They are stored in fixed-size pages, so that any leaf can reuse what another one frees; a growing buffer per leaf
+//! would fragment the heap. A clone shares the pages, and only the last one is ever copied, to append to it.
 
 use std::sync::Arc;
 

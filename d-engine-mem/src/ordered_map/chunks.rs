@@ -1,4 +1,4 @@
-//! The chunks of a map in order, and the search for the one that a key belongs to.
+//! The ordered chunks of a map, and the search for a key's chunk.
 
 use std::ops::Deref;
 use std::sync::Arc;

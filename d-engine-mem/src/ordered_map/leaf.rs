@@ -1,10 +1,10 @@
-//! The pairs of one chunk: one is found by its key's hash, a rank among them without visiting their keys.
+//! The pairs of one chunk, with lookup by key hash, and a search by rank that avoids reading the keys.
 //!
 //! A pair keeps its *place* in the chunk until it is removed, and an array of one byte for each pair gives the places by *rank*, in
 //! the order of the keys. Keeping the pairs themselves sorted would move a hundred cache lines for each new key.
 //!
-//! Each visit of a key's bytes is likely to miss the caches. So a second array holds a part of each
-//! key: the bytes behind the prefix that all keys of the chunk share.
+//! Reading a key's bytes is likely to miss the cache, so a second array holds part of each key: the bytes after the
+//! prefix that all keys of the chunk share.
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The pairs of one leaf by place: short ones in an arena, long ones as they came.
+//! The pairs of one leaf, by place. Short pairs are stored in an arena, and long ones keep their original buffers.
 //!
 //! A short pair has no allocation and no reference count, and a new value of about the same length overwrites the old one. Reading it
 //! makes a copy. A long pair is never copied.

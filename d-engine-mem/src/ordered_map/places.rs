@@ -1,7 +1,6 @@
-//! Where in a chunk the key with a certain hash stands: what a look-up of one key reads of a chunk besides that pair.
+//! A chunk's hash table, which maps a key's hash to its place. A lookup reads only this table and the pair.
 //!
-//! A search in sorted keys, however cleverly stored, waits for one cache line after the other. Here it is one line, whose
-//! address the hash gives.
+//! Any search in sorted keys has several dependent cache misses. This table has one, at an address that follows from the hash.
 
 use super::CHUNK_MAX;
 

@@ -1,4 +1,4 @@
-//! Walks a range of a map from both ends.
+//! A double-ended iterator over a range of a map.
 
 use std::ops::Bound;
 

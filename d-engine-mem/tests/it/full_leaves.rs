@@ -1,4 +1,4 @@
-//! The map against a model, with leaves of their real size: those of the unit tests seldom fill one page.
+//! Checks the map against a model with full-size leaves, since those of the unit tests seldom fill a page.
 
 use std::collections::{BTreeMap, VecDeque};
 

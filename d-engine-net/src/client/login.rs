@@ -1,4 +1,4 @@
-//! How a client's connections are secured, and who it says it is.
+//! A client's transport security and credentials.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which node a call tries next, and after which pause.
+//! Chooses the node that a call tries next, and the backoff before it.
 
 use std::time::Duration;
 

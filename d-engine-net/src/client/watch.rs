@@ -1,4 +1,4 @@
-//! Watches of a client: on any node, many on one connection, none delayed by another.
+//! Client watches. They run on any node and share a connection without blocking each other.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

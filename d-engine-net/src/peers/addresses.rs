@@ -1,4 +1,4 @@
-//! Where peers are: as this node is configured, and as they announce themselves.
+//! The addresses of peers, both configured and self-announced.
 
 use std::collections::BTreeMap;
 

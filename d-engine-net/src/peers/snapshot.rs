@@ -1,7 +1,7 @@
-//! A snapshot from one node to another: one stream on a separate connection, so that no heartbeat waits behind it.
+//! Sends a snapshot to another node, as one stream on a separate connection so that it does not delay heartbeats.
 //!
-//! Chunks are checked one by one here; the receiver verifies the whole file before it looks into it. Both sides hold a
-//! few chunks in memory at most: the sender waits while the receiver is slow.
+//! Each chunk is checked here, and the receiver verifies the whole file before using it. Both sides hold at most a few
+//! chunks in memory, because a slow receiver applies backpressure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who is at the other end of a gRPC connection.
+//! The identity of the remote end of a gRPC connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

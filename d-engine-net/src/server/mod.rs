@@ -1,4 +1,4 @@
-//! Serves peers and clients on one port, and HTTP/1.1 on a second one if there is one.
+//! Serves peers and clients on one port, and optionally HTTP/1.1 on a second one.
 
 mod grpc;
 mod http;

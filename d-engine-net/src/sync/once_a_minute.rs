@@ -1,4 +1,4 @@
-//! Lets one kind of line into the log once a minute, however often a client causes it.
+//! Limits one kind of log message to once a minute, however often a client causes it.
 
 use std::sync::Mutex;
 use std::time::Duration;

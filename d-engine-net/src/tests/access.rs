@@ -1,4 +1,4 @@
-//! Access control of every gRPC service: who may call what.
+//! Access control on every gRPC service.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;

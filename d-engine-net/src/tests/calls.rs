@@ -1,4 +1,4 @@
-//! Client and connection against the pipeline.
+//! Tests of `Client` and `Connection` against the pipeline.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

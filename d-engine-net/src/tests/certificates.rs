@@ -1,4 +1,4 @@
-//! Authorities and certificates for tests.
+//! CAs and certificates for tests.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Time limits that hold on a busy machine.
+//! Timeouts that are reliable on a busy machine.
 
 use std::time::Duration;
 

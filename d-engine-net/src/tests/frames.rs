@@ -1,4 +1,4 @@
-//! Pipelines on plain frames: who uses them, the way back to gRPC, and that the limits hold.
+//! The framed protocol: when it is used, the fallback to gRPC, and its limits.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What probes, scrapers and browsers get, by HTTP/1.1 and by HTTP/2, with TLS and without.
+//! The HTTP endpoints over HTTP/1.1 and HTTP/2, with and without TLS.
 
 use std::time::Duration;
 

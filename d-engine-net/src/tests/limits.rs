@@ -1,4 +1,4 @@
-//! What a client may take of a server, and what it is told beyond that.
+//! The server's limits on clients, and the errors for exceeding them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Whole conversations over real sockets on 127.0.0.1, with a fake node behind the server.
+//! End-to-end tests over real sockets on 127.0.0.1, with a fake node behind the server.
 
 mod access;
 mod calls;

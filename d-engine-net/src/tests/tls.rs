@@ -1,4 +1,4 @@
-//! TLS over real sockets: what travels, who may open what, and what each refusal says.
+//! TLS over real sockets: encryption, who may open which kind of connection, and the message for each rejection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Many watches on one connection, and where a watch begins.
+//! Many watches on one connection, and the start revision of a watch.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The codec of the generated gRPC code: prost's, with small buffers.
+//! The codec for the generated gRPC code: prost with small buffers.
 
 use std::marker::PhantomData;
 

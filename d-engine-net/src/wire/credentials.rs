@@ -1,4 +1,4 @@
-//! How a caller says who it is, in the metadata of gRPC calls.
+//! A caller's credentials in gRPC metadata.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper::HeaderMap;

@@ -1,10 +1,10 @@
-//! The frames between two nodes, on a TCP connection to the port that also serves gRPC.
+//! The framing between two nodes, on a TCP connection to the port that also serves gRPC.
 //!
-//! Each side begins with [`PREAMBLE`], whose first byte no HTTP/2 connection begins with. Then come frames: the length
-//! of a `PeerFrame` as four bytes, least significant first, and the `PeerFrame` itself.
+//! Each side starts with [`PREAMBLE`], whose first byte differs from that of any HTTP/2 connection. Each frame is a
+//! four-byte little-endian length followed by a `PeerFrame`.
 //!
-//! This is no gRPC stream, because that wakes four tasks for a message. Here the thread that runs the sender's event
-//! loop writes to the socket, and the task that reads from it runs the receiver's.
+//! A gRPC stream would wake four tasks per message. Here, the thread that runs the sender's event loop writes to the
+//! socket, and the task that reads from it runs the receiver's event loop.
 
 use std::io;
 use std::time::Duration;

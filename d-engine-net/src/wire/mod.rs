@@ -1,5 +1,4 @@
-//! The wire: how connections are opened, frames and their limits, generated code, and conversions between it and plain
-//! types.
+//! The wire layer: dialling, frames and their limits, the generated code, and its conversions to and from plain types.
 
 pub(crate) mod channel;
 mod codec;

@@ -1,4 +1,4 @@
-//! Copies of a directory whose process is stopped for a moment: what a kill would have left, many times cheaper.
+//! Copies the directory of a briefly stopped process, which yields what a kill would have left at a fraction of the cost.
 
 use std::time::Duration;
 

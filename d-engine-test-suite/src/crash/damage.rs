@@ -1,4 +1,4 @@
-//! Damaged files: bits that flipped, ends that are missing, sectors that read as zeros.
+//! Damaged files: flipped bits, truncation and zeroed sectors.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Failed system calls: strace answers a write or a sync with an input/output error in place of the kernel.
+//! Failed system calls: strace injects an I/O error into a write or an fsync.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};

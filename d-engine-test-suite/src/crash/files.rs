@@ -1,4 +1,4 @@
-//! Directories of stores: copying and listing them, and a place for those that need not be durable.
+//! Copies and lists store directories, and provides a location for those that need not be durable.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! A full disk: a small file system with a file that takes the rest of it.
+//! A full disk: a small file system whose free space is taken up by a filler file.
 
 use std::fs::{self, File};
 use std::io::Write;

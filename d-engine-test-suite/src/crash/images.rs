@@ -1,4 +1,4 @@
-//! Crash images: of a simulated disk, where the builder offers one, and else of what the system calls tell.
+//! Crash images, from the builder's simulated disk if it has one, and otherwise from a trace of system calls.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

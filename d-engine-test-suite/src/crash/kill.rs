@@ -1,4 +1,4 @@
-//! kill -9 at random moments, reopen, check, and on from there.
+//! Repeatedly kills a writer with kill -9 at a random moment, reopens and checks the store, and continues.
 
 use std::time::Duration;
 

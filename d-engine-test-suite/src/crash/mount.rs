@@ -1,4 +1,4 @@
-//! File systems of the suite's own, which can lose power or be full. They need root and are gone when dropped.
+//! Private file systems that can lose power or fill up. They require root, and are removed on drop.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Lets a builder open its store in a directory of the suite's choice.
 //!
-//! A builder with `at` does so itself. One without, as the guides print it, makes a temporary directory and opens its store
-//! below. In a process that the suite has started, that directory is the only one there is, so a link can take its place: to
-//! what another process has written, or to a copy of it.
+//! A builder that implements `at` does this itself. One that does not, like those in the guides, creates a temporary
+//! directory and opens its store there. In a process that the suite has started, that is the only such directory, so it
+//! can be replaced by a link to another process's data, or to a copy of it.
 
 use std::fs;
 use std::io::ErrorKind;

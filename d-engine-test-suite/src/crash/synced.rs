@@ -1,5 +1,5 @@
-//! What is synced, and what a crash at any system call leaves: told by the calls alone, without a crash, by every user and for
-//! every store.
+//! Checks what is synced, and what a crash at any system call would leave. It uses only the trace of system calls, so
+//! it needs no real crash or privileges, and works for every store.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Torn writes: a write that was not flushed is on the disk as far as some byte of it.
+//! Torn writes: only a prefix of an unflushed write reaches the disk.
 
 use std::ffi::OsString;
 use std::fs;

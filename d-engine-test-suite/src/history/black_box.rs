@@ -1,8 +1,8 @@
 //! Searches for a linearization of one key's operations: the algorithm of Wing and Gong, with Lowe's cache of visited states.
 //!
-//! The next operation is any that was called before the earliest answer among those not yet placed. Two rules keep the search
-//! short: an operation that changes nothing and fits the present state is placed at once; and a state with the same operations
-//! placed and the same value as a visited one is not searched again.
+//! The next operation can be any that was invoked before the earliest response among those not yet placed. Two rules
+//! prune the search: an operation that changes nothing and matches the current state is placed immediately, and a state
+//! with the same placed operations and value as a visited one is skipped.
 
 use std::collections::HashSet;
 

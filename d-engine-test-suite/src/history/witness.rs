@@ -1,10 +1,10 @@
-//! Takes the revisions as the order of the operations: if every answer is right in that order, and no operation comes before one
-//! that was answered before it was called, then the history is linearizable.
+//! Orders the operations by their revisions. The history is linearizable if every response is correct in that order,
+//! and no operation precedes one that completed before it was invoked.
 //!
-//! Each revision belongs to one command. Acknowledged writes, records that were read, and watches say what it changed, and must
-//! agree. A write with an unknown outcome is placed at the revision at which its value was seen. The indexes of log entries must
-//! respect time as well; they are no order of effects, because a retried write of a session is answered with the index of
-//! the retry.
+//! Each revision belongs to one command. Acknowledged writes, records that were read, and watches all show what it
+//! changed, and must agree. A write with an unknown outcome is placed at the revision at which its value was seen. Log
+//! indexes must respect real time too, but they do not order the effects, because a retried session write returns the
+//! index of the retry.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 

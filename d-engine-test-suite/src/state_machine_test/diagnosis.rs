@@ -1,4 +1,4 @@
-//! Looks for what the builder does not say about its machine, after a law was broken.
+//! After a law is broken, looks for properties of the state machine that its builder fails to declare.
 
 use std::sync::Arc;
 

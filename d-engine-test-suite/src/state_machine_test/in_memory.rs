@@ -1,4 +1,4 @@
-//! The builder of states in memory.
+//! The builder for in-memory states.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Looks for the cause of broken laws that authors of adaptors overlook most often.
+//! Checks for the causes of broken laws that adaptor authors most often overlook.
 
 use crate::crash::subject::{Style, Subject, Unreadable};
 use crate::reopen::open_again;

@@ -1,4 +1,4 @@
-//! What the law suites share: a law as a `#[test]`, all laws in one call, a law in another process.
+//! The shared runner of the law suites: runs a law as a `#[test]`, all laws in one call, or a law in another process.
 //!
 //! A suite is its laws, its builder trait and its name, which [`Suite`] brings together.
 

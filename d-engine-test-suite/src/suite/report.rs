@@ -1,4 +1,4 @@
-//! What one call says about all laws of a suite: each finding once, the cause before what follows from it.
+//! The report on all laws of a suite. It lists each finding once, with causes before their consequences.
 
 use std::fmt::{self, Debug};
 

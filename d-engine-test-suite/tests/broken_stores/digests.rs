@@ -1,4 +1,4 @@
-//! Digests with a fault each.
+//! Digests with one fault each.
 
 use std::collections::BTreeSet;
 

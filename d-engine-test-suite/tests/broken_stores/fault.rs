@@ -1,4 +1,4 @@
-//! Which fault the toys have: that of the thread, or in a process started by the suite, that of its environment.
+//! Selects the toy stores' fault: per thread or, in a process started by the suite, from the environment.
 
 use std::cell::Cell;
 use std::sync::LazyLock;

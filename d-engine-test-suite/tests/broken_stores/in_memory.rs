@@ -1,4 +1,4 @@
-//! Volatile stores with a fault each.
+//! Volatile stores with one fault each.
 
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;

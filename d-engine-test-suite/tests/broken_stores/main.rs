@@ -1,5 +1,5 @@
-//! The suite finds what is wrong: each store here breaks one law, and the toys that the faults are switched into break
-//! none. With `--show-output` the tests print a table of the faults: the law that names each, and what it says.
+//! The suite detects faults: each store here breaks one law, and the same toy stores without a fault break none. With
+//! `--show-output`, the tests print a table of the faults, the law that detects each, and its message.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 

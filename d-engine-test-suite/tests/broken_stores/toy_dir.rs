@@ -1,4 +1,4 @@
-//! The directory of a toy: locked while it is open, and with a memory of whether it was ever used.
+//! The directory of a toy store. It is locked while open, and records whether it was ever used.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};

@@ -1,4 +1,4 @@
-//! A simulated disk for the toy log: its power goes at a chosen operation, and what was not synced may be cut anywhere.
+//! A simulated disk for the toy log. It loses power at a chosen operation, and may truncate unsynced data anywhere.
 
 use std::io::{Error, Result};
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! An append-only file of records, each with length, checksum and payload, that goes on in further files when it is long.
-//! Simple, correct, and the base of the toys' faults.
+//! An append-only file of records, each with a length, checksum and payload, which rolls over to a new file when it
+//! grows. It is simple and correct, and the toy stores add their faults to it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;

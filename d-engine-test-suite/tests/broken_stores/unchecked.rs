@@ -1,4 +1,4 @@
-//! A law that was not checked does not read as passed.
+//! A law that was not checked is not reported as passed.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Stores that are sound, whose authors have left something unsaid: the suite says what to say.
+//! Correct stores whose authors omitted a declaration: the suite tells them what to add.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! What the commands of an application carry, and why they fail.
+//! The payloads of application commands, and their errors.
 
 use bytes::Bytes;
 

@@ -1,8 +1,8 @@
-//! The one codec of commands, outcomes, queries, answers and watches. Little-endian.
+//! The little-endian codec for commands, outcomes, queries, responses and watches.
 //!
-//! `version u8 | flags u8 | tag u8 | fields`. [`codec!`] names the fields once, in the order of their bytes; length, encoder and
-//! decoder follow from it. A byte string is a `u32` length and the bytes, a list a `u32` count and the items; something
-//! optional has a presence byte (0 or 1) in front; truth values are one byte, 0 or 1.
+//! The format is `version u8 | flags u8 | tag u8 | fields`. [`codec!`] lists the fields once, in encoding order, and
+//! derives the length, encoder and decoder. A byte string is a `u32` length and the bytes, and a list is a `u32` count
+//! and the items. An optional value is preceded by a presence byte (0 or 1), and a boolean is one byte, 0 or 1.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! What commands and answers say about leases. Times are milliseconds.
+//! Lease types for commands and responses. Times are in milliseconds.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! What a command or a transaction does to keys: put, delete, range.
+//! The operations of a command or transaction: put, delete and range.
 
 use bytes::Bytes;
 

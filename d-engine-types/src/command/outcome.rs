@@ -1,4 +1,4 @@
-//! What a command did, for the caller that proposed it.
+//! The outcome of a command, which is returned to the caller that proposed it.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Questions to the key-value state, and its answers.
+//! Queries on the key-value state, and their responses.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Why a command was refused.
+//! The reasons why a command is rejected.
 
 use bytes::Bytes;
 

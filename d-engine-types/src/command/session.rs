@@ -1,4 +1,4 @@
-//! Requests: commands, and the session that each may belong to.
+//! A request: a command and its optional session.
 
 use bytes::Bytes;
 

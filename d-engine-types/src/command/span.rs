@@ -1,4 +1,4 @@
-//! A range of keys as commands, queries and watches name it.
+//! A range of keys in a command, query or watch.
 
 use bytes::Bytes;
 

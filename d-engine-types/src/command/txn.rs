@@ -1,4 +1,4 @@
-//! Transactions: compares, and what to do if all of them hold or not.
+//! Transactions: comparisons, and the operations to run on success or failure.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! A file that goes to the disk steadily.
+//! A file writer that syncs at regular intervals, so that its data reaches the disk steadily.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,3 +1,5 @@
+//! Tests of the snapshot format.
+
 use std::io::Cursor;
 
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! What queries and commands can do: the typed side of the state machine's view and context.
+//! The typed view and context that queries and commands use.
 
 use std::borrow::Borrow;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! What contradicts what in a configuration.
+//! Checks a configuration for contradictory settings.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! How snapshots are stored, as a setting.
+//! The snapshot compression setting.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,6 @@
-//! The text of a configuration file as settings with their places.
+//! Parses a configuration file into settings with their source positions.
 //!
-//! One broken statement must not hide the mistakes behind it: it is reported and blanked, and the rest is read again.
+//! One invalid statement must not hide later errors, so it is reported and blanked out, and the file is parsed again.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! One key of the configuration, as the table describes it.
+//! The description of one configuration key.
 
 use super::keys::{KEYS, SECTIONS};
 use super::unit::Unit;

@@ -1,7 +1,7 @@
 //! Every key of the configuration: its name, type, default, unit, bounds and meaning.
 //!
-//! This table is the only place that has them. From it come the sections as Rust structs, what files, variables and flags may set,
-//! `d-engine config`, the commented file of `d-engine config init`, the help of `d-engine serve`, and the page
+//! This table is the single source for the sections' Rust structs, the settings that files, variables and flags accept,
+//! `d-engine config`, the commented file of `d-engine config init`, the help of `d-engine serve`, and
 //! docs/configuration.md, which `cargo xtask book --update` writes.
 //!
 //! To add a key, add its row. The first line of its comment is the summary shown in lists; the text after an empty line is shown on

@@ -1,4 +1,4 @@
-//! Which key an unknown one was probably meant to be.
+//! Suggests the closest known key for an unknown one.
 
 use super::key::keys;
 

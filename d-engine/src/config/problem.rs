@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, shown all at once with the places.
+//! Configuration errors, reported together with their source positions.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Makes the sections of the configuration from the table of its keys ([`keys`](super::keys)).
+//! Generates the configuration's sections from the table of keys ([`keys`](super::keys)).
 
 /// Takes sections with their keys. A row is `name: type = default, facts;` below its meaning, where `as "module"` behind the type names
 /// another form in serde, and the [facts](super::key::Facts) say unit, bounds, an example and related keys.

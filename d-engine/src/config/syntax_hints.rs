@@ -1,5 +1,5 @@
-//! Why a statement is no TOML, for what people often write, in words that follow the key: other languages' comments and truth values,
-//! texts without quotes, quotes of a word processor.
+//! Hints for common TOML mistakes: comments and booleans from other languages, unquoted strings and typographic quotes.
+//! Each hint is worded to follow the name of the key.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The configuration as a commented file with every key.
+//! Renders the configuration as a commented file with every key.
 
 use super::NodeConfig;
 use super::key::{Key, keys, section_about};

@@ -1,4 +1,4 @@
-//! The section `tls`.
+//! The `tls` section.
 
 use std::fmt;
 use std::net::IpAddr;

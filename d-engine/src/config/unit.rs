@@ -1,4 +1,4 @@
-//! Units of numbers: their names, and texts such as `16MiB` or `2s`.
+//! Units of numeric settings: their names, and values such as `16MiB` or `2s`.
 
 /// What a number counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

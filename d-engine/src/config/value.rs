@@ -1,4 +1,4 @@
-//! How a value from a file, the environment or a flag becomes a setting of some type, and how it is shown.
+//! Parses values from a file, the environment or a flag into typed settings, and formats them.
 
 use std::fmt::Debug;
 use std::path::PathBuf;

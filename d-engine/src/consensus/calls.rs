@@ -1,4 +1,4 @@
-//! Calls that the consensus core has taken, and replies that leave at the end of a turn.
+//! Tracks the calls that the consensus core has accepted, and the replies to send at the end of a turn.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,8 @@
-//! One turn of consensus: gives the core ([`Driver`]) the events that have come, and carries out its commands.
+//! One turn of consensus: passes the pending events to the core ([`Driver`]), and executes its commands.
 //!
-//! It decides nothing. All events are handled before anything is carried out, so that writes and messages are shared; the disk and
-//! the network then work at the same time. Any thread may take a turn ([`EventLoop`]), so nothing here waits.
+//! This module makes no decisions. All events are handled before any command is executed, so that writes and messages
+//! are batched; the disk and the network then work in parallel. Any thread may run a turn ([`EventLoop`]), so nothing
+//! here blocks.
 
 mod calls;
 mod remote_results;

@@ -1,7 +1,8 @@
-//! How long a message to another member and its answer take. A leader measures that, once a second for each.
+//! Measures the round-trip time from the leader to each other member, once a second.
 //!
-//! It asks for the read index: whoever does not lead answers at once that it has none, and repeats the question's numbers. So the time
-//! is that of the network and of the other node's event loop, without its disk, and nodes of every version answer.
+//! The probe is a read index request, which a non-leader rejects immediately while echoing the request's numbers. The
+//! time therefore covers the network and the other node's event loop but not its disk, and nodes of every version
+//! respond.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};

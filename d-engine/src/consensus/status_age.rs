@@ -1,4 +1,4 @@
-//! When the status that every thread sees is made anew: not for each turn of a busy node.
+//! Decides when to republish the node's status, so that a busy node does not do it on every turn.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Turns without the threads around them.
+//! Tests of consensus turns, without the surrounding threads.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, AtomicUsize};

@@ -1,4 +1,4 @@
-//! Shows on a leader how the writes that somebody follows come to a majority, and on every node which entries it stores.
+//! Tracing for writes: their replication to a quorum on the leader, and the entries that each node stores.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The labels and markers at the top of a data directory, which say whose it is and whether a node may start on it.
+//! The labels and markers at the top of a data directory, which identify its owner and whether a node may start on it.
 
 pub(crate) mod contents;
 pub(crate) mod engine_name;

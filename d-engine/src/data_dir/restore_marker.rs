@@ -1,7 +1,7 @@
-//! Files that say what a data directory is not: one that a node may start in.
+//! Marker files that prevent a node from starting in a data directory.
 //!
-//! Each is durable before what it stands for begins, and goes, or stays, when that is done; so whatever interrupts the work,
-//! a file's name tells the directory from a sound one.
+//! Each marker is durable before its operation begins, and is removed or kept when that completes. However the
+//! operation is interrupted, the marker distinguishes the directory from a usable one.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};

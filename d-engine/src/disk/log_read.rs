@@ -1,4 +1,4 @@
-//! A read of old entries from the log for consensus, which gets a reply whatever happens.
+//! Reads old log entries for consensus, and guarantees a reply whatever happens.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! The disk thread: writes log and hard state in groups, each with one sync, in the order of their numbers (group commit).
+//! The disk thread, which writes the log and hard state in sequence order, with one fsync per group (group commit).
 //!
-//! All writes that wait when the disk is free form one group; while it runs, the next group gathers. Before a hard state is saved,
-//! log writes ahead of it are flushed. An error is never retried: the node stops taking part, and nothing further is written. A lack
-//! of space, file descriptors or memory is no such error if the store refused the write before its first byte: then this write is
-//! retried, and the later ones wait behind it.
+//! All writes that are queued when the disk becomes free form one group, and the next group accumulates meanwhile.
+//! Earlier log writes are flushed before a hard state is saved. An error is never retried: the node stops participating
+//! and writes nothing more. The exception is a shortage of space, file descriptors or memory that the store reports
+//! before writing anything. That write is retried, and later ones wait behind it.
 
 pub(crate) mod damage;
 pub(crate) mod delay;

@@ -1,7 +1,7 @@
 //! Retries while the system is short of disk space, file descriptors or memory.
 //!
-//! What is retried here was refused before it had changed anything. Meanwhile the node takes no new writes, and hands leadership
-//! over.
+//! Only operations that were rejected before they changed anything are retried. Meanwhile, the node accepts no new
+//! writes and transfers leadership.
 
 use std::time::Duration;
 

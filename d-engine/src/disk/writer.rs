@@ -1,4 +1,4 @@
-//! Hands the writes of a turn to the disk thread, or writes them at once if the stores never wait.
+//! Passes a turn's writes to the disk thread, or writes them inline if the stores never block.
 
 use std::sync::Arc;
 use std::task::Poll;

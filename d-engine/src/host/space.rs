@@ -1,4 +1,4 @@
-//! The directories of a node: what they take, what is left, and how long that lasts.
+//! The disk usage of a node's directories, the free space, and how long it will last.
 
 use std::collections::BTreeMap;
 use std::fs;

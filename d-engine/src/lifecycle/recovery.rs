@@ -1,4 +1,4 @@
-//! Reads what survived the last run and makes the consensus core from it.
+//! Reads the state that survived the last run, and builds the consensus core from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The end of a node: in which order its parts stop, and that all of them do.
+//! Shuts a node down: stops all of its parts in the right order.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;

@@ -1,4 +1,4 @@
-//! Starts a node: reads what survived, connects it to its peers, and gives each part its thread.
+//! Starts a node: recovers its state, connects it to its peers, and starts its threads.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};

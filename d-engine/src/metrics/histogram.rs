@@ -1,6 +1,6 @@
-//! How long something took, each time: counts between fixed bounds, in constant memory.
+//! A duration histogram with fixed buckets and constant memory.
 //!
-//! Recording is two additions, on any thread. For each range the sum is kept beside the count, so that averages stay exact.
+//! Recording takes two additions, on any thread. Each bucket keeps a sum as well as a count, so that averages are exact.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

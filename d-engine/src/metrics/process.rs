@@ -1,4 +1,4 @@
-//! What the operating system says of this process. On other systems than Linux it says less.
+//! Process metrics from the operating system. Fewer are available on systems other than Linux.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};

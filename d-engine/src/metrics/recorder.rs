@@ -1,4 +1,4 @@
-//! The recorder for Prometheus, one for the whole process.
+//! The process-wide Prometheus recorder.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a node's directory takes of its disk, and how much is left.
+//! Metrics for the disk usage of a node's directory, and the free space.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What one node counts and measures while it works. Nothing here waits, and no recorder is touched before the next report.
+//! One node's counters and timings. Updating them never blocks, and the recorder is not touched until the next report.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

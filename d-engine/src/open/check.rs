@@ -1,4 +1,4 @@
-//! Looks for what would keep a node from starting. Starts nothing and changes nothing.
+//! Checks for anything that would prevent a node from starting, without starting or changing anything.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The storage and the state machine of a node: those that the builder was given, and the backend's for the rest.
+//! Opens a node's storage and state machine: those given to the builder, and the backend's for the rest.
 
 use std::path::Path;
 use std::sync::Arc;

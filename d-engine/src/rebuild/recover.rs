@@ -1,8 +1,8 @@
-//! A cluster of one from the directory of a node that has survived its quorum.
+//! Creates a single-node cluster from the directory of a node that survived the loss of its quorum.
 //!
-//! The surviving directory is opened as a start opens it, and nothing is applied in it: what is in its log may never have been
-//! committed, and its state machine must not hold it if the old cluster comes back after all. The state is handed over to a
-//! new directory, the rest of the log is applied there, and the new directory then replaces the old one (`replace.rs`).
+//! The surviving directory is opened as at startup, but nothing is applied in it: its log may contain uncommitted
+//! entries, which its state machine must not hold if the old cluster comes back after all. The state is copied to a new
+//! directory, the rest of the log is applied there, and the new directory then replaces the old one (`replace.rs`).
 
 mod salvage;
 

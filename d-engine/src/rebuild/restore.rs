@@ -1,4 +1,4 @@
-//! A node of a new cluster from an archive.
+//! Restores one node of a new cluster from an archive.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Tells damage from the other reasons why a start fails.
+//! Distinguishes damage from the other reasons why a start fails.
 //!
 //! A wrong configuration, a missing permission, a full disk and a newer format are never damage.
 

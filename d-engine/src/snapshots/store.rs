@@ -1,15 +1,15 @@
-//! The node's snapshots: a directory with one directory for each.
+//! The node's snapshot store: a directory with one subdirectory per snapshot.
 //!
-//! A name is what makes a snapshot count, and every name is given by one rename once everything under it is durable:
+//! A subdirectory's name determines its state. Each name is set by one rename, once the contents are durable:
 //!
 //! | name | what it is | after a crash |
 //! |---|---|---|
 //! | `building`, `receiving` | unfinished | removed |
-//! | `installing` | received, verified, and on its way into the state machine: the mark of an installation | the start goes on with it |
-//! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | found again |
+//! | `installing` | received, verified and marked for installation | startup resumes the installation |
+//! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | kept |
 //! | `damaged_INDEX_TIME` | a damaged snapshot that was set aside | ignored |
 //!
-//! What is installed, sent or purged, and when, is the driver's decision.
+//! Consensus decides what to install, send or purge, and when.
 
 pub(crate) mod check;
 mod files;

@@ -1,4 +1,4 @@
-//! What the nodes of a test's cluster are made of.
+//! Configures the nodes of a test cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

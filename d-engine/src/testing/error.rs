@@ -1,4 +1,4 @@
-//! Errors of a test's cluster.
+//! Errors of a test cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Which faults come, in which order: decided by a seed alone.
+//! The schedule of faults, which depends only on a seed.
 
 use std::time::Duration;
 

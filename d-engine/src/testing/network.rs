@@ -1,4 +1,4 @@
-//! What the network between the nodes does to messages.
+//! The simulated network between the nodes, and its effects on messages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Carries faults out, from their beginning to their end.
+//! Injects a fault, and ends it again.
 
 use tokio::time::sleep;
 

@@ -1,4 +1,4 @@
-//! Joins nodes of one process without a network: for tests, and for looking at a cluster in a debugger.
+//! Connects the nodes of one process without a network, for tests and debugging.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};

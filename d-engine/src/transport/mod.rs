@@ -1,4 +1,4 @@
-//! The way to other nodes: messages, calls passed on to the leader, snapshots.
+//! The transport to other nodes: messages, requests forwarded to the leader, and snapshots.
 
 mod deposed;
 pub(crate) mod in_process;

@@ -1,8 +1,8 @@
-//! Sends this node's snapshot to a replica that needs it, or to a client that keeps it.
+//! Sends this node's snapshot to a replica that needs it, or to a client that saves it.
 //!
-//! One chunk is in memory at a time, and read on tokio's threads for blocking work. Dropping the future ends a transfer; what has
-//! arrived by then stays for the next one of the same snapshot. A node whose snapshot was damaged on its disk, or is gone, makes
-//! another one at once: it has the whole state.
+//! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
+//! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged or
+//! missing, the node takes a new one immediately, since it has the whole state.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};

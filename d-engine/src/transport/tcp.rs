@@ -1,4 +1,4 @@
-//! The transport between machines: framed connections to peers, the gRPC server, and calls passed on to the leader.
+//! The TCP transport: framed connections to peers, the gRPC server, and requests forwarded to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

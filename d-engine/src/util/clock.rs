@@ -1,4 +1,4 @@
-//! The time that consensus goes by: monotonic, and running on while the machine is suspended.
+//! The clock for consensus, which is monotonic and keeps running while the machine is suspended.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,7 +1,8 @@
-//! Flat combining: of several threads that have work for one piece of state, one does the work of all.
+//! Flat combining: when several threads have work for the same state, one of them does it all.
 //!
-//! Waking a thread costs two system calls and two context switches, often more than the work itself. So a thread that has added
-//! work does it there and then, unless another thread has the state: that one looks for more work after giving it back.
+//! Waking a thread costs two system calls and two context switches, often more than the work itself. So a thread that
+//! adds work does it inline, unless another thread holds the state. That thread checks for more work after releasing
+//! it.
 
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Mutex, MutexGuard, TryLockError};

@@ -1,4 +1,4 @@
-//! Files and directories that survive a power cut, names included, and that only their owner may read.
+//! Creates files and directories that are durable, including their names, and readable only by their owner.
 
 use std::fs::{self, DirBuilder, DirEntry, File, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! A queue from many threads to one consumer, which takes all items at once and is woken only if it sleeps.
+//! A multi-producer, single-consumer queue. The consumer takes all items at once, and is woken only if it is asleep.
 //!
 //! Waking a thread costs two system calls and two context switches, more than most work that is handed over. Items that no caller
 //! waits for are therefore added quietly: the consumer finds them when something else wakes it.

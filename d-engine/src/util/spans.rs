@@ -1,7 +1,8 @@
-//! The spans of a write: `write` on its caller's thread, in it `replicate` and then `apply`, with the term and index of its entry.
+//! The tracing spans of a write: `write` on the caller's thread, with the children `replicate` and `apply`, which
+//! record the entry's term and index.
 //!
-//! They exist while somebody listens to the target [`REQUESTS`]. A replica that no caller waits at reports groups of entries
-//! instead, as events.
+//! They exist only while a subscriber has enabled the target [`REQUESTS`]. A replica without a waiting caller reports
+//! groups of entries as events instead.
 
 use d_engine_api::{REQUESTS, Reply, Trace};
 use d_engine_core::LogId;

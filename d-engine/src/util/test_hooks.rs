@@ -1,4 +1,4 @@
-//! Stores and machines of the tests of this crate: real ones, with a hook where a test wants to see or to break something.
+//! Real stores and state machines with hooks, through which this crate's tests observe them or inject faults.
 
 use std::ops::{Deref, RangeInclusive};
 use std::path::PathBuf;

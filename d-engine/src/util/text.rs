@@ -1,4 +1,4 @@
-//! Text files as people save them: with a byte-order mark, with the line ends of any system.
+//! Reads text files that may have a byte-order mark and any style of line ending.
 
 /// Why UTF-16 text is refused, to be read behind the file's name.
 pub const UTF16: &str = "is encoded as UTF-16; save it as UTF-8, or convert it with: iconv -f UTF-16 -t UTF-8";

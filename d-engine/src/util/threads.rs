@@ -1,4 +1,4 @@
-//! Threads of a node: named, ended within a time, their panics caught.
+//! A node's threads, which are named, joined with a timeout, and have their panics caught.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! What has happened lately, for people who look at the node: new leaders, changes of the members, problems.
+//! A node's recent events, for operators: leader changes, membership changes and problems.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -1,9 +1,9 @@
-//! Commit index and end of the lease, by which a caller's own thread reads the state machine of a leader (§6.4.1).
+//! Publishes the leader's commit index and lease expiry, so that a caller can read on its own thread (§6.4.1).
 //!
-//! The event loop writes them before anything leaves that shows them: a commit index before any message or reply
-//! that contains it, the end of a lease before a voter is asked to campaign. Readers take the lease, then the commit index,
-//! then the time. A reader that is stopped in between reads a state that was the newest at some moment of its call; what it
-//! cannot notice is a clock that stops, which virtual machines may have.
+//! The event loop publishes each value before anything that reveals it leaves the node: a commit index before any
+//! message or reply that contains it, and the end of a lease before a voter is asked to campaign. Readers load the
+//! lease, then the commit index, then the time. A reader that is paused in between still reads a state that was the
+//! latest at some moment during its call. It cannot detect a clock that stops, as can happen in a virtual machine.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The log as other threads read it while the node runs.
+//! Read access to the log for other threads while the node runs.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, RwLock, Weak};

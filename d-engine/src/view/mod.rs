@@ -1,4 +1,4 @@
-//! What any thread may read without asking the event loop: the status, the leader, the members, the lease.
+//! The state that any thread can read without going through the event loop: status, leader, membership and lease.
 
 mod events;
 pub(crate) mod holds;

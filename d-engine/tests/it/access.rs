@@ -1,4 +1,4 @@
-//! Access control of whole clusters: who may call what, over the wire.
+//! Access control of whole clusters, over the network.
 #![cfg(feature = "server")]
 
 use std::fmt::Write as _;

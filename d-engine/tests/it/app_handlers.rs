@@ -1,4 +1,4 @@
-//! An application on bytes, on whole nodes: installation, upgrades, timers, events, clocks and bad input.
+//! A byte-level application on whole nodes: installation, upgrades, timers, events, clocks and bad input.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

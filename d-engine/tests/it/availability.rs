@@ -1,5 +1,5 @@
-//! Whatever happens to one node, the majority elects a leader and keeps it, and no read by lease is stale. The consensus core
-//! has the same cases step by step; here they happen to whole nodes.
+//! Whatever happens to one node, the majority elects and keeps a leader, and no lease read is stale. The consensus core
+//! tests the same cases step by step; here they run on whole nodes.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! A node on every combination of a log and a machine's data, which are independent choices, and snapshots that travel
-//! between them.
+//! A node on every combination of log backend and data backend, and snapshot transfers between them.
 
 use std::path::Path;
 use std::sync::Arc;

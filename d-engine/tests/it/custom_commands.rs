@@ -1,4 +1,4 @@
-//! State machines with commands of their own, or that understand only half of the key-value ones.
+//! State machines that have their own commands, or support only some of the key-value commands.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

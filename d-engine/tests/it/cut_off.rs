@@ -1,4 +1,4 @@
-//! Watches leave a node that receives no changes, and a promotion outlasts its leader.
+//! Watches leave a node that receives no changes, and a promotion survives a leader change.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The typed calls of the key-value store: one body of code for a node in process and for a client.
+//! The typed key-value API: the same tests for an in-process node and a remote client.
 
 use std::time::Duration;
 

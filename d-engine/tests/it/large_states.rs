@@ -1,4 +1,4 @@
-//! What a node does differently when its state occupies a lot of memory.
+//! The behaviour of a node whose state occupies a lot of memory.
 #![cfg(feature = "embedded")]
 
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! Reads by the leader's lease: at once where there is one, and never older than what was answered before.
+//! Lease reads are served immediately while the leader has a lease, and are never older than an earlier response.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

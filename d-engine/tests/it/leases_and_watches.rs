@@ -1,4 +1,4 @@
-//! Leases that end and watches that see it, on a node.
+//! Lease expiry on a node, and the watch events that it causes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What a node reports about its backup reaches remote clients and the cluster view.
+//! A node's backup report reaches remote clients and the cluster view.
 
 use d_engine::cluster::{BackupReport, NoteLevel};
 use d_engine_core::command::unix_time_ms;

@@ -1,5 +1,4 @@
-//! Members come, go and are replaced, leadership moves, and a replica that is far behind gets a snapshot: in one process,
-//! on volatile storage.
+//! Membership changes, leadership transfer and catch-up by snapshot, in one process on volatile storage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

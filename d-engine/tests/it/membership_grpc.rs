@@ -1,4 +1,4 @@
-//! Members that join over real sockets, on files: restarted, wiped, and brought up to date by a snapshot over the wire.
+//! File-backed members that join over real sockets, and are restarted, wiped and caught up by snapshot.
 #![cfg(all(feature = "server", feature = "embedded"))]
 
 use d_engine::{Client, ClientError, Compression, MembershipError, Node, NodeConfig, Operation, Reason};

@@ -1,4 +1,4 @@
-//! Calls that wait for a leader are bounded; those that have ended make room.
+//! The number of calls that wait for a leader is bounded, and finished calls free their slots.
 
 use d_engine::{ClientError, LocalRouter, Node, NodeConfig};
 

@@ -1,4 +1,4 @@
-//! Snapshots of one node: made, purged behind, and started from.
+//! Snapshots on one node: taking them, purging the log, and restarting from them.
 #![cfg(feature = "embedded")]
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `d_engine::testing::Cluster` causes the faults that it names, and the cluster keeps its promises.
+//! `d_engine::testing::Cluster` injects the faults that it names, and the cluster keeps its guarantees.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

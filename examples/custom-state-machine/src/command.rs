@@ -1,4 +1,4 @@
-//! Commands, their answers, and questions, as versioned bytes: what stands in the log today must be read by later versions.
+//! Commands, results and queries, with a versioned encoding, because later versions must be able to read today's log.
 
 use d_engine::state_machine::{Bytes, Error};
 

@@ -1,6 +1,6 @@
 //! A bank as a state machine: transfers between accounts, and a total that never changes.
 //!
-//! The accounts are a map in memory. The engine keeps the log and makes snapshots, and builds the map again after a restart.
+//! The accounts are an in-memory map. The engine keeps the log, takes snapshots, and rebuilds the map after a restart.
 
 mod command;
 

@@ -1,5 +1,5 @@
-//! Three replicas of a bank in one program: tasks move money about through all of them, the leader is cut off meanwhile, and
-//! the total never changes.
+//! Three replicas of a bank in one program. Tasks transfer money through all of them while the leader is partitioned,
+//! and the total never changes.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! The bank keeps the laws of state machines.
+//! The bank obeys the state machine laws.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use bank::{Bank, Query, Transfer, VAULT};

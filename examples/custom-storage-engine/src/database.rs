@@ -1,16 +1,17 @@
-//! One SQLite database in its own directory: locked, synced when it is said to be, checked when it is opened, and
-//! refusing writes after a failure. Nothing here knows what is stored.
+//! One SQLite database in its own directory. It is locked, synced on flush, verified when opened, and rejects writes
+//! after a failure. This module does not interpret the data.
 //!
-//! * **A call is a transaction** in write-ahead mode with `synchronous = NORMAL`: a crash leaves whole transactions, in
-//!   order, and a commit syncs nothing. SQLite finds the end of its write-ahead file by checksums, so damage there looks
-//!   like a crash: nothing that was acknowledged may rest on it.
-//! * **A flush is a checkpoint**: SQLite syncs its write-ahead file, copies it into the database, syncs that, and the
-//!   write-ahead file is empty. What was flushed is in the database itself, where every row has a checksum and the state
-//!   row counts the rows. SQLite's own, automatic checkpoints are off: it hides their errors.
-//! * **A failed write or sync is the last.** After an `fsync` that failed the kernel may call pages clean that the disk
-//!   never got, and a second one proves nothing; SQLite itself would go on. A reopen reads the write-ahead file and copies
-//!   it into the database again, which makes those pages dirty again.
-//! * **A full disk is none of that**: SQLite reports it before a transaction counts, and rolls back without writing.
+//! * **A call is a transaction** in WAL mode with `synchronous = NORMAL`: a crash leaves whole transactions, in order,
+//!   and a commit does not fsync. SQLite finds the end of its WAL by checksums, so damage there looks like a crash. No
+//!   acknowledged write may therefore depend on the WAL.
+//! * **A flush is a checkpoint**: SQLite syncs the WAL, copies it into the database, syncs that, and empties the WAL.
+//!   Flushed data is thus in the database itself, where every row has a checksum and the state row counts the rows.
+//!   Automatic checkpoints are off, because SQLite hides their errors.
+//! * **A failed write or fsync is final.** After a failed `fsync`, the kernel may mark pages as clean that never
+//!   reached the disk, so a second one proves nothing; SQLite itself would continue. Reopening copies the WAL into the
+//!   database again, which makes those pages dirty again.
+//! * **A full disk is not such a failure**: SQLite reports it before the transaction commits, and rolls back without
+//!   writing.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};

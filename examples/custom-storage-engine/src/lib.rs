@@ -1,4 +1,4 @@
-//! A storage adaptor as anyone can write it: the Raft log, the hard state and the key-value data in SQLite.
+//! An example of a third-party storage adaptor: the Raft log, the hard state and the key-value data in SQLite.
 //!
 //! ```text
 //! <dir>/LOCK       held while the directory is open
@@ -10,15 +10,15 @@
 //! * [`SqliteStorageEngine`]: the log ([`SqliteLogStore`]) and the hard state ([`SqliteMetaStore`]).
 //! * [`SqliteKvStore`]: a key-value store for the built-in state machine.
 //!
-//! How durability, damage and failures are handled is said in `database.rs`; the README walks through all of it.
+//! `database.rs` explains how durability, damage and failures are handled, and the README walks through the whole adaptor.
 //!
 //! # Limits
 //!
-//! * One connection: a read waits while a write or a flush runs. There are no views, so a snapshot of the machine keeps
-//!   the old values of keys that are written meanwhile.
-//! * Opening reads the whole database, to notice damage that would hide rows.
-//! * Indexes of the log end at 2^63 - 1: SQLite's integers have a sign.
-//! * On a full disk a purge, too, may be refused: SQLite needs space to give space back.
+//! * There is one connection, so a read waits for a running write or flush. There are no views, so a snapshot of the
+//!   state machine keeps the old values of keys that are written meanwhile.
+//! * Opening reads the whole database, to detect damage that would hide rows.
+//! * Log indexes end at 2^63 - 1, because SQLite's integers are signed.
+//! * On a full disk, even a purge may be rejected: SQLite needs space to free space.
 
 mod database;
 mod kv_store;

@@ -1,4 +1,4 @@
-//! A node on the adaptor: it writes, reads, stops, starts again and finds everything.
+//! Runs a node on the adaptor: it writes, reads, restarts, and finds all of its data.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 use std::error::Error;

@@ -1,5 +1,5 @@
-//! The state row: one checksummed record that says what the other rows have to add up to. Without it, damage in a page
-//! of SQLite's tree could hide rows, and an incomplete store would look like a smaller one.
+//! The state row: one checksummed record that summarises all other rows. Without it, a damaged page of SQLite's tree
+//! could hide rows, and an incomplete store would look like a smaller one.
 //!
 //! Little-endian: checksum u32 of everything after itself, version u8, rows u64, sum of the rows' checksums u64, purge
 //! boundary (term u64, index u64), encoded hard state (empty: none was ever saved).

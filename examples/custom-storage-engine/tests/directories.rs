@@ -1,4 +1,4 @@
-//! What the suite cannot know: the files of this store, and what it answers when they are not as it left them.
+//! Tests that the suite cannot provide: this store's files, and its errors when they have been changed.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

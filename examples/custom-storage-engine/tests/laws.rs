@@ -1,4 +1,4 @@
-//! The laws of the test suite: the proof that the adaptor is one.
+//! Runs the test suite's laws on the adaptor.
 
 use std::path::Path;
 

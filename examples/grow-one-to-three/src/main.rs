@@ -1,5 +1,5 @@
-//! A cluster of one grows to three while it serves: two nodes with empty directories ask to be added, get the state, and
-//! vote; then the first one leaves, and the other two go on.
+//! A single-node cluster grows to three while serving requests. Two empty nodes join, receive the state and become
+//! voters. Then the first node leaves, and the other two continue.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 use std::error::Error;

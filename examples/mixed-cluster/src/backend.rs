@@ -1,4 +1,4 @@
-//! The three backends: a node on one, and its data without a node.
+//! The three backends: starts a node on each, and opens its data without a node.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The cluster: one node on each backend, and what is done to it.
+//! The cluster, with one node on each backend, and the operations on it.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Three nodes over gRPC, each on another backend: they agree through writes, changes of leader and restarts, and snapshots
-//! go from each backend to each, with a network and without.
+//! Three nodes over gRPC, each on a different backend. They stay consistent through writes, leader changes and
+//! restarts, and snapshots move between every pair of backends, with and without a network.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 mod backend;

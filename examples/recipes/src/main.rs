@@ -1,4 +1,4 @@
-//! A lock, an election and a registry at work on three nodes, each a process, of which the leader is killed in the middle.
+//! A lock, an election and a registry on three node processes, whose leader is killed midway.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Locks, elections and the registry while the real leader of the store is killed in the middle: over the wire, where it is `kill -9` of a process,
-//! and embedded, where `d_engine::testing::Cluster` does the same to a node of this process.
+//! Locks, elections and the registry while the Raft leader is killed: over the network with `kill -9`, and embedded
+//! with `d_engine::testing::Cluster`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
 

@@ -1,5 +1,5 @@
-//! Three replicas in one program, joined without a network: a write through one is read through another, and the
-//! majority goes on when the leader is cut off.
+//! Three replicas in one program, connected without a network. A write through one is read through another, and the
+//! majority continues when the leader is partitioned.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 use std::error::Error;

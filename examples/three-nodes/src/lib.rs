@@ -1,5 +1,5 @@
-//! What the examples of three nodes over gRPC have in common: members on free ports, a node on storage of the caller's
-//! choice, and a walk in which one of three nodes is stopped, misses a write, and catches up from its disk.
+//! Code shared by the three-node gRPC examples: members on free ports, a node on the caller's choice of storage, and a
+//! scenario in which one node is stopped, misses a write, and catches up after restarting from its disk.
 #![allow(clippy::print_stdout, reason = "an example says what it does")]
 
 pub mod processes;

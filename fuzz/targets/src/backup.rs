@@ -1,4 +1,4 @@
-//! The log objects of a continuous backup.
+//! Fuzzes the log objects of a continuous backup.
 
 // The file is included, because depending on its crate would add an HTTP client to every build of the tests.
 #[path = "../../../d-engine-backup/src/log_object.rs"]

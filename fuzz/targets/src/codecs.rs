@@ -1,4 +1,4 @@
-//! Decoders: whatever the bytes, an answer or an error; and what was decoded means the same after another round.
+//! Fuzzes the decoders: any input yields a value or an error, and a decoded value survives a round trip.
 
 use std::future::Future;
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! A disk in memory without any faults: a file system for one directory.
+//! A fault-free, in-memory file system for one directory.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,8 @@
-//! What the fuzz targets do: one function each, which takes any bytes and panics if a promise is broken.
+//! The fuzz targets. Each is a function that takes arbitrary bytes and panics if an invariant is violated.
 //!
-//! libFuzzer calls them in the workspace above; `tests/corpus.rs` calls them with the committed corpora. Checksums would
-//! keep a fuzzer from everything behind them, so most targets also mend the checksums of what they are given.
+//! libFuzzer calls them from the parent workspace, and `tests/corpus.rs` calls them with the committed corpora.
+//! Checksums would keep a fuzzer from reaching the code behind them, so most targets also fix the checksums in their
+//! input.
 
 mod backup;
 mod codecs;

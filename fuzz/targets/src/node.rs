@@ -1,4 +1,4 @@
-//! One replica among three, in any role: whatever messages come, nothing that was promised is taken back.
+//! Fuzzes one replica of three, in any role: no sequence of messages makes it retract a promise.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The inputs that fuzzing begins with: small, of every kind that the formats have, always the same.
+//! The seed inputs for fuzzing, which are small, deterministic, and cover every kind of item in the formats.
 
 use d_engine_core::snapshot::{SnapshotCompression, SnapshotHeader, SnapshotWriter};
 use d_engine_core::{

@@ -1,4 +1,4 @@
-//! Decisions from bytes: the same bytes always decide the same, and no bytes decide zero.
+//! Derives deterministic decisions from the input bytes. Exhausted input yields zero.
 
 /// Bytes that are taken from the front.
 pub(crate) struct Source<'a>(pub(crate) &'a [u8]);

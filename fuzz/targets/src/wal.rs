@@ -1,5 +1,5 @@
-//! The write-ahead log: a sound directory, changed anywhere, with or without mended checksums. It opens or is refused,
-//! and what it then shows, it shows again after the next open.
+//! Fuzzes the write-ahead log: an intact directory is modified anywhere, with or without fixed checksums. It either
+//! opens or is rejected, and if it opens, it shows the same contents when reopened.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Every committed input goes through its target, as an ordinary test.
+//! Replays every committed input through its fuzz target, as an ordinary test.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

@@ -1,6 +1,6 @@
-//! Storage for d-engine: an ordered map in memory, which each flush writes whole into one file.
+//! Storage for d-engine: an in-memory ordered map, which each flush writes in full to one file.
 //!
-//! It keeps every law of storage, and gets slow as it grows: put your database in its place.
+//! It obeys every storage law, but slows down as it grows. Replace it with your database.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};

@@ -1,4 +1,4 @@
-//! Links between documents: files and headings that they name must exist.
+//! Checks that the files and headings that documents link to exist.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! A shell with `d-engine` in its path, an empty directory, and ports of its own, which the pages know as 9081 to 9089.
+//! A shell for transcripts, with `d-engine` on its path, an empty directory, and private ports that the pages show as
+//! 9081 to 9089.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

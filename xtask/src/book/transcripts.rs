@@ -1,7 +1,7 @@
-//! Transcripts on the pages: blocks of the language `console`, in which lines that begin with `$ ` are commands and the others
-//! what they print. All commands of a page are one session.
+//! Checks the transcripts in the pages: `console` blocks in which lines that start with `$ ` are commands, and the rest
+//! is their output. All commands of a page share one session.
 //!
-//! Where only that differs which differs from run to run, the text of the page stays as it is.
+//! A page is left unchanged if only the values that vary between runs differ.
 
 use std::path::Path;
 

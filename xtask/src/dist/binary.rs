@@ -1,4 +1,4 @@
-//! The binary that is packaged: static, so that it runs on every Linux and in an empty container.
+//! Builds the packaged binary. It is static, so it runs on any Linux and in an empty container.
 
 use std::ffi::OsString;
 use std::fs;

@@ -1,7 +1,8 @@
-//! Runs three nodes as each file in `deploy/` says, on three hosts of their own: from the Debian package with the commands of its
-//! unit file, and from the container's root with the command lines of the compose file and of the Kubernetes manifests.
+//! Runs three nodes on three separate hosts from each file in `deploy/`: from the Debian package with the commands of
+//! its unit file, and from the container's root with the command lines of the compose file and the Kubernetes
+//! manifests.
 //!
-//! All of it happens in namespaces that end with this process, and nothing on the machine changes.
+//! Everything runs in namespaces that disappear with this process, so nothing on the machine changes.
 
 use std::fs;
 use std::path::Path;

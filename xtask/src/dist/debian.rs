@@ -1,4 +1,4 @@
-//! The Debian package, made by `dpkg-deb` of a tree as it is installed.
+//! Builds the Debian package with `dpkg-deb` from the installation tree.
 
 use std::fs;
 use std::path::Path;

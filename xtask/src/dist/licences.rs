@@ -1,4 +1,4 @@
-//! The licences of everything that is compiled into the binary, which must go with it.
+//! Collects the licences of everything that is compiled into the binary, which must ship with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! What is installed below `/usr` or wherever the archive is unpacked.
+//! The installation tree: the files under `/usr`, or wherever the archive is unpacked.
 
 use std::fs;
 use std::path::Path;

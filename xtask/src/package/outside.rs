@@ -1,7 +1,8 @@
-//! What a reader of README.md does first, done outside of the checkout: the commands and the program under "Embed it".
+//! Follows the "Embed it" section of README.md outside the checkout, as a new user would.
 //!
-//! The engine comes from a path, from a git URL, and from the packages in the place of a registry. All three programs begin with the
-//! versions of this repository's lock file, so that they share what is compiled, and a new release of another's crate breaks no run.
+//! The engine comes from a path, from a git URL, and from the packages standing in for a registry. All three programs
+//! start from this repository's lock file, so that they share compiled dependencies, and a new third-party release
+//! cannot break a run.
 
 use std::collections::hash_map::DefaultHasher;
 use std::ffi::OsStr;

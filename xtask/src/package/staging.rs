@@ -1,4 +1,4 @@
-//! The workspace as it is packaged: what is published and nothing else, under the names of the registry.
+//! Stages the workspace for packaging: only what is published, under the registry names.
 //!
 //! Programs and sources keep the names of the crates: only packages and the manifests' dependencies on them are renamed.
 

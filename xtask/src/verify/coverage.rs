@@ -1,4 +1,4 @@
-//! Proof that every test in the repository runs in some lane.
+//! Checks that every test in the repository runs in some lane.
 
 use std::fs;
 use std::path::{Path, PathBuf};

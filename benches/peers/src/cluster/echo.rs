@@ -1,5 +1,5 @@
-//! Unary gRPC alone: a server without a store that answers each get with the same value, in the process of its callers. The upper
-//! bound of any store that is called by unary calls.
+//! A unary gRPC baseline: an in-process server without a store, which returns the same value for every get. It is the
+//! upper bound for any store that is accessed by unary calls.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

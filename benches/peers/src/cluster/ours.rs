@@ -1,5 +1,5 @@
-//! d-engine: three nodes on the file engine in the process of the callers. Called in process, by a client that pipelines, and by
-//! unary calls, as from clients in other languages.
+//! d-engine: three nodes on the file engine, in the callers' process. They are called in process, through a pipelining
+//! client, and by unary calls like those of clients in other languages.
 
 use std::path::Path;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! The device: the least that a log must do with the same bytes. One copy, one checksum for each entry, one write and one data sync
-//! into a file whose blocks are allocated.
+//! A raw device baseline: the minimum that a log must do with the same bytes. That is one copy, one checksum per entry,
+//! one write and one fdatasync on a preallocated file.
 
 use std::fs::{File, OpenOptions};
 use std::hint::black_box;

@@ -1,4 +1,4 @@
-//! What `top` shows, as lines of text.
+//! Renders one frame of `top` as lines of text.
 
 use std::collections::VecDeque;
 

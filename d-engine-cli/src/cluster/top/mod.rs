@@ -1,4 +1,4 @@
-//! top: the cluster in a terminal, drawn again each second.
+//! `top`: a terminal view of the cluster, refreshed every second.
 
 mod frame;
 mod screen;

@@ -1,4 +1,4 @@
-//! The terminal while `top` runs: its other screen, keys without Enter. Everything is as before when this is dropped.
+//! Switches the terminal to the alternate screen and unbuffered input for `top`, and restores it on drop.
 
 use std::io;
 

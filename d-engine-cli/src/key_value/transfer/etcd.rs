@@ -1,4 +1,4 @@
-//! import etcd: copies the keys and leases of a running etcd, or of its snapshot.
+//! `import etcd`: copies the keys and leases of a running etcd, or of its snapshot.
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;

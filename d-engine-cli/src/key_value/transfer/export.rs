@@ -1,4 +1,4 @@
-//! export: writes keys and values as JSON lines, or in consul's format.
+//! `export`: writes keys and values as JSON lines, or in consul's format.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};

@@ -1,4 +1,4 @@
-//! import: writes the keys of a file from `export`, Consul or etcdctl.
+//! `import`: writes the keys of a file from `export`, Consul or etcdctl.
 
 use std::collections::HashSet;
 use std::ffi::OsString;

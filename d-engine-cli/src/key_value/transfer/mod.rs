@@ -1,4 +1,4 @@
-//! export, import: keys and values as text files, to look at, to keep, or to move to and from other stores.
+//! `export` and `import`: keys and values as text files, for inspection, archiving or migration to and from other stores.
 
 mod consul;
 #[cfg(feature = "etcd")]

@@ -1,4 +1,4 @@
-//! txn: carries out a transaction that a small text describes.
+//! `txn`: executes a transaction written in a small text syntax.
 
 mod parse;
 

@@ -1,4 +1,4 @@
-//! Parses the text form of a transaction. Errors have line, column and a mark under the wrong word.
+//! Parses the text form of a transaction. Errors give the line and column, and underline the offending word.
 
 use std::ops::Range as Columns;
 use std::time::Duration;

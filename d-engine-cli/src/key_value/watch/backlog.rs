@@ -1,4 +1,4 @@
-//! Changes that wait for a command: a queue that keeps a few in memory, and further ones in a temporary file.
+//! The queue of changes that are waiting for the command. It keeps a few in memory and spills the rest to a temporary file.
 
 use std::collections::VecDeque;
 use std::fs::File;

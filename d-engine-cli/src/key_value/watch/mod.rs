@@ -1,4 +1,4 @@
-//! watch: prints changes as they happen, or runs a command for each, until Ctrl-C.
+//! `watch`: prints changes as they happen, or runs a command for each, until Ctrl-C.
 
 mod backlog;
 mod command;

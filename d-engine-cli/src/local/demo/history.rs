@@ -1,6 +1,6 @@
-//! The demo's history: a few clients use the same few keys while the leader is killed, and record every answer.
+//! The demo's operation history: a few clients share a few keys while the leader is killed, and record every response.
 //!
-//! Afterwards two independent checks look for an order of the operations that explains all answers (linearizability).
+//! Afterwards, two independent checkers verify that the history is linearizable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,6 +1,6 @@
-//! The demo's load. Each key is written by one task, one write after the other, so that its value is known exactly.
+//! The demo's load. Each key is written sequentially by a single task, so its value is known exactly.
 //!
-//! After a write with an unknown outcome the key is not written any more: it holds that value or the one before.
+//! After a write with an unknown outcome, the key is not written again: it holds either that value or the previous one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,8 +1,8 @@
-//! demo: runs three nodes as local processes, kills the leader under load, corrupts a follower's files, and checks every response.
+//! `demo`: runs three nodes as local processes, kills the leader under load, corrupts a follower's files, and checks every response.
 //!
-//! Writes, overwrites, linearizable reads, watches on every node, kill -9 of the leader, failover, catch-up, repair. At the end no
-//! acknowledged write may be missing, every watch must have got every change once and in order, and the three nodes must have
-//! the same state.
+//! It covers writes, overwrites, linearizable reads, watches on every node, kill -9 of the leader, failover, catch-up
+//! and repair. At the end, no acknowledged write may be missing, every watch must have received every change once and
+//! in order, and the three nodes must have the same state.
 
 mod damage;
 mod history;

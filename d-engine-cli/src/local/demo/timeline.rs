@@ -1,4 +1,4 @@
-//! Rate and latency of writes over time, before and after the leader is killed.
+//! Write throughput and latency over time, before and after the leader is killed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! config check: every mistake of a configuration at once.
+//! `config check`: reports every error in a configuration.
 
 use std::path::PathBuf;
 

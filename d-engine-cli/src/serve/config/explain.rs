@@ -1,4 +1,4 @@
-//! config explain: where each value comes from, and what is to be known about one key.
+//! `config explain`: shows where each value comes from, or the documentation of one key.
 
 use clap::Args;
 use d_engine::config::{Key, key, keys, section_about};

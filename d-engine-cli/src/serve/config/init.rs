@@ -1,4 +1,4 @@
-//! config init: a commented file to begin with.
+//! `config init`: generates a commented configuration file.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};

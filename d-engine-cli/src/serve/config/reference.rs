@@ -1,4 +1,4 @@
-//! config reference: the keys as tables in Markdown, for the page docs/configuration.md.
+//! `config reference`: prints the keys as Markdown tables for docs/configuration.md.
 
 use d_engine::config::{Key, keys, section_about};
 

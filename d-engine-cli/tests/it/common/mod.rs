@@ -1,4 +1,4 @@
-//! Runs the binary: nodes as processes that end with the test, and single commands.
+//! Runs the binary: single commands, and node processes that exit with the test.
 
 #![allow(dead_code, unreachable_pub, reason = "every test program uses its own part")]
 #![allow(clippy::print_stderr, reason = "a test")]

@@ -1,4 +1,4 @@
-//! Chromium without a window, driven by its DevTools protocol over two pipes.
+//! Headless Chromium, driven through the DevTools protocol over two pipes.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

@@ -1,7 +1,7 @@
 //! The page `/ui` in a real browser: `cargo verify --only ui`.
 //!
-//! With `D_ENGINE_PICTURES=DIR` the first test puts the cluster under load for three minutes, and pictures of the page into the
-//! directory; the font is Inter where it is installed.
+//! With `D_ENGINE_PICTURES=DIR`, the first test loads the cluster for three minutes and saves screenshots of the page
+//! in that directory. They use the font Inter if it is installed.
 
 mod browser;
 

@@ -1,3 +1,5 @@
+//! Tests of the Auth service, and of access control on the etcd port.
+
 use d_engine::access::{AccessRights, AccessToken};
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! A node that receives no changes ends watches and lock requests with the errors that make etcd's clients move.
+//! A node that receives no changes cancels watches and lock requests with the errors that make etcd's clients fail over.
 
 use d_engine_etcd::proto::v3lockpb::LockRequest;
 use d_engine_etcd::proto::v3lockpb::lock_client::LockClient;

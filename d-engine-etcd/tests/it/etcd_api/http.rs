@@ -1,3 +1,5 @@
+//! Tests of the HTTP endpoints on the etcd port.
+
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};

@@ -1,3 +1,5 @@
+//! Tests of the KV service.
+
 use range_request::{SortOrder, SortTarget};
 use request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
 

@@ -1,4 +1,4 @@
-//! Who may do what with a lease, on the etcd port and on the native port.
+//! Permissions on leases, on the etcd port and on the native port.
 
 use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan};
 use d_engine::key_value::{Put, Txn};

@@ -1,3 +1,5 @@
+//! Tests of the Lease service.
+
 use d_engine_etcd::proto::mvccpb::event::EventType;
 use d_engine_etcd::proto::v3lockpb::lock_client::LockClient;
 use d_engine_etcd::proto::v3lockpb::{LockRequest, UnlockRequest};

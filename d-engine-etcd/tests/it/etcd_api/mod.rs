@@ -1,4 +1,4 @@
-//! The etcd API of nodes in this process, through their ports. `cargo xtask etcd` runs the suites of others.
+//! Tests of the etcd API, through the ports of in-process nodes. `cargo xtask etcd` runs the third-party suites.
 
 mod auth;
 mod cut_off;

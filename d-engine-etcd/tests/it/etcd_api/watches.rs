@@ -1,3 +1,5 @@
+//! Tests of the Watch service.
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Files and names of the simulated disk: what is durable, what is not, and what a power cut makes of them.
+//! The files and directory entries of the simulated disk: their durable and unsynced state, and the effect of a power cut.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,14 +1,15 @@
-//! A simulated disk: it knows what was synced, and makes every image that a crash may leave.
+//! A simulated disk that tracks what has been synced, and can produce every image that a crash may leave.
 //!
 //! For tests of code that does its I/O through [`Vfs`](super::Vfs). All state is in memory, all randomness comes from the seeds given, and
 //! clones are handles of the same disk.
 //!
-//! * [`SimDisk::burn_after`] makes the power fail after some operations; the images come from
-//!   [`SimDisk::after_power_cut`] (any part of what was not synced) and [`SimDisk::after_kill`] (all of it).
-//! * [`SimDisk::fail`] makes operations fail. After a failed sync the pages look clean and are not durable, as those of
-//!   the operating system are, and a later sync has nothing to do.
-//! * [`SimDisk::set_full`] and [`SimDisk::set_capacity`] fill it up; after [`SimDisk::copy_on_write`] that concerns what is
-//!   overwritten as well.
+//! * [`SimDisk::burn_after`] cuts the power after a number of operations. The images come from
+//!   [`SimDisk::after_power_cut`], which keeps any part of the unsynced data, and [`SimDisk::after_kill`], which keeps
+//!   all of it.
+//! * [`SimDisk::fail`] makes operations fail. As in the operating system, a failed sync leaves pages that look clean
+//!   but are not durable, so a later sync does nothing.
+//! * [`SimDisk::set_full`] and [`SimDisk::set_capacity`] fill the disk. After [`SimDisk::copy_on_write`], overwrites
+//!   need space too.
 
 mod inode;
 #[cfg(test)]

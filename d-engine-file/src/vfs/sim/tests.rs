@@ -1,4 +1,4 @@
-//! The simulated disk keeps what is synced, and loses the rest as told.
+//! The simulated disk keeps synced data, and loses the rest as instructed.
 
 use super::*;
 use crate::vfs::{Vfs, VfsFile};

@@ -1,4 +1,4 @@
-//! What the tests of this crate share.
+//! Helpers shared by this crate's tests.
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 #![allow(unreachable_pub, reason = "shared by the test files")]

@@ -1,4 +1,4 @@
-//! Watchers whose messages wait to be looked at.
+//! Watchers that collect their messages for a test to inspect.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};

@@ -1,4 +1,4 @@
-//! Short forms for commands, calls and snapshots, and a store that records and fails.
+//! Helpers for commands, calls and snapshots, and a store that records calls and injects failures.
 
 pub(crate) mod mailbox;
 pub(crate) mod model;

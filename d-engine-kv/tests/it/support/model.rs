@@ -1,4 +1,4 @@
-//! The simplest thing that could be right: one command after the other on maps.
+//! A minimal reference model, which applies commands to maps one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

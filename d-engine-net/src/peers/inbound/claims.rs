@@ -1,4 +1,4 @@
-//! Which data directory each connected node id belongs to, so that two nodes with one id are noticed.
+//! Tracks the data directory behind each connected node id, to detect two nodes with the same id.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

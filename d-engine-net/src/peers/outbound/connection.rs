@@ -1,4 +1,4 @@
-//! One connection to a peer, from its Hello to its end.
+//! One connection to a peer, from the Hello handshake until it closes.
 
 use std::io;
 use std::pin::pin;

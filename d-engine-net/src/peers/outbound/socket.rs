@@ -1,4 +1,4 @@
-//! The two sides of a connection to a peer, encrypted or not.
+//! The read and write halves of a connection to a peer, with or without TLS.
 
 use std::io;
 use std::pin::Pin;

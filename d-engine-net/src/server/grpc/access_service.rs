@@ -1,4 +1,4 @@
-//! The service Access: who may do what, for clients in every language. The node makes the tokens for them.
+//! The Access service, which manages users and permissions for clients in any language. The node generates their tokens.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The service Cluster: status and operations, which the pipeline offers as well.
+//! The Cluster service: status and admin operations, which the pipeline offers as well.
 
 use tonic::{Request, Response, Status};
 

@@ -1,4 +1,4 @@
-//! gRPC's health checking (`grpc.health.v1`): Kubernetes, load balancers and the gRPC libraries themselves ask for it.
+//! The gRPC health checking service (`grpc.health.v1`), for Kubernetes, load balancers and gRPC libraries.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

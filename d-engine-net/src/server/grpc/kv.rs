@@ -1,4 +1,4 @@
-//! The service Kv: unary calls, for clients in every language.
+//! The Kv service: unary calls for clients in any language.
 
 use std::future::Future;
 use std::pin::pin;

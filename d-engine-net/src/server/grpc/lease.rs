@@ -1,4 +1,4 @@
-//! The services Lease and Session.
+//! The Lease and Session services.
 
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 use tonic::{Request, Response, Status};

@@ -1,4 +1,4 @@
-//! The service Pipeline: many requests on one stream.
+//! The Pipeline service: many requests on one stream.
 //!
 //! One task reads a stream's requests and writes its responses: requests become futures in one set, and all that are
 //! ready leave in one batch. Nothing is spawned, and a batch costs about as many wake-ups as a single request. The short

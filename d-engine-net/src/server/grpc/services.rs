@@ -1,4 +1,4 @@
-//! Every gRPC service of a node, and what answers other requests by HTTP/2.
+//! Routes HTTP/2 requests to a node's gRPC services, with a fallback for other requests.
 
 use std::convert::Infallible;
 use std::sync::Arc;

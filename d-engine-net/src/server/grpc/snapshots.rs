@@ -1,4 +1,4 @@
-//! The service Snapshots: a leader sends one to this node, or a client fetches one from it.
+//! The Snapshots service, which receives snapshots from a leader and sends them to clients.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The spans of clients' calls.
+//! Tracing spans for client calls.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The service Watch: one stream for each watch, from the node's own state machine.
+//! The Watch service: one stream per watch, served from the local state machine.
 
 use std::future::Future;
 use std::pin::Pin;

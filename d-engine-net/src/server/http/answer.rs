@@ -1,4 +1,4 @@
-//! Makes HTTP responses.
+//! Builds HTTP responses.
 
 use bytes::Bytes;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};

@@ -1,4 +1,4 @@
-//! Answers HTTP on a node's ports: probes, scrapers, browsers. Read-only; the data are gRPC's business.
+//! The read-only HTTP endpoints of a node, for probes, scrapers and browsers. Data is served only over gRPC.
 //!
 //! HTTP/1.1 requests come from the listener, and HTTP/2 requests through the gRPC router. [`routes`] lists the endpoints.
 

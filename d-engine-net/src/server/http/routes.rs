@@ -1,4 +1,4 @@
-//! The paths, and what answers each. Another one takes a line in [`ROUTES`].
+//! Maps paths to their handlers. To add an endpoint, add a line to [`ROUTES`].
 
 use std::fmt::Write as _;
 use std::future::ready;

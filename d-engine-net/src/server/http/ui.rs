@@ -1,4 +1,4 @@
-//! The page `/ui`: one file with everything in it, which asks `/cluster.json` once a second.
+//! The `/ui` page: one self-contained file, which polls `/cluster.json` once a second.
 
 use std::sync::LazyLock;
 

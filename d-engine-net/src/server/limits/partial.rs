@@ -1,7 +1,7 @@
-//! Requests that have arrived in part: how many bytes they hold together, and how long each may take.
+//! Limits partially received requests: their total size, and how long each may take to arrive.
 //!
-//! A request that arrives at once, as nearly all do, is not counted. When the others hold too many bytes, the one that began
-//! first is refused: so a client that sends slowly on purpose makes room for the others.
+//! A request that arrives in one piece, as nearly all do, is not counted. When the others hold too many bytes, the
+//! oldest is rejected, so a deliberately slow client cannot crowd out the rest.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

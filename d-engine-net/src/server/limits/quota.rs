@@ -1,4 +1,4 @@
-//! Counts what clients hold: all of them together, and each one.
+//! Counts the resources that clients hold, in total and per client.
 
 use std::collections::HashMap;
 use std::hash::Hash;

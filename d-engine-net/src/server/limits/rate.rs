@@ -1,4 +1,4 @@
-//! Limits the requests from one IP address in a second, if the node is configured so.
+//! The optional limit on requests per second from one IP address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

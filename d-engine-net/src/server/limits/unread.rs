@@ -1,7 +1,7 @@
-//! Answers that clients have not taken yet. When all together hold too many bytes, the slow connection that leaves most of
-//! them unread is closed. Clients that read go on, up to twice as many bytes.
+//! Limits the responses that clients have not read yet. When they hold too many bytes in total, the slow connection
+//! with the most unread bytes is closed. Clients that are reading may continue up to twice the limit.
 //!
-//! HTTP/2 lets a client take as little of each answer as it likes, for as long as it likes, and the server keeps the rest.
+//! HTTP/2 flow control lets a client delay a response indefinitely, while the server has to buffer it.
 
 use std::collections::HashMap;
 use std::io;

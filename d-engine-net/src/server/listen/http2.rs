@@ -1,7 +1,7 @@
 //! Serves one HTTP/2 connection of a client.
 //!
-//! Short calls run on the connection's own task, so the answers of one commit leave in one write. With a task each they contend
-//! for the connection's lock, and tokio runs the connection after every single answer.
+//! Short calls run on the connection's own task, so the responses to one commit are sent in one write. With a task
+//! each, they would contend for the connection's lock, and tokio would run the connection after every response.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

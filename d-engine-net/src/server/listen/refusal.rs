@@ -1,8 +1,8 @@
-//! Refuses a client's connection so that the client reads why: every call fails with the cause. Only whether the node is well is
-//! answered: a probe must not take a node for dead because clients hold all connections, or because it has no certificate.
+//! Rejects a client's connection by failing every call with the reason. Health checks are still served, so that a probe
+//! does not consider the node dead because clients hold all connections, or because the probe has no certificate.
 //!
-//! A GOAWAY frame or an alert of TLS would say less, and gRPC's C core, and with it Python, connects again at once after them,
-//! until the call's deadline.
+//! A GOAWAY frame or a TLS alert would say less, and gRPC's C core (and with it Python) reconnects immediately after
+//! either, until the call's deadline.
 
 use std::convert::Infallible;
 use std::pin::pin;

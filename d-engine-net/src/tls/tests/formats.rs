@@ -1,4 +1,4 @@
-//! Files as people save them, and the errors for those that cannot be used.
+//! The file formats found in practice, and the errors for unusable files.
 
 use std::path::Path;
 

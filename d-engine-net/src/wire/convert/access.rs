@@ -1,4 +1,4 @@
-//! Users, rights, and refusals by access control.
+//! Conversions for users, permissions and access control errors.
 
 use d_engine_core::command::{AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 

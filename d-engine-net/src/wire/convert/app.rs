@@ -1,4 +1,4 @@
-//! Errors of applications.
+//! Conversions for application errors.
 
 use d_engine_core::command::AppError;
 

@@ -1,4 +1,4 @@
-//! Errors: a detail on a pipeline, a gRPC status in unary calls.
+//! Conversions for errors, which are a detail message on a pipeline and a gRPC status in unary calls.
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -1,4 +1,4 @@
-//! What a node finds out about its machine, and about its way to the other members.
+//! Conversions for a node's host and connectivity diagnostics.
 
 use crate::api::{Directory, Host, InspectedSettings, Inspection, Reach};
 use crate::wire::{filled, v1};

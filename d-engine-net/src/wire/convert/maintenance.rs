@@ -1,4 +1,4 @@
-//! The reports on consistency checks, scrubs, repairs and the backup.
+//! Conversions for the reports on consistency checks, scrubs, repairs and the backup.
 
 use bytes::Bytes;
 

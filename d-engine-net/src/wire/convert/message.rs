@@ -1,4 +1,4 @@
-//! Hello and raft messages.
+//! Conversions for the Hello handshake and Raft messages.
 
 use d_engine_core::Entry;
 use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, Message, VoteRequest};

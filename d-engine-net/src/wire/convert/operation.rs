@@ -1,4 +1,4 @@
-//! Operations of an operator, and refused membership changes.
+//! Conversions for admin operations and rejected membership changes.
 
 use super::Malformed;
 use crate::api::{MembershipError, Operation, Reason};

@@ -1,4 +1,4 @@
-//! Reasons for which a request is rejected.
+//! Conversions for the reasons why a request is rejected.
 
 use super::access::{access_from_wire, access_to_wire};
 use super::app::{app_error_from_wire, app_error_to_wire};

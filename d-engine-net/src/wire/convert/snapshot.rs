@@ -1,4 +1,4 @@
-//! Snapshots in transfer: offer, description and chunks.
+//! Conversions for snapshot transfers: the offer, the description and the chunks.
 
 use bytes::Bytes;
 use d_engine_core::{SnapshotChecksum, SnapshotMetadata, checksum};

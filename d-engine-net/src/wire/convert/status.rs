@@ -1,4 +1,4 @@
-//! The status of a node.
+//! Conversions for a node's status.
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire, maintenance};
 use crate::api::{

@@ -1,4 +1,4 @@
-//! The child's side of the conversation with its parent.
+//! The child's side of the protocol with its parent.
 
 use std::ffi::OsString;
 use std::io::{IoSlice, Read};

@@ -1,4 +1,4 @@
-//! The jobs that a child does, and how its parent hears the result.
+//! The jobs that a child runs, and how its parent receives the result.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! A second process to write, to be killed, stopped and starved: the test binary itself, run again for one test.
+//! A child process that writes and can be killed, stopped or starved. It is the test binary itself, rerun for one test.
 //!
-//! The macros make that test; it returns at once unless the environment names a job. What the process says goes to its
-//! standard output, one line each, marked so that what the test harness prints does not matter.
+//! The macros generate that test, which returns immediately unless the environment names a job. The child reports on
+//! its standard output, one message per line, marked so that the test harness's own output is ignored.
 
 mod child;
 pub(crate) mod jobs;

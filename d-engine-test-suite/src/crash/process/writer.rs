@@ -1,4 +1,4 @@
-//! The parent's view of a process that writes.
+//! The parent's handle to a writer process.
 
 use std::ffi::OsString;
 use std::path::Path;

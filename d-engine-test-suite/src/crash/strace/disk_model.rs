@@ -1,9 +1,9 @@
-//! A model of a directory on disk, fed with the system calls of the process that writes it: what is synced, and what is not.
-//! From it follows what any crash leaves, without one.
+//! A model of a directory on disk, driven by the system calls of its writer. It tracks what is synced, and so predicts
+//! what any crash would leave.
 //!
-//! A file or directory is its content at the last sync and the changes since. A crash may leave any number of these, in their
-//! order. Syncing a file makes its name durable as well, as ext4, XFS and btrfs do; after a rename over another file, the
-//! directory or the file must be synced again.
+//! A file or directory consists of its contents at the last sync and the changes since. A crash may keep any prefix of
+//! those changes. Syncing a file also makes its name durable, as on ext4, XFS and btrfs; after a rename over another
+//! file, the directory or the file must be synced again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! A process whose system calls are written down, and any crash of it that follows from them.
+//! Traces the system calls of a process, and derives its possible crash images.
 
 pub(crate) mod disk_model;
 pub(crate) mod syscalls;

@@ -1,4 +1,4 @@
-//! What strace writes down of a process: its system calls, in order, with what they were given.
+//! Parses strace's output into a process's system calls and their arguments, in order.
 
 use std::collections::HashMap;
 

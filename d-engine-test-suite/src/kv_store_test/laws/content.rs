@@ -1,4 +1,4 @@
-//! Laws of an open store: what is written is what is read, in byte order.
+//! Laws of an open store: reads return what was written, in byte order.
 
 use std::ops::Bound;
 

@@ -1,4 +1,4 @@
-//! Random histories against the standard library's ordered map.
+//! Checks random histories against the standard library's ordered map.
 
 use std::ops::Bound;
 

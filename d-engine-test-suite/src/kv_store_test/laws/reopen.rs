@@ -1,4 +1,4 @@
-//! Laws of closing and opening. Closing is no crash: what a crash may take is found by killing and by power cuts.
+//! Laws of a clean close and reopen. The kill and power-cut laws cover what a crash may lose.
 
 use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch};
 

@@ -1,4 +1,4 @@
-//! Laws of applying.
+//! Laws of applying entries.
 
 use d_engine_core::{Entry, EntryKind, LogId};
 

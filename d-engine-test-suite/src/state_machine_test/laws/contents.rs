@@ -1,4 +1,4 @@
-//! Everything that a machine shows at one moment, to be compared with what it shows later.
+//! Captures everything that a state machine exposes at one moment, for later comparison.
 
 use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, LogId, StateMachine};

@@ -1,4 +1,4 @@
-//! Laws of an open log: what is written is what is read.
+//! Laws of an open log: reads return what was written.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

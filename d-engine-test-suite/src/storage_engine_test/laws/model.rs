@@ -1,4 +1,4 @@
-//! Random histories against a model of the log that is a vector.
+//! Checks random histories against a vector that models the log.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The access settings that a replica has applied, as the checks of requests see them.
+//! The access settings that a replica has applied, in the form that request checks use.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Why a request is refused by access control, or a change of its settings.
+//! Access control errors: denied requests and rejected changes to the settings.
 
 use std::fmt;
 

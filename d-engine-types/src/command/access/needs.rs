@@ -1,4 +1,5 @@
-//! What each request takes. Every match here names every kind: a new one does not compile without saying what it needs.
+//! The permissions that each request requires. Every match is exhaustive, so a new kind of request must declare them to
+//! compile.
 
 use super::super::app::app_span;
 use super::super::{KeySpan, KvCommand, KvDelete, KvOp, KvPut, KvQuery, KvRange, KvTxn, KvWatch, LeaseChoice};

@@ -1,4 +1,4 @@
-//! Roles: named rights that users share.
+//! Roles: named sets of permissions that users share.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The bytes of version 1, written down for every variant: they stand in logs and must stay readable.
+//! The version 1 encoding of every variant. These bytes are stored in logs, and must stay readable.
 
 use std::fmt::Debug;
 

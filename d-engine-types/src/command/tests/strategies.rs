@@ -1,4 +1,4 @@
-//! Any command, outcome, query, answer and watch.
+//! Proptest strategies for commands, outcomes, queries, responses and watches.
 
 use proptest::collection::vec;
 use proptest::option;

@@ -1,4 +1,4 @@
-//! What each command did, and where two runs differ.
+//! Records the effects of each command, and finds where two runs differ.
 
 use std::collections::BTreeMap;
 use std::fmt;

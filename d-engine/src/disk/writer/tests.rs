@@ -1,4 +1,4 @@
-//! What is written at once, and what is not.
+//! Tests of which writes are done inline.
 
 use super::*;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -1,4 +1,4 @@
-//! What a node finds out about its machine, and about its way to the other members.
+//! Diagnostics about a node's host and its connections to the other members.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

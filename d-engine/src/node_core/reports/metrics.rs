@@ -1,4 +1,4 @@
-//! Reports what a node knows about itself as metrics: regularly, and when they are read.
+//! Reports a node's state as metrics, periodically and on each scrape.
 
 use d_engine_api::metrics::{Metric, Reporter, Total};
 use d_engine_core::MemberKind;

@@ -1,4 +1,4 @@
-//! What a node says about itself.
+//! Builds a node's status.
 
 use d_engine_api::{FailureKind, MemberStatus, NodeStatus, TransferProgress};
 use d_engine_core::{Member, MemberKind};

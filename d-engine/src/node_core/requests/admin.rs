@@ -1,7 +1,7 @@
-//! Operations of administrators: members are added, removed and replaced, leadership moves.
+//! Admin operations: adding, removing and replacing members, and transferring leadership.
 //!
-//! Consensus decides whether a change may be made. This file checks what it cannot know: which node answers at an address, and
-//! whether the remaining voters answer at all.
+//! Consensus decides whether a change is allowed. This file checks what consensus cannot know: which node responds at
+//! an address, and whether the remaining voters are reachable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The node as its server, its peers and the other nodes of its process see it. Does not keep the node alive.
+//! The interface of a node for its server, its peers and other nodes in the process. It does not keep the node alive.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! Snapshots that are asked of a node, and those that a leader sends to it.
+//! Serves requests for a node's snapshots, and receives those that a leader sends.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Follows members whose addresses change, and tells the cluster.
+//! Tracks members whose addresses change, and updates the cluster.
 //!
-//! An address that a member's operator has set for others to use counts at once. An address that a member only listens on counts
-//! when another member reaches it there, and it does not answer at its address in the membership: what a node listens on need not be
-//! what others can dial.
+//! An address that a member is configured to advertise is accepted immediately. A mere listen address may not be
+//! reachable by others, so it is accepted only when another member reaches the node there and its address in the
+//! membership does not respond.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Watches over the node's membership: asks to be added to a cluster, notices that the node was removed from it.
+//! Monitors the node's own membership: asks to join a cluster, and detects that the node was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;

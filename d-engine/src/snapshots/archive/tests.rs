@@ -1,4 +1,4 @@
-//! Archives are whole or refused.
+//! An archive is either intact or rejected.
 
 use std::fs;
 

@@ -1,6 +1,6 @@
 //! Writes an archive under a temporary name, verifies the whole file, and only then gives it its name.
 //!
-//! The unfinished file is locked as long as its writer lives; what an interrupted one has left is removed by the next.
+//! The unfinished file is locked for as long as its writer lives. The next writer removes what an interrupted one has left.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufWriter, Write};

@@ -1,4 +1,4 @@
-//! One snapshot on disk: a directory with the file, and a slot file with what the engine knows about it.
+//! One snapshot on disk: a directory with the snapshot file, and a slot file with its metadata.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

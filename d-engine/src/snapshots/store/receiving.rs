@@ -1,4 +1,4 @@
-//! A snapshot on its way in: written chunk by chunk, verified as a whole, and only then marked as being installed.
+//! Receives a snapshot: writes it chunk by chunk, verifies the whole file, and only then marks it for installation.
 
 use std::fs::File;
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! The store through builds, transfers, installations and interruptions.
+//! Tests of the snapshot store: builds, transfers, installations and interruptions.
 
 use super::*;
 #[cfg(target_os = "linux")]

@@ -1,6 +1,6 @@
-//! Where nodes that forget everything at their end keep their snapshots: in the system's directory for temporary files.
+//! Snapshot directories for nodes with volatile storage, in the system's temporary directory.
 //!
-//! Each place is locked from its first snapshot on; one that a killed node has left is removed by the next node that starts.
+//! Each directory is locked from its first snapshot on. One left by a killed node is removed by the next node that starts.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A state machine with commands of its own: it adds numbers up, in memory alone, so that the log is its only journal.
+//! A state machine with its own commands. It sums numbers in memory only, so the log is its only journal.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};

@@ -1,5 +1,5 @@
-//! What the tests of whole nodes share. Clusters of one process are `d_engine::testing::Cluster`; here are single nodes, nodes
-//! over real sockets, and waiting.
+//! Shared helpers for single nodes, nodes over real sockets, and waiting. For in-process clusters, see
+//! `d_engine::testing::Cluster`.
 
 #![allow(dead_code, unreachable_pub, reason = "every test program uses its own part")]
 

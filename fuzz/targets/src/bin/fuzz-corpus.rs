@@ -1,5 +1,5 @@
-//! Works on the corpora: writes the seeds into a directory (`fuzz-corpus DIR`), or runs files through a target
-//! (`fuzz-corpus TARGET FILE…`), as to see again what libFuzzer has found.
+//! Manages the corpora: writes the seeds to a directory (`fuzz-corpus DIR`), or runs files through a target
+//! (`fuzz-corpus TARGET FILE…`), for example to reproduce a libFuzzer finding.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
 use std::path::Path;

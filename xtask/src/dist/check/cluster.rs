@@ -1,4 +1,4 @@
-//! Three nodes under test, and what every cluster must do.
+//! A three-node cluster under test, and the checks that every deployment must pass.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

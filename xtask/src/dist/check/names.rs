@@ -1,4 +1,4 @@
-//! A name server that knows the hosts, as containers and pods have one.
+//! A DNS server for the test hosts, like the one that containers and pods use.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};

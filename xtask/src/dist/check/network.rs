@@ -1,4 +1,4 @@
-//! Hosts on one network, as network namespaces; this process is on that network as well.
+//! Simulates hosts on one network with network namespaces. This process is on that network too.
 
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,4 +1,5 @@
-//! The Debian package: installed by `dpkg` on three copies of this machine, run by the commands of its unit file, removed, purged.
+//! Checks the Debian package: installs it with `dpkg` on three copies of this machine, runs its unit's commands, and
+//! then removes and purges it.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;

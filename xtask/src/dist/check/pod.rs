@@ -1,4 +1,4 @@
-//! A pod of the stateful set: does what the kubelet does with its arguments, variables, secrets and probes.
+//! Emulates the kubelet for one pod of the StatefulSet: its arguments, variables, secrets and probes.
 
 use std::io::Write as _;
 use std::net::{IpAddr, TcpStream};

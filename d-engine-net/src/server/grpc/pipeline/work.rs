@@ -1,4 +1,4 @@
-//! Answers the requests of a pipeline, alone or several together.
+//! Executes the requests of a pipeline, individually or in batches.
 
 use std::sync::Arc;
 

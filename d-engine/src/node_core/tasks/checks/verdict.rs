@@ -1,4 +1,4 @@
-//! Compares the members' measurements. The leader's own counts like any other, and nobody is blamed without a majority.
+//! Compares the members' digests. The leader's has no extra weight, and no member is blamed without a majority.
 
 use d_engine_api::{CheckReport, CheckVerdict, DigestReport};
 use d_engine_core::{Membership, StateDigest};
