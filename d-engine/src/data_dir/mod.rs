@@ -3,6 +3,7 @@
 pub(crate) mod contents;
 pub(crate) mod engine_name;
 pub(crate) mod machine_name;
+pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;
 pub(crate) mod restore_marker;

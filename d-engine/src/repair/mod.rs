@@ -15,7 +15,6 @@ mod bootstrap_probe;
 mod diagnosis;
 mod from_peer;
 mod labels;
-mod quarantine;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::damage::{Damage, Marker, Stage, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
-use crate::data_dir::restore_marker;
+use crate::data_dir::{quarantine, restore_marker};
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
