@@ -97,10 +97,15 @@ impl Marker {
     /// The marker of new damage in `dir`. It gets a folder of its own even if another repair began in the same second.
     pub(crate) fn found(dir: &Path, damage: Damage, why: &str) -> Self {
         let mut marker = Self::new(Stage::Found(damage), Remedy::strip(why));
-        while dir.join(DAMAGED).join(marker.at_s.to_string()).exists() {
+        while marker.has_begun(dir) {
             marker.at_s += 1;
         }
         marker
+    }
+
+    /// Whether the repair has created its folder in `dir`, and so may have set files aside.
+    pub(crate) fn has_begun(&self, dir: &Path) -> bool {
+        dir.join(DAMAGED).join(self.at_s.to_string()).exists()
     }
 
     /// Keeps what an unfinished repair has learned about the cluster.

@@ -11,7 +11,7 @@ use crate::StartupError;
 use crate::util::text::is_utf16;
 
 /// Subdirectories that a node rebuilds from its log or has set aside, and one that the file system owns.
-const SKIPPED: &[&str] = &[crate::damage::DAMAGED, "kv", "kv.damaged", "snapshots", "lost+found"];
+const SKIPPED: &[&str] = &[crate::damage::DAMAGED, "kv", "snapshots", "lost+found"];
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
     "archive", "bz2", "cer", "crl", "crt", "deb", "der", "gpg", "gz", "jks", "key", "keystore", "log", "p12", "pdf",
@@ -47,7 +47,9 @@ fn find_data(root: PathBuf) -> Option<PathBuf> {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             left = left.checked_sub(1)?;
             let (name, path) = (entry.file_name(), entry.path());
-            let is_skipped = name.to_str().is_some_and(|name| name.starts_with('.') || SKIPPED.contains(&name));
+            let is_skipped = name
+                .to_str()
+                .is_some_and(|name| name.starts_with('.') || name.starts_with("kv.damaged") || SKIPPED.contains(&name));
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() && !is_skipped => dirs.push(path),
                 Ok(kind) if kind.is_file() && !is_skipped && is_data(&path) => return Some(path),

@@ -6,11 +6,13 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, Result};
 
 use crate::damage::{DAMAGED, Marker, REPAIR, reached};
 use crate::data_dir::machine_name::MACHINE;
 use crate::util::fs::{io_error, make_dir_all, sync_dir};
+use crate::{NodeConfig, StartupError};
 
 /// The files that describe the stores.
 const LABELS: [&str; 2] = ["ENGINE", MACHINE];
@@ -54,8 +56,21 @@ pub(crate) fn set_aside(dir: &Path, marker: &Marker, names: &[impl AsRef<str>]) 
     Ok(())
 }
 
+/// Makes the repair of `marker` wait if `repair.max_per_hour` is reached.
+pub(crate) fn check_limit(config: &NodeConfig, marker: &Marker) -> Result<(), StartupError> {
+    let limit = config.repair.max_per_hour;
+    if limit == 0 || repairs_in_last_hour(&config.node.data_dir, marker, unix_time_ms() / 1000) < limit {
+        return Ok(());
+    }
+    let why = format!(
+        "it was already repaired {limit} times within an hour, which suggests a failing disk. Replace the disk, wait, \
+         or raise repair.max_per_hour"
+    );
+    Err(StartupError::RepairPending { damage: marker.why.clone(), why })
+}
+
 /// Counts the repairs that have set files aside in the hour before `now_s`, except the one of `marker`.
-pub(crate) fn repairs_in_last_hour(dir: &Path, marker: &Marker, now_s: u64) -> usize {
+fn repairs_in_last_hour(dir: &Path, marker: &Marker, now_s: u64) -> usize {
     let folders = fs::read_dir(dir.join(DAMAGED)).into_iter().flatten().flatten();
     let times = folders.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
     times.filter(|at_s| *at_s != marker.at_s && at_s.abs_diff(now_s) < HOUR_S).count()

@@ -1,14 +1,54 @@
-//! Opens a state machine's store although its files are damaged.
+//! Replaces a damaged state with an empty one, which the start then rebuilds from the node's snapshots and log.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use d_engine_core::{Error, Result};
 
+use super::quarantine;
+use super::repair_marker::read_marker;
+use crate::damage::{Damage, Journal, Marker, Method, Stage};
+use crate::error::StartupStep;
+use crate::{NodeConfig, StartupError};
+
+/// Opens the key-value store of a node without `repair.automatic`. A corrupt one is rebuilt all the same, because that needs no other
+/// node. Blocks.
+pub(crate) fn open_or_rebuild<S>(config: &NodeConfig, open: impl Fn(&Path) -> Result<S>) -> Result<S, StartupError> {
+    const KV: &str = "kv";
+    let dir = &config.node.data_dir;
+    let damage = match open(&dir.join(KV)) {
+        Err(damage @ Error::Corrupt { .. }) => damage,
+        opened => return opened.map_err(StartupStep::OpeningKvStore.failed()),
+    };
+    let marker = Marker::found(dir, Damage::State, &StartupStep::OpeningKvStore.failed()(damage).cause());
+    quarantine::check_limit(config, &marker)?;
+    let begun = match read_marker(config)? {
+        None => begin_rebuild(dir, &marker, &[KV]),
+        // The marker of the other repair must stay.
+        Some(_) => {
+            quarantine::set_aside(dir, &marker, &[KV]).map(|()| Journal::open(dir).record(Method::Rebuild, &marker.why))
+        }
+    };
+    begun.map_err(StartupStep::RepairingDirectory.failed())?;
+    open(&dir.join(KV)).map_err(StartupStep::OpeningKvStore.failed())
+}
+
+/// Sets the state machine's files aside, and leaves the marker from which the start records the repair. Blocks.
+pub(crate) fn begin_rebuild(dir: &Path, marker: &Marker, names: &[impl AsRef<str>]) -> Result<()> {
+    tracing::warn!(why = marker.why, "this replica is damaged; repairing it");
+    let at = |stage| Marker { stage, ..marker.clone() };
+    let found = at(Stage::Found(Damage::State));
+    // Otherwise a crash or a full disk could leave the repair unrecorded.
+    found.write(dir)?;
+    quarantine::set_aside(dir, &found, names)?;
+    at(Stage::Rebuilding).write(dir)
+}
+
 /// Opens a state machine's store in `dir`, replacing it with an empty one if it is corrupt.
 ///
-/// The corrupt directory is renamed to `DIR.damaged`, replacing any earlier directory of that name. When the node starts, it rebuilds the
-/// state from its snapshots and log.
+/// The corrupt directory is renamed to `DIR.damaged`, or to `DIR.damaged.N` if that exists, and is never deleted. When the node starts,
+/// it rebuilds the state from its snapshots and log. The node does not learn of the damage; to have it listed as a repair, use
+/// [`NodeBuilder::open_state_machine`](crate::NodeBuilder::open_state_machine) with `repair.automatic`.
 ///
 /// Use this only for state machine data. The log and the hard state cannot be rebuilt.
 ///
@@ -28,12 +68,13 @@ pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<
         Err(damage @ Error::Corrupt { .. }) => damage,
         opened => return opened,
     };
-    let mut name = dir.as_os_str().to_owned();
-    name.push(".damaged");
-    let aside = Path::new(&name);
-    if fs::remove_dir_all(aside).is_err() && aside.exists() || fs::rename(dir, aside).is_err() {
-        return Err(damage);
-    }
+    let name = |copy: u64| {
+        let mut name = dir.as_os_str().to_owned();
+        name.push(if copy == 0 { ".damaged".to_owned() } else { format!(".damaged.{copy}") });
+        PathBuf::from(name)
+    };
+    let free = (0..=u64::MAX).map(name).find(|path| fs::symlink_metadata(path).is_err());
+    let Some(aside) = free.filter(|aside| fs::rename(dir, aside).is_ok()) else { return Err(damage) };
     tracing::error!(
         error = %damage,
         kept = %aside.display(),
@@ -47,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damaged_data_is_set_aside_and_other_errors_are_told() {
+    fn every_damaged_store_is_kept_and_other_errors_are_returned() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("data");
         let open = |dir: &Path| match fs::read(dir.join("store")) {
@@ -59,8 +100,9 @@ mod tests {
             fs::create_dir_all(&dir).unwrap();
             fs::write(dir.join("store"), "damaged").unwrap();
             open_renewed(&dir, open).unwrap();
-            assert!(!dir.exists() && place.path().join("data.damaged/store").exists());
+            assert!(!dir.exists());
         }
+        assert!(["data.damaged/store", "data.damaged.1/store"].iter().all(|kept| place.path().join(kept).exists()));
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("store"), "locked").unwrap();
         assert!(matches!(open_renewed(&dir, open), Err(Error::Locked { .. })));

@@ -13,7 +13,7 @@ use crate::damage::unless_panic;
 use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
 use crate::data_dir::machine_name;
-use crate::data_dir::renewed::open_renewed;
+use crate::data_dir::renewed::open_or_rebuild;
 use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
 
@@ -179,8 +179,11 @@ impl Parts {
         }
         if !self.has_machine() {
             let (kv, open) = (dir.join("kv"), |dir: &Path| (backend.open_data)(dir, &options));
-            let data = if repairs { unless_panic(&kv, || open(&kv)) } else { open_renewed(&kv, open) };
-            let data = data.map_err(StartupStep::OpeningKvStore.failed())?;
+            let data = if repairs {
+                unless_panic(&kv, || open(&kv)).map_err(StartupStep::OpeningKvStore.failed())?
+            } else {
+                open_or_rebuild(&config, open)?
+            };
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());

@@ -20,13 +20,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, Identity};
 use d_engine_raft::StartError;
 use tokio::time::{Instant, sleep};
 
 use crate::damage::{Damage, Marker, Stage, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
+use crate::data_dir::renewed::begin_rebuild;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
 use crate::data_dir::{quarantine, restore_marker};
 use crate::error::{StartupStep, blocking};
@@ -162,7 +162,7 @@ pub async fn open_repaired<S: Send + 'static>(
     };
     let mut repair = Repair::new(config, None, marker)?;
     if let Some(error) = error {
-        repair.check_limit()?;
+        quarantine::check_limit(config, &repair.marker)?;
         match repair.obtain_consent(None).await {
             Err(StartupError::Damaged { .. }) => return Err(error),
             consent => consent?,
@@ -235,6 +235,10 @@ impl<'a> Repair<'a> {
         if let Stage::Found(damage) = self.marker.stage {
             if !self.config.repair.automatic {
                 check_allowed(self.config)?;
+                if damage == Damage::State && self.marker.has_begun(&self.config.node.data_dir) {
+                    let names = parts.machine_files();
+                    return self.on_disk(move |dir, marker| begin_rebuild(dir, marker, &names)).await;
+                }
                 // The node stops again if it needs the unreadable data.
                 return self.on_disk(|dir, _| Marker::remove(dir)).await;
             }
@@ -267,12 +271,12 @@ impl<'a> Repair<'a> {
                 return Ok(());
             }
         }
-        self.check_limit()?;
+        quarantine::check_limit(self.config, &self.marker)?;
         match intact {
             Some(_held) if damage == Damage::State && !parts.is_machine_given() => {
+                (self.marker.peers, self.marker.stage) = (self.others.addresses(), Stage::Rebuilding);
                 let names = parts.machine_files();
-                self.on_disk(move |dir, marker| quarantine::set_aside(dir, marker, &names)).await?;
-                return self.enter(Stage::Rebuilding).await;
+                return self.on_disk(move |dir, marker| begin_rebuild(dir, marker, &names)).await;
             }
             Some(intact)
                 if !matches!(damage, Damage::Lost | Damage::Unwritable)
@@ -283,17 +287,6 @@ impl<'a> Repair<'a> {
             _ => {}
         }
         self.obtain_consent(identity).await
-    }
-
-    fn check_limit(&self) -> Result<(), StartupError> {
-        let (dir, limit) = (&self.config.node.data_dir, self.config.repair.max_per_hour);
-        if limit == 0 || quarantine::repairs_in_last_hour(dir, &self.marker, unix_time_ms() / 1000) < limit {
-            return Ok(());
-        }
-        Err(self.pending(&format!(
-            "it was already repaired {limit} times within an hour, which suggests a failing disk. Replace the disk, \
-             wait, or raise repair.max_per_hour"
-        )))
     }
 
     /// Waits for a leader that has a quorum without this node, and therefore every committed entry.

@@ -167,7 +167,7 @@ async fn an_archive_is_whole_although_the_snapshot_on_disk_was_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_checkpoint_is_set_aside_and_the_state_restored() {
+async fn a_damaged_checkpoint_is_rebuilt_reported_and_kept_without_automatic_repair() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(config(dir.path())).await;
     fill(&node, 50).await;
@@ -176,12 +176,18 @@ async fn a_damaged_checkpoint_is_set_aside_and_the_state_restored() {
     node.put("after", "1").await.unwrap();
     let digest = node.digest().await.unwrap().digest;
     node.shutdown().await.unwrap();
-    damage(&dir.path().join("kv"), "checkpoint");
 
-    let node = start(config(dir.path())).await;
-    assert_eq!(node.digest().await.unwrap().digest, digest);
-    assert!(dir.path().join("kv.damaged/checkpoint").exists(), "it is kept for an examination");
-    node.shutdown().await.unwrap();
+    for count in 1..=2 {
+        damage(&dir.path().join("kv"), "checkpoint");
+        let node = start(config(dir.path())).await;
+        assert_eq!(node.digest().await.unwrap().digest, digest);
+        let repairs = node.report().repairs;
+        assert_eq!((repairs.len(), &*repairs[0].method), (count, "rebuild"));
+        assert!(repairs[0].reason.contains("checkpoint") && !dir.path().join("REPAIR").exists(), "{repairs:?}");
+        let folders = std::fs::read_dir(dir.path().join("damaged")).unwrap().map(|folder| folder.unwrap().path());
+        assert_eq!(folders.filter(|folder| folder.join("kv/checkpoint").exists()).count(), count);
+        node.shutdown().await.unwrap();
+    }
 }
 
 #[cfg(unix)]
