@@ -1,6 +1,12 @@
 //! Node configuration: keys, defaults and validation.
 //!
 //! Build a [`NodeConfig`] in code, or use [`load`](NodeConfig::load) to read one from a file, environment variables and flags.
+//!
+//! ```
+//! let config = d_engine::NodeConfig::from_toml("node.toml", "[node]\nid = 1\ndata_dir = './n1'\n[raft]\nlease_reads = true")?;
+//! assert!(config.raft.lease_reads);
+//! # Ok::<(), d_engine::ConfigErrors>(())
+//! ```
 
 mod check;
 mod compression;

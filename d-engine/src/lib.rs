@@ -1,8 +1,8 @@
-//! An embeddable Raft consensus engine with pluggable storage.
+//! An embeddable Raft consensus engine with a built-in key-value store and pluggable storage.
 //!
-//! # One node
+//! Start with [`Node`], or [`Client`] for a remote cluster. Both provide the methods of [`KeyValue`].
 //!
-//! This example runs a durable, linearizable key-value store inside the current process:
+//! This program runs a durable, linearizable store on one node. For three nodes, see [`cluster`].
 //!
 //! ```
 //! # #[cfg(feature = "embedded")]
@@ -20,113 +20,84 @@
 //! # fn main() {}
 //! ```
 //!
-//! [`Node`] and [`Client`], which connects to a remote cluster, both provide the methods of [`KeyValue`], so code that takes a `&KeyValue`
-//! works with either. The request and response types are in [`key_value`].
-//!
-//! # Three nodes
-//!
-//! Run the same program on three machines, changing only the node id and the listen address:
-//!
-//! ```no_run
-//! # #[cfg(feature = "embedded")]
-//! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
-//! use d_engine::{Node, NodeConfig};
-//!
-//! let config = NodeConfig::new(1, "./n1")
-//!     .listen("10.0.0.1:9081")
-//!     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
-//! let node = Node::builder(config).start().await?;
-//! node.wait_ready(std::time::Duration::from_secs(30)).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! You can add, remove and replace members while the cluster is serving requests. See [`Node::add_learner`], [`Node::remove`],
-//! [`Node::replace`] and the [`cluster`] module.
-//!
-//! # Configuration
-//!
-//! Build a [`NodeConfig`] in code, as above, or load it from a file, environment variables and flags:
-//!
-//! ```
-//! let config = d_engine::NodeConfig::from_toml("node.toml", "[node]\nid = 1\ndata_dir = './n1'\n[raft]\nlease_reads = true")?;
-//! assert!(config.raft.lease_reads);
-//! # Ok::<(), d_engine::ConfigErrors>(())
-//! ```
-//!
 //! # Your own logic
 //!
-//! The `app` module replicates your own logic with serde commands, typed tables, events and timers, and applies each command once.
-//!
-//! # Custom state machines
-//!
-//! A [`StateMachine`] defines the effect of committed commands. If the state fits in memory, implementing
-//! [`InMemoryState`](state_machine::InMemoryState) is enough. This example adds up the lengths of all commands:
+//! A typed application defines commands and queries. Every replica applies each command once:
 //!
 //! ```
-//! use d_engine::state_machine::{Bytes, Error, InMemory, InMemoryState, Result};
+//! # #[cfg(all(feature = "app", feature = "embedded"))]
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! use d_engine::app::{App, Context, Handle, Table, View};
+//! use d_engine::{Node, NodeConfig};
 //!
-//! struct Counter(u64);
+//! const OWNERS: Table<u32, String> = Table::new("owners");
+//! struct Seats;
 //!
-//! impl InMemoryState for Counter {
-//!     fn apply(&mut self, command: &[u8]) -> Bytes {
-//!         self.0 += command.len() as u64;
-//!         self.query(b"")
+//! impl App for Seats {
+//!     const NAME: &str = "seats";
+//!     type Command = (u32, String);
+//!     type Output = ();
+//!     type Error = String;
+//!     type Query = u32;
+//!     type Answer = Option<String>;
+//!     type Event = ();
+//!
+//!     fn apply(cx: &mut Context<'_, Self>, (seat, name): (u32, String)) -> Result<(), String> {
+//!         if let Some(owner) = cx.get(OWNERS, &seat) {
+//!             return Err(format!("taken by {owner}"));
+//!         }
+//!         cx.put(OWNERS, &seat, &name);
+//!         Ok(())
 //!     }
-//!     fn query(&self, _question: &[u8]) -> Bytes {
-//!         self.0.to_string().into()
-//!     }
-//!     fn save(&self) -> Vec<u8> {
-//!         self.0.to_le_bytes().to_vec()
-//!     }
-//!     fn restore(saved: &[u8]) -> Result<Self> {
-//!         saved.try_into().map(|count| Counter(u64::from_le_bytes(count))).map_err(Error::backend)
+//!
+//!     fn query(view: &View<'_>, seat: u32) -> Option<String> {
+//!         view.get(OWNERS, &seat)
 //!     }
 //! }
 //!
-//! # #[cfg(feature = "embedded")]
-//! # #[tokio::main]
-//! # async fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
-//! # let dir = tempfile::tempdir()?;
-//! let node = d_engine::Node::builder(d_engine::NodeConfig::for_dir(dir.path()))
-//!     .state_machine(std::sync::Arc::new(InMemory::new(Counter(0))))
-//!     .start()
-//!     .await?;
-//! assert_eq!(&node.propose("hello").await?.response[..], b"5");
+//! let node = Node::builder(NodeConfig::for_dir(data.path())).app::<Seats>().start().await?;
+//! let seats = Handle::<Seats>::new(&node);
+//! assert_eq!(seats.call((7, "Ada".into())).await?, Ok(()));
+//! assert_eq!(seats.call((7, "Bob".into())).await?, Err("taken by Ada".into()));
 //! # node.shutdown().await?;
 //! # Ok(())
 //! # }
-//! # #[cfg(not(feature = "embedded"))]
+//! # #[cfg(not(all(feature = "app", feature = "embedded")))]
 //! # fn main() {}
 //! ```
 //!
-//! # Retries
+//! | Use | When you need |
+//! |---|---|
+//! | [The key-value store](KeyValue) | Keys, transactions, watches, leases, or [locks and elections](coordination) |
+//! | [`app::App`] | Your own commands, with typed tables, events and timers |
+//! | [`InMemoryState`](state_machine::InMemoryState) | Your own data structure, if it fits in memory |
+//! | [`StateMachine`] | Your own storage and snapshot format |
 //!
-//! A write that fails with [`ClientError::Unknown`] may or may not have been applied. [`Client`] retries key-value writes within a session,
-//! so the built-in store applies each of them at most once. This guarantee does not extend to custom state machines: a command that is
-//! submitted again can be applied twice, so make commands idempotent or deduplicate them in the state machine.
+//! # Backends
 //!
-//! # Locks and elections
+//! Select a backend with [`Node::builder(config).backend::<B>()`](NodeBuilder::backend). Otherwise the node uses the
+//! [engine](config::Engine) that its configuration or data directory names.
 //!
-//! [`KeyValue::lock`] acquires a distributed lock. The [`coordination`] module provides locks, leader election among your application's
-//! processes, and a service registry.
+//! | `B` | Requires | Keeps the data |
+//! |---|---|---|
+//! | `file::Files` (default) | Feature `embedded` or `file` | In memory, with a log and checkpoints on disk |
+//! | `d_engine_redb::Redb` | Crate `d-engine-redb` | On disk, in pure Rust |
+//! | `rocksdb::RocksDb` | Feature `rocksdb`, a C++ compiler | On disk |
+//! | `sled::Sled` | Feature `sled` | On disk; experimental |
+//! | `mem::Memory` | Feature `mem` | In memory only |
 //!
-//! # Fault injection
+//! To write your own, see [`storage`].
 //!
-//! With the `testing` feature, `testing::Cluster` runs complete nodes in one process, and kills and partitions them on a schedule derived
-//! from a seed.
+//! # Errors
 //!
-//! # Storage
-//!
-//! A node uses the [`config::Engine`] named in the configuration, provided that its feature is enabled: `file` (the default),
-//! `mem`, `rocksdb` (for data larger than memory) or `sled` (experimental). [`NodeBuilder::backend`] selects any other [`Backend`].
-//!
-//! The traits for storage adaptors are in [`storage`]. An adaptor crate only needs to depend on `d-engine-core`, and can be tested with
-//! `d-engine-test-suite`.
+//! Starting a node returns [`StartupError`], requests return [`ClientError`], and backends return [`storage::Error`]. A write that fails
+//! with [`ClientError::Unknown`] may or may not have been applied.
 //!
 //! # Features
 //!
-//! | feature | provides | also enables |
+//! | Feature | Provides | Also enables |
 //! |---|---|---|
 //! | `embedded` | file storage and [`start`](fn@start), for one or more nodes in a single process | |
 //! | `client` | [`Client`], which connects to a cluster with the framed protocol and falls back to gRPC | |
@@ -135,7 +106,7 @@
 //! | `server` (default) | networking between nodes and for clients | `client` |
 //! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |
 //! | `prometheus` | `metrics::install`, which makes nodes serve `/metrics` | `server` |
-//! | `testing` | in-process clusters and laws for application tests | `app`, `file` |
+//! | `testing` | `testing::Cluster`, which injects faults, and laws for applications | `app`, `file` |
 //! | `test-suite` | conformance tests for storage adaptors | `client` |
 //!
 //! gRPC accounts for half of the crates in a default build. If your nodes do not need a network, you can leave it out:
@@ -143,6 +114,8 @@
 //! ```toml
 //! d-engine = { path = "…", default-features = false, features = ["embedded"] }
 //! ```
+//!
+//! The manual covers deployment, security, backups and recovery. It starts at `docs/introduction.md` in the source repository.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "app")]
@@ -174,24 +147,18 @@ mod transport;
 mod util;
 mod view;
 
-pub use builder::{Assembled, NodeBuilder, SharedStateMachine};
+pub use builder::NodeBuilder;
 pub use config::{ConfigErrors, NodeConfig};
 pub use d_engine_api::{ClientError, KeyValue, ReadMode, Reply};
-pub use d_engine_core::{Backend, Error, Result, StateMachine, StorageEngine};
-pub use d_engine_kv::{Handler, KvStateMachine};
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
 pub use d_engine_raft::NodeId;
-pub use data_dir::engine_name::engine_of;
 pub use error::StartupError;
 pub use node::Node;
 pub use node_core::Committed;
 #[cfg(feature = "embedded")]
-pub use shortcuts::{check_start, file_stores, open, start, stores};
+pub use shortcuts::start;
 pub use snapshots::archive;
-pub use transport::in_process::LocalRouter;
-pub use util::clock::{BootClock, Clock};
-pub use view::Leadership;
 
 /// Commands, outcomes, queries and watches of the built-in key-value store, and their encoding.
 pub use d_engine_types::command;
@@ -218,11 +185,32 @@ pub mod access {
     pub use d_engine_types::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 }
 
-/// Cluster membership changes and status reports.
+/// Cluster membership changes, status reports and in-process clusters.
+///
+/// To form a cluster, run the same program on three machines, changing only the node id and the listen address:
+///
+/// ```no_run
+/// # #[cfg(feature = "embedded")]
+/// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
+/// use d_engine::{Node, NodeConfig};
+///
+/// let config = NodeConfig::new(1, "./n1")
+///     .listen("10.0.0.1:9081")
+///     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
+/// let node = Node::builder(config).start().await?;
+/// node.wait_ready(std::time::Duration::from_secs(30)).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// You can add, remove and replace members while the cluster is serving requests. See [`Node::add_learner`], [`Node::remove`] and
+/// [`Node::replace`].
 pub mod cluster {
-    pub use crate::Leadership;
     #[cfg(feature = "server")]
     pub use crate::host::inspect_host;
+    pub use crate::transport::in_process::LocalRouter;
+    pub use crate::util::clock::{BootClock, Clock};
+    pub use crate::view::Leadership;
     pub use d_engine_api::{
         AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory,
         FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError, NodeEvent,
@@ -241,22 +229,73 @@ pub mod trace {
 }
 
 /// Traits and types for implementing a state machine, and the built-in key-value state machine.
+///
+/// A [`StateMachine`] defines the effect of committed commands. If the state fits in memory, implementing
+/// [`InMemoryState`](state_machine::InMemoryState) is enough. This example adds up the lengths of all commands:
+///
+/// ```
+/// use d_engine::state_machine::{Bytes, Error, InMemory, InMemoryState, Result};
+///
+/// struct Counter(u64);
+///
+/// impl InMemoryState for Counter {
+///     fn apply(&mut self, command: &[u8]) -> Bytes {
+///         self.0 += command.len() as u64;
+///         self.query(b"")
+///     }
+///     fn query(&self, _question: &[u8]) -> Bytes {
+///         self.0.to_string().into()
+///     }
+///     fn save(&self) -> Vec<u8> {
+///         self.0.to_le_bytes().to_vec()
+///     }
+///     fn restore(saved: &[u8]) -> Result<Self> {
+///         saved.try_into().map(|count| Counter(u64::from_le_bytes(count))).map_err(Error::backend)
+///     }
+/// }
+///
+/// # #[cfg(feature = "embedded")]
+/// # #[tokio::main]
+/// # async fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// let node = d_engine::Node::builder(d_engine::NodeConfig::for_dir(dir.path()))
+///     .state_machine(std::sync::Arc::new(InMemory::new(Counter(0))))
+///     .start()
+///     .await?;
+/// assert_eq!(&node.propose("hello").await?.response[..], b"5");
+/// # node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "embedded"))]
+/// # fn main() {}
+/// ```
+///
+/// # Retries
+///
+/// A write that fails with [`ClientError::Unknown`] may or may not have been applied. `Client` retries key-value writes within a session,
+/// so the built-in store applies each of them at most once. This guarantee does not extend to custom state machines: a command that is
+/// submitted again can be applied twice, so make commands idempotent or deduplicate them in the state machine.
 pub mod state_machine {
+    pub use crate::builder::SharedStateMachine;
     pub use d_engine_core::{
         ApplyResult, Bytes, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId,
         Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine, WatchSink, async_trait,
     };
-    pub use d_engine_kv::{KvStateMachine, SnapshotContent, app};
+    pub use d_engine_kv::{Handler, KvStateMachine, SnapshotContent, app};
     pub use d_engine_types::{ChecksumWriter, Reader};
 }
 
 /// Traits and types for implementing a storage adaptor.
+///
+/// An adaptor implements [`Backend`], and its crate needs only `d-engine-core`. Test it with `d-engine-test-suite`, whose modules
+/// `storage_engine_test` and `state_machine_test` contain the laws, and whose `Ext4` simulates power cuts.
 pub mod storage {
+    pub use crate::data_dir::engine_name::engine_of;
     pub use crate::data_dir::renewed::open_renewed;
     pub use d_engine_core::{
         Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
         KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result, Scrubber,
-        StorageEngine, WriteBatch, WriteOp, async_trait, scrub_pairs,
+        StorageEngine, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
     };
 }
 
@@ -267,18 +306,33 @@ pub mod recovery {
         replay, restore, state_digest,
     };
     pub use crate::repair::open_repaired;
+    #[cfg(feature = "embedded")]
+    pub use crate::shortcuts::{file_stores, stores};
     pub use crate::snapshots::store::check::check_snapshots;
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
     #[doc(hidden)]
     pub use d_engine_kv::Seed;
 }
 
-// The same items under the paths that they have had before the modules.
+// Root paths that released programs use. The items are documented in the modules above.
 #[doc(hidden)]
 #[allow(deprecated, reason = "programs use the former names")]
 pub use d_engine_api::{
     Counted, Decided, Deleted, Got, Granted, KeptAlive, Leased, LeasesListed, Listed, Removed, Replaced, Revoked,
     Swapped, Written,
+};
+#[doc(hidden)]
+#[cfg(feature = "embedded")]
+pub use shortcuts::{file_stores, stores};
+#[doc(hidden)]
+pub use {
+    builder::SharedStateMachine,
+    d_engine_core::{Backend, Error, Result, StateMachine, StorageEngine},
+    d_engine_kv::{Handler, KvStateMachine},
+    data_dir::engine_name::engine_of,
+    transport::in_process::LocalRouter,
+    util::clock::{BootClock, Clock},
+    view::Leadership,
 };
 #[doc(hidden)]
 pub use {
@@ -299,6 +353,12 @@ pub use {
     d_engine_raft::StartError,
     rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore},
 };
+// Superseded by `NodeBuilder::start`, `NodeBuilder::check` and `Node::builder`.
+#[doc(hidden)]
+pub use builder::Assembled;
+#[doc(hidden)]
+#[cfg(feature = "embedded")]
+pub use shortcuts::{check_start, open};
 // For the binary, which opens the log of any backend.
 #[doc(hidden)]
 pub use backend::{AnyBackend, Storage as AnyStorage};
@@ -318,7 +378,8 @@ pub use d_engine_rocksdb as rocksdb;
 /// Experimental storage on sled. Read its limitations before you use it.
 #[cfg(feature = "sled")]
 pub use d_engine_sled as sled;
-/// Conformance tests for storage adaptors and state machines.
+/// Superseded by the same items in `d-engine-test-suite`.
+#[doc(hidden)]
 #[cfg(feature = "test-suite")]
 pub use d_engine_test_suite::{Ext4, state_machine_test, storage_engine_test};
 

@@ -48,8 +48,8 @@ pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
 ///
 /// ```no_run
 /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
-/// let engine = d_engine::engine_of("./n1".as_ref())?;
-/// let survivor = d_engine::Survivor::open("./n1", move |dir| d_engine::stores(dir, engine)).await?;
+/// let engine = d_engine::storage::engine_of("./n1".as_ref())?;
+/// let survivor = d_engine::recovery::Survivor::open("./n1", move |dir| d_engine::recovery::stores(dir, engine)).await?;
 /// # Ok(())
 /// # }
 /// ```

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bank::{Bank, Moved, Query, TOTAL, Transfer, VAULT};
+use d_engine::cluster::LocalRouter;
 use d_engine::state_machine::InMemory;
-use d_engine::{ClientError, LocalRouter, Node, NodeConfig};
+use d_engine::{ClientError, Node, NodeConfig};
 
 const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
 const ACCOUNTS: u64 = 8;

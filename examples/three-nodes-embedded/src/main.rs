@@ -5,7 +5,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use d_engine::{LocalRouter, Node, NodeConfig};
+use d_engine::cluster::LocalRouter;
+use d_engine::{Node, NodeConfig};
 
 const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
 
