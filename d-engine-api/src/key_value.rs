@@ -366,7 +366,9 @@ pub fn check_has_users(command: &KvCommand, has_users: bool) -> Result<()> {
     if has_users || !matches!(command, KvCommand::Access(_)) {
         return Ok(());
     }
-    let why = "this node's state machine does not support access control (StateMachine::access_control)".to_owned();
+    let why = "this node's state machine does not support access control (StateMachine::access_control); a wrapper \
+               around the key-value store must implement StateMachine::wrapped"
+        .to_owned();
     Err(Reason::Unsupported { why }.into())
 }
 

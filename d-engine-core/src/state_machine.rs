@@ -1,4 +1,4 @@
-//! What committed entries do.
+//! The state machine trait, which defines the effect of committed entries.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,24 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// [`Error::Shortage`], which mean that nothing changed: the engine waits and retries the same call. When a *command* fails,
 /// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
 /// `Unsupported` for a command whose version is newer than the code.
+///
+/// # Methods
+///
+/// * **Required:** [`apply`](Self::apply), [`last_applied`](Self::last_applied),
+///   [`generate_snapshot_data`](Self::generate_snapshot_data), [`apply_snapshot_from_file`](Self::apply_snapshot_from_file).
+/// * **Optional:**
+///   * for a wrapper: [`wrapped`](Self::wrapped);
+///   * identity and lifecycle: [`machine_name`](Self::machine_name), [`start`](Self::start), [`stop`](Self::stop), [`flush`](Self::flush);
+///   * requests: [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command),
+///     [`watch`](Self::watch), [`end_watches`](Self::end_watches);
+///   * timed commands: [`leadership`](Self::leadership), [`due`](Self::due);
+///   * speed: [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot);
+///   * finding damage: [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub);
+///   * for the test suite: [`is_running`](Self::is_running), [`len`](Self::len), [`reset`](Self::reset).
+/// * **Specific to the built-in key-value store:** [`answer`](Self::answer), [`access_control`](Self::access_control),
+///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space).
+///
+/// # Example
 ///
 /// If the state fits in memory, implement [`InMemoryState`](crate::InMemoryState) instead, which needs only a few lines.
 /// Otherwise, a node needs four methods, and the test suite also needs [`len`](StateMachine::len). This example counts commands
@@ -74,6 +92,8 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// ```
 #[async_trait]
 pub trait StateMachine: Send + Sync + 'static {
+    // Required. Implement one of `apply` and `apply_chunk`.
+
     /// Applies commands in order and returns one result per entry, in the same order.
     ///
     /// * The effects **and** [`last_applied`](StateMachine::last_applied) must become visible atomically, and become durable
@@ -116,39 +136,76 @@ pub trait StateMachine: Send + Sync + 'static {
     /// must leave the old state intact.
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error>;
 
+    // Optional.
+
+    /// Returns the state machine that this one wraps. It must return the same one on every call.
+    ///
+    /// A wrapper implements the required methods and this one. The other methods then forward to the wrapped state machine by
+    /// default, including those that later versions add. Four do not, because they would bypass the wrapper:
+    ///
+    /// | Method | Forward it yourself, for speed, if the wrapper |
+    /// |---|---|
+    /// | [`never_waits`](Self::never_waits) | does not block in `apply` |
+    /// | [`begin_snapshot`](Self::begin_snapshot) | adds nothing to snapshots |
+    /// | [`get_bytes`](Self::get_bytes) | does not override `get` |
+    /// | [`answer`](Self::answer) | does not override `read_at` |
+    ///
+    /// A node cannot authenticate callers if a wrapper around the built-in store implements neither this method nor
+    /// [`access_control`](Self::access_control). It then refuses to turn access control on. If access control is on already, or
+    /// another member turns it on, the node logs an error and rejects every network client.
+    fn wrapped(&self) -> Option<&dyn StateMachine> {
+        None
+    }
+
     /// Returns the name of this kind of state machine, such as `bank`: 1 to 64 bytes that stay the same in every version.
     ///
     /// A node refuses data directories, archives and peers of a state machine with a different name. You can give an unnamed
     /// state machine a name in a rolling upgrade.
     ///
-    /// The name also declares which API the node serves. Only [`KEY_VALUE_MACHINE`] gets key-value requests, so a wrapper around
-    /// the built-in state machine should forward this call. With `None`, the node finds out by passing a key-value query to
-    /// [`read_at`](StateMachine::read_at) at startup, and again on the first key-value request.
+    /// The name also declares which API the node serves. Only [`KEY_VALUE_MACHINE`] gets key-value requests. With `None`, the
+    /// node finds out by passing a key-value query to [`read_at`](StateMachine::read_at) at startup, and again on
+    /// the first key-value request.
     fn machine_name(&self) -> Option<&str> {
-        self.is_key_value().then_some(KEY_VALUE_MACHINE)
+        match self.wrapped() {
+            Some(inner) => inner.machine_name(),
+            None => self.is_key_value().then_some(KEY_VALUE_MACHINE),
+        }
     }
 
-    /// Starts the state machine. Called once, before any other method except [`machine_name`](StateMachine::machine_name).
+    /// Starts the state machine. Called once, before any other method except [`machine_name`](StateMachine::machine_name) and
+    /// [`wrapped`](StateMachine::wrapped).
     fn start(&self) -> Result<(), Error> {
-        Ok(())
+        self.wrapped().map_or(Ok(()), StateMachine::start)
     }
 
     /// Stops the state machine. The state remains readable after a restart.
     fn stop(&self) -> Result<(), Error> {
-        Ok(())
+        self.wrapped().map_or(Ok(()), StateMachine::stop)
     }
 
     /// Makes the state durable. This may cost O(state), because it is called at shutdown and by policy, never per chunk. The
     /// default does nothing, which suits a state machine that is in memory or is durable when [`apply`](StateMachine::apply)
     /// returns.
     fn flush(&self) -> Result<(), Error> {
-        Ok(())
+        self.wrapped().map_or(Ok(()), StateMachine::flush)
+    }
+
+    /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
+    /// for one disk read. A panic fails only this read, unless it poisons a lock that other methods need.
+    fn read_at(&self, query: Bytes) -> Result<(Bytes, LogId), Error> {
+        match self.wrapped() {
+            Some(inner) => inner.read_at(query),
+            None => Err(Error::unsupported("this state machine does not support queries (StateMachine::read_at)")),
+        }
     }
 
     /// Returns the value of a key. It may be called from any thread while entries are being applied, and must never see a partly
     /// applied chunk.
-    fn get(&self, _key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Err(Error::unsupported("this state machine does not support reads by key (StateMachine::get)"))
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        match self.wrapped() {
+            Some(inner) => inner.get(key),
+            None => Err(Error::unsupported("this state machine does not support reads by key (StateMachine::get)")),
+        }
     }
 
     /// Like [`get`](StateMachine::get), but without copying the value.
@@ -156,22 +213,42 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(self.get(key)?.map(Bytes::from))
     }
 
-    /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
-    /// for one disk read. A panic fails only this read, unless it poisons a lock that other methods need.
-    fn read_at(&self, _query: Bytes) -> Result<(Bytes, LogId), Error> {
-        Err(Error::unsupported("this state machine does not support queries (StateMachine::read_at)"))
-    }
-
-    /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.
-    /// In-process callers use it. Returns `None` if the state machine handles only encoded queries.
-    fn answer(&self, _query: &KvQuery) -> Result<Option<(KvAnswer, LogId)>, Error> {
-        Ok(None)
-    }
-
     /// Checks that this state machine understands a command, before the command is proposed. A command that no replica can decode
-    /// would stop all of them if it reached the log. The check must not depend on the state.
-    fn check_command(&self, _command: &[u8]) -> Result<(), Error> {
-        Ok(())
+    /// would stop all of them if it reached the log. The check must not depend on the state. The node may skip this
+    /// call for a wrapper around the built-in store, because it decodes key-value commands itself.
+    fn check_command(&self, command: &[u8]) -> Result<(), Error> {
+        self.wrapped().map_or(Ok(()), |inner| inner.check_command(command))
+    }
+
+    /// Registers a watcher. Event buffering must be bounded and must never block apply.
+    fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<(), Error> {
+        match self.wrapped() {
+            Some(inner) => inner.watch(request, sink),
+            None => Err(Error::unsupported("this state machine does not implement watches (StateMachine::watch)")),
+        }
+    }
+
+    /// Cancels every watch with a reason, because this node has stopped serving, temporarily or permanently. New watches may be
+    /// registered later.
+    fn end_watches(&self) {
+        if let Some(inner) = self.wrapped() {
+            inner.end_watches();
+        }
+    }
+
+    /// Notifies the state machine whether this node is the leader, with the time on the node's monotonic clock. The flag becomes
+    /// true once the leader's own first entry has been applied.
+    fn leadership(&self, leads: bool, now: Duration) {
+        if let Some(inner) = self.wrapped() {
+            inner.leadership(leads, now);
+        }
+    }
+
+    /// Returns the commands that the leader should propose now, such as lease expiries and checkpoints. Called only on the
+    /// leader, about every 100 ms. A command can be lost or still be in flight at the next call, so return it until it has been
+    /// applied, and make it idempotent.
+    fn due(&self, now: Duration) -> Vec<Bytes> {
+        self.wrapped().map_or_else(Vec::new, |inner| inner.due(now))
     }
 
     /// Return true to promise that [`apply`](StateMachine::apply) never waits for a device, and waits for other threads only
@@ -188,84 +265,77 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Returns a view of the current state for a consistency check, which hashes it on another thread. No entries are applied
-    /// during this call. With `None`, checks compare only the responses to commands. A wrapper around the built-in state machine
-    /// should forward this call.
+    /// during this call. With `None`, checks compare only the responses to commands.
     fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {
-        Ok(None)
-    }
-
-    /// Notifies the state machine whether this node is the leader, with the time on the node's monotonic clock. The flag becomes
-    /// true once the leader's own first entry has been applied.
-    fn leadership(&self, _leads: bool, _now: Duration) {}
-
-    /// Returns the commands that the leader should propose now, such as lease expiries and checkpoints. Called only on the
-    /// leader, about every 100 ms. A command can be lost or still be in flight at the next call, so return it until it has been
-    /// applied, and make it idempotent.
-    fn due(&self, _now: Duration) -> Vec<Bytes> {
-        Vec::new()
-    }
-
-    /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
-    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half. It may cost O(state). A
-    /// wrapper around the built-in state machine should forward this call.
-    fn release_space(&self) -> Result<(), Error> {
-        Ok(())
+        self.wrapped().map_or(Ok(None), StateMachine::begin_digest)
     }
 
     /// Reads the stored state to find damage; see [`Scrubber`](crate::Scrubber). The default does nothing, which suits a state
-    /// machine that stores only snapshots. A wrapper around the built-in state machine should forward this call.
-    fn scrub(&self, _scrubber: &mut dyn crate::Scrubber) -> Result<(), Error> {
-        Ok(())
+    /// machine that stores only snapshots.
+    fn scrub(&self, scrubber: &mut dyn crate::Scrubber) -> Result<(), Error> {
+        self.wrapped().map_or(Ok(()), |inner| inner.scrub(scrubber))
     }
-
-    /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block. A wrapper around the
-    /// built-in state machine should forward this call.
-    fn limit_history(&self, _bytes: u64) {}
-
-    /// Registers a watcher. Event buffering must be bounded and must never block apply.
-    fn watch(&self, _request: Bytes, _sink: Box<dyn WatchSink>) -> Result<(), Error> {
-        Err(Error::unsupported("this state machine does not implement watches (StateMachine::watch)"))
-    }
-
-    /// Cancels every watch with a reason, because this node has stopped serving, temporarily or permanently. New watches may be
-    /// registered later.
-    fn end_watches(&self) {}
 
     /// Returns whether the state machine has been started and not stopped. Only the test suite calls this.
     fn is_running(&self) -> bool {
-        true
+        self.wrapped().is_none_or(StateMachine::is_running)
     }
 
     /// Returns the number of items in the state, such as the number of applied commands. Only the test suite calls this, to check
     /// that each command takes effect once.
     fn len(&self) -> usize {
-        0
+        self.wrapped().map_or(0, StateMachine::len)
     }
 
     /// Durably resets the state machine to its initial state. Only the test suite calls this.
     async fn reset(&self) -> Result<(), Error> {
-        Err(Error::unsupported("this state machine cannot be reset (StateMachine::reset)"))
+        match self.wrapped() {
+            Some(inner) => inner.reset().await,
+            None => Err(Error::unsupported("this state machine cannot be reset (StateMachine::reset)")),
+        }
     }
 
-    /// Whether this is the built-in key-value machine. Then calls need not ask whether it reads their commands.
-    #[doc(hidden)]
-    fn is_key_value(&self) -> bool {
-        false
+    // Specific to the built-in key-value store.
+
+    /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.
+    /// In-process callers use it. Returns `None` if the state machine handles only encoded queries.
+    fn answer(&self, _query: &KvQuery) -> Result<Option<(KvAnswer, LogId)>, Error> {
+        Ok(None)
     }
 
     /// Returns the access control settings applied on this replica. `None` means that the state machine has no users, and every
-    /// caller has full access. Called once, at startup. A wrapper around the built-in state machine should forward this call.
+    /// caller has full access. Called once, at startup.
     fn access_control(&self) -> Option<Arc<AccessControl>> {
-        None
+        self.wrapped()?.access_control()
     }
 
     /// Returns the counts of the built-in key-value state machine for metrics, or `None` for other state machines. Must not
-    /// block. A wrapper around the built-in state machine should forward this call.
+    /// block.
     fn key_value_counts(&self) -> Option<KeyValueCounts> {
-        None
+        self.wrapped()?.key_value_counts()
     }
 
-    // The engine calls none of the following: they are there for machines and callers that have them.
+    /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block.
+    fn limit_history(&self, bytes: u64) {
+        if let Some(inner) = self.wrapped() {
+            inner.limit_history(bytes);
+        }
+    }
+
+    /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
+    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half. It may cost O(state).
+    fn release_space(&self) -> Result<(), Error> {
+        self.wrapped().map_or(Ok(()), StateMachine::release_space)
+    }
+
+    /// Returns whether this is the built-in key-value state machine, or a wrapper that keeps its name. The node then decodes commands
+    /// itself instead of calling `check_command`.
+    #[doc(hidden)]
+    fn is_key_value(&self) -> bool {
+        self.wrapped().is_some_and(StateMachine::is_key_value) && self.machine_name() == Some(KEY_VALUE_MACHINE)
+    }
+
+    // The node calls none of the following. Released programs implement or call them.
 
     #[doc(hidden)]
     fn is_empty(&self) -> bool {
@@ -387,7 +457,7 @@ pub trait WatchSink: Send {
 
     /// Delivers the final event, which says why the watch was cancelled. A sink should accept it even when full.
     fn end(mut self: Box<Self>, event: Bytes) {
-        // One that has no room for it learns from its own refusal that the watch has ended.
+        // A full sink rejects the event, which also signals that the watch is cancelled.
         self.offer(event);
     }
 }

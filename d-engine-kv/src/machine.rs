@@ -431,7 +431,7 @@ impl StateMachine for KvStateMachine {
         // stamps the application commands of such a state machine.
         if KvRequest::is_for_app(command) {
             return Err(Error::unsupported(
-                "a state machine that wraps the key-value store must forward StateMachine::is_key_value to run an application",
+                "a state machine that wraps the key-value store must implement StateMachine::wrapped to run an application",
             ));
         }
         KvRequest::decode_bytes(Bytes::copy_from_slice(command)).map(drop)

@@ -38,8 +38,8 @@ pub use restore::{NewCluster, Restore, restore};
 /// session ids and an application's event numbers forward, compact all earlier revisions, and remove the etcd URLs of the old members.
 /// Keys keep their revisions and versions. Versions below feature level 3 cannot join such a cluster.
 ///
-/// This has no effect on a state machine other than the key-value store, or on a wrapper that does not forward
-/// [`key_value_counts`](StateMachine::key_value_counts).
+/// This has no effect on a state machine other than the key-value store, or on a wrapper that does not implement
+/// [`wrapped`](StateMachine::wrapped).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Revisions {

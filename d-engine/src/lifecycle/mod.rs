@@ -1,5 +1,6 @@
 //! Startup, crash recovery and shutdown of a node.
 
+mod access_guard;
 pub(crate) mod recovery;
 pub(crate) mod shutdown;
 pub(crate) mod start;

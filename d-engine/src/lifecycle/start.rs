@@ -71,7 +71,7 @@ async fn run(setup: Setup) -> Started {
         crate::data_dir::restore_marker::check(&config.node.data_dir)?;
     }
     let listener = listen(&mut config, router.is_none()).await?;
-    let (recovered, journal) = {
+    let (recovered, journal, machine) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         // Reads the log, which may take a while.
@@ -83,7 +83,8 @@ async fn run(setup: Setup) -> Started {
             }
             let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
             finish_repair(&journal, recovered.repair.as_ref());
-            Ok::<_, StartupError>((recovered, journal))
+            let machine = super::access_guard::guard(machine, &recovered.names);
+            Ok::<_, StartupError>((recovered, journal, machine))
         };
         tokio::task::spawn_blocking(recover)
             .await

@@ -49,17 +49,8 @@ impl<H> Deref for HookedMachine<H> {
 
 #[async_trait]
 impl<H: MachineHooks> StateMachine for HookedMachine<H> {
-    fn start(&self) -> Result<(), Error> {
-        self.inner.start()
-    }
-    fn stop(&self) -> Result<(), Error> {
-        self.inner.stop()
-    }
-    fn is_running(&self) -> bool {
-        self.inner.is_running()
-    }
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.inner.get(key)
+    fn wrapped(&self) -> Option<&dyn StateMachine> {
+        Some(&self.inner)
     }
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
         self.hooks.before_apply(&chunk).await;
@@ -68,26 +59,14 @@ impl<H: MachineHooks> StateMachine for HookedMachine<H> {
     fn never_waits(&self) -> bool {
         self.hooks.never_waits()
     }
-    fn len(&self) -> usize {
-        self.inner.len()
-    }
     fn last_applied(&self) -> LogId {
         self.inner.last_applied()
-    }
-    fn snapshot_metadata(&self) -> Option<SnapshotMetadata> {
-        None
     }
     async fn generate_snapshot_data(&self, dir: PathBuf, at: LogId) -> Result<SnapshotChecksum, Error> {
         self.inner.generate_snapshot_data(dir, at).await
     }
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         self.inner.apply_snapshot_from_file(metadata, path).await
-    }
-    fn flush(&self) -> Result<(), Error> {
-        self.inner.flush()
-    }
-    async fn reset(&self) -> Result<(), Error> {
-        self.inner.reset().await
     }
     fn leadership(&self, _: bool, _: Duration) {
         self.hooks.ticked();

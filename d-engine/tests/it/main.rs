@@ -43,3 +43,4 @@ mod three_nodes_grpc;
 mod three_nodes_in_process;
 mod typed_apps;
 mod watches;
+mod wrapped_machines;

@@ -79,7 +79,7 @@ impl WriteRules for NodeCore {
     }
 
     fn has_users(&self) -> bool {
-        self.access_control().is_some()
+        self.access_control().is_some_and(|control| !control.is_stand_in())
     }
 
     fn value_len_max(&self) -> usize {

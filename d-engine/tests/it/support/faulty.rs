@@ -5,11 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use d_engine::storage::{LogStore, MetaStore, StorageEngine};
-use d_engine::{
-    Entry, Error, HardState, KvStateMachine, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine, WatchSink,
-};
+use d_engine::{Entry, Error, HardState, KvStateMachine, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
 
 /// Calls at which a test can interfere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,18 +119,12 @@ impl<T: MetaStore, F: Fault> MetaStore for Faulty<T, F> {
 
 #[async_trait]
 impl<F: Fault> StateMachine for Faulty<KvStateMachine, F> {
-    fn start(&self) -> Result<(), Error> {
-        self.inner.start()
+    fn wrapped(&self) -> Option<&dyn StateMachine> {
+        Some(&*self.inner)
     }
     fn stop(&self) -> Result<(), Error> {
         self.fault.at(Step::StopMachine)?;
         self.inner.stop()
-    }
-    fn is_running(&self) -> bool {
-        self.inner.is_running()
-    }
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.inner.get(key)
     }
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
         self.fault.at(Step::Apply)?;
@@ -142,14 +133,8 @@ impl<F: Fault> StateMachine for Faulty<KvStateMachine, F> {
     fn never_waits(&self) -> bool {
         self.fault.machine_never_waits()
     }
-    fn len(&self) -> usize {
-        self.inner.len()
-    }
     fn last_applied(&self) -> LogId {
         self.inner.last_applied()
-    }
-    fn snapshot_metadata(&self) -> Option<SnapshotMetadata> {
-        self.inner.snapshot_metadata()
     }
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum, Error> {
         self.inner.generate_snapshot_data(dir, last_included).await
@@ -161,17 +146,5 @@ impl<F: Fault> StateMachine for Faulty<KvStateMachine, F> {
     fn flush(&self) -> Result<(), Error> {
         self.fault.at(Step::SyncMachine)?;
         self.inner.flush()
-    }
-    async fn reset(&self) -> Result<(), Error> {
-        self.inner.reset().await
-    }
-    fn read_at(&self, query: Bytes) -> Result<(Bytes, LogId), Error> {
-        self.inner.read_at(query)
-    }
-    fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<(), Error> {
-        self.inner.watch(request, sink)
-    }
-    fn end_watches(&self) {
-        self.inner.end_watches();
     }
 }
