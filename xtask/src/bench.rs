@@ -21,21 +21,15 @@ pub(crate) enum Benchmark {
     Grpc(Options),
     /// Typed applications: throughput compared with a transaction, and the lateness of 100,000 timers
     App(Options),
-    /// The latency of one request to three nodes, stage by stage
-    Budget(Options),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(Options),
-    /// How cost grows: 3 to 7 nodes, 10,000 idle connections, ten million keys, values of 1 MiB, an open loop
-    Scale(Options),
-    /// The cost of a node rejoining, restarting or catching up, and of a leadership transfer
-    Living(Options),
-    /// The time until an emptied replica votes again, and write throughput during a consistency check
+    /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
     Repair(Options),
     /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
     Backup(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
-    /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
+    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
     Growth(Options),
     /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
     Large(Options),
@@ -73,10 +67,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Embedded(options) => measure(&[Program::Cluster("embedded")], options),
         Benchmark::Grpc(options) => measure(&[Program::Cluster("grpc")], options),
         Benchmark::App(options) => measure(&[Program::Cluster("app")], options),
-        Benchmark::Budget(options) => measure(&[Program::Cluster("budget")], options),
         Benchmark::Conditions(options) => measure(&[Program::Cluster("conditions")], options),
-        Benchmark::Scale(options) => measure(&[Program::Cluster("scale")], options),
-        Benchmark::Living(options) => measure(&[Program::Cluster("living")], options),
         Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
         Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),

@@ -1,14 +1,16 @@
-//! How the cost of each call grows with the number of keys, on one node with history on and a concurrent writer.
+//! How cost grows with the number of keys and nodes. Requests are measured on one node, with history on and a concurrent writer.
 
 mod etcd;
 mod meter;
 mod native;
+mod nodes;
+mod store;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use d_engine::command::MAX_TXN_OPS;
 use d_engine::key_value::{Delete, Put, Txn};
 use d_engine::{Client, ClientOptions};
@@ -19,7 +21,7 @@ use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::processes::Binary;
-use crate::report::mib;
+use crate::report::{self, mib};
 use meter::{Meter, Row};
 
 const PREFIX: &str = "key/";
@@ -32,6 +34,16 @@ const KEYS_PER_LEASE: u64 = 100;
 const HOLDS_EXPIRE_AFTER: Duration = Duration::from_secs(62);
 const HOUR: Duration = Duration::from_secs(3_600);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The time and memory of every request at each of --keys, and how it delays a concurrent writer
+    Requests,
+    /// The leader's CPU time per write with 3, 5 and 7 nodes
+    Nodes,
+    /// Writes to a file store with --store-keys, and with ten times as many
+    Store,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct Growth {
     /// Keeps the node's data below this directory; its disk is measured
@@ -42,10 +54,35 @@ pub(crate) struct Growth {
     /// Numbers of keys, each measured on a new node
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000], value_parser = clap::value_parser!(u64).range(1_000..))]
     keys: Vec<u64>,
+    /// Measures only these parts
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests])]
+    only: Vec<Part>,
+    /// Keys of the smaller store
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    store_keys: u64,
+    /// Seconds of each round of the parts nodes and store
+    #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
+    seconds: f64,
 }
 
 impl Growth {
     pub(crate) async fn measure(&self) -> Result<()> {
+        for part in &self.only {
+            let dir = tempfile::tempdir_in(&self.dir)?;
+            match part {
+                Part::Requests => self.requests().await?,
+                Part::Nodes => report::print("nodes", nodes::measure(self, &self.binary.path()?, dir.path()).await),
+                Part::Store => report::print("store", store::measure(self, dir.path())),
+            }
+        }
+        Ok(())
+    }
+
+    fn round(&self) -> Duration {
+        Duration::from_secs_f64(self.seconds)
+    }
+
+    async fn requests(&self) -> Result<()> {
         let mut runs = Vec::new();
         for keys in &self.keys {
             let dir = tempfile::tempdir_in(&self.dir)?;

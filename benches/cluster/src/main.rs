@@ -1,8 +1,7 @@
-//! Benchmarks of a cluster: its rates and latencies under load, the way of a single call, how cost grows, and recovery.
+//! Benchmarks of a cluster: throughput and latency under load, how cost grows, and recovery.
 //!
-//! `embedded`, `grpc` and `budget` run three nodes and the load in this process; they share its processors and its disk.
-//! `scale`, `living`, `etcd` and `growth` run nodes as processes where the cost of a node must not include the load. `cargo xtask bench` builds
-//! this program, checks that the machine is idle, and runs it.
+//! `embedded`, `grpc` and `app` run three nodes and the load in this process. The others run nodes as processes, so that a node's
+//! cost excludes the load. `cargo xtask bench` builds this program, checks that the machine is idle, and runs it.
 #![allow(clippy::print_stdout, reason = "the figures")]
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
@@ -10,17 +9,14 @@
 mod alternate;
 mod app;
 mod backup;
-mod budget;
 mod conditions;
 mod etcd;
 mod growth;
 mod large;
-mod living;
 mod processes;
 mod repair;
 mod report;
 mod samples;
-mod scale;
 mod writes;
 
 use std::path::PathBuf;
@@ -51,21 +47,15 @@ enum Benchmark {
     Grpc(UnderLoad),
     /// Typed applications: throughput compared with a transaction, and the lateness of timers
     App(app::Typed),
-    /// How long each part of a call takes, between trace points
-    Budget(budget::Budget),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(conditions::Comparison),
-    /// How cost grows with nodes, idle connections, keys and the size of values
-    Scale(scale::Scale),
-    /// The cost of a node that rejoins, restarts or lags behind, and of a transfer of leadership
-    Living(living::Living),
-    /// The time until an emptied replica votes again, and write throughput during a consistency check
+    /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
     Repair(repair::Repair),
     /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
     Backup(backup::Backup),
     /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
     Etcd(etcd::Etcd),
-    /// The time and memory of every call at 100,000 and 1 million keys, and how it delays a concurrent writer
+    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
     Growth(growth::Growth),
     /// One node with more data than memory, on each storage engine: loading, throughput and recovery
     Large(large::Large),
@@ -138,10 +128,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Embedded(load) => load.measure(Api::Embedded).await?,
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
         Benchmark::App(typed) => typed.measure().await?,
-        Benchmark::Budget(budget) => budget.measure().await?,
         Benchmark::Conditions(comparison) => comparison.measure().await?,
-        Benchmark::Scale(scale) => scale.measure().await?,
-        Benchmark::Living(living) => living.measure().await?,
         Benchmark::Repair(repair) => repair.measure().await?,
         Benchmark::Backup(backup) => backup.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use d_engine::{Client, ClientOptions, NodeStatus, Operation};
+use d_engine::{Client, ClientOptions, NodeStatus};
 use d_engine_harness::processes::{LocalCluster, Usage};
 use three_nodes::Result;
 use tokio::time::{sleep, timeout};
@@ -57,13 +57,13 @@ impl Processes {
     }
 
     pub(crate) async fn start_all(&mut self, settings: &[&str]) -> Result<()> {
-        self.nodes.ids().into_iter().try_for_each(|id| self.start_node(id, false, settings))?;
+        self.nodes.ids().into_iter().try_for_each(|id| self.start_node(id, settings))?;
         self.leader().await.map(drop)
     }
 
-    /// Starts one node. With `join` its directory is empty, and it waits until it is added to the cluster.
-    pub(crate) fn start_node(&mut self, id: u64, join: bool, settings: &[&str]) -> Result<()> {
-        let mut command = self.nodes.serve(&self.program, id, join);
+    /// Starts one node.
+    pub(crate) fn start_node(&mut self, id: u64, settings: &[&str]) -> Result<()> {
+        let mut command = self.nodes.serve(&self.program, id, false);
         command.args(["--log", "info", "--log-json"]).args(settings.iter().flat_map(|setting| ["--set", setting]));
         command.envs(self.environment.clone());
         Ok(self.nodes.start(id, command)?)
@@ -71,13 +71,6 @@ impl Processes {
 
     pub(crate) async fn shut_down(&mut self) -> Result<()> {
         Ok(self.nodes.shut_down(STEP_TIMEOUT).await?)
-    }
-
-    /// Kills a node, removes its data, and starts it again; it waits until it is added to the cluster.
-    pub(crate) async fn wipe(&mut self, id: u64, settings: &[&str]) -> Result<()> {
-        self.nodes.wipe(id)?;
-        self.start_node(id, true, settings)?;
-        self.wait_until(id, "answers", |_| true).await.map(drop)
     }
 
     pub(crate) fn usage(&self, id: u64) -> Result<Usage> {
@@ -125,21 +118,10 @@ impl Processes {
         Err(format!("it took more than {} s until node {id} {what}", STEP_TIMEOUT.as_secs()).into())
     }
 
-    /// Takes a snapshot on a node and waits until its log is purged up to it. Returns how long the snapshot took.
-    pub(crate) async fn snapshot(&self, id: u64) -> Result<Duration> {
-        let started = Instant::now();
+    /// Takes a snapshot on a node and waits until its log is purged up to it.
+    pub(crate) async fn snapshot(&self, id: u64) -> Result<()> {
         let snapshot = self.client.make_snapshot_of(self.nodes.address(id)).await?;
-        let took = started.elapsed();
-        self.wait_until(id, "has purged its log", |status| status.purged >= snapshot.index).await?;
-        Ok(took)
-    }
-
-    /// Adds a wiped node again in its old place and waits until it is a voter.
-    pub(crate) async fn replace(&self, id: u64, leader: u64) -> Result<()> {
-        let address = self.nodes.address(id).to_owned();
-        self.client.operate(Operation::Replace { old: id, node: id, address, promote: true }).await?;
-        let votes = |status: &NodeStatus| status.members.iter().any(|one| one.node == id && one.kind == "voter");
-        self.wait_until(leader, "promotes the wiped node", votes).await.map(drop)
+        self.wait_until(id, "has purged its log", |status| status.purged >= snapshot.index).await.map(drop)
     }
 }
 

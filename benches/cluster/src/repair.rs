@@ -1,4 +1,6 @@
-//! The cost of self-repair: how long an emptied replica does not vote, and how much a consistency check slows down writes.
+//! The cost of recovery: how long an emptied or killed replica is out of service, and how much a consistency check slows down writes.
+
+mod restart;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -16,7 +18,7 @@ use crate::writes::{self, Rates};
 
 const VALUE_BYTES: usize = 1024;
 const AUTOMATIC: &[&str] = &["repair.automatic=true"];
-/// Nothing runs in the background except the checks that the benchmark requests.
+/// Nothing runs in the background except the checks and snapshots that the benchmark requests.
 const QUIET: &[&str] = &[
     "repair.check_interval_ms=0",
     "repair.scrub_interval_ms=0",
@@ -35,6 +37,8 @@ enum Part {
     Large,
     /// Writes with and without a consistency check, in alternating rounds
     Check,
+    /// Each node is killed and restarted
+    Restart,
 }
 
 #[derive(Debug, Args)]
@@ -45,7 +49,7 @@ pub(crate) struct Repair {
     #[command(flatten)]
     binary: Binary,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Small, Part::Large, Part::Check])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Small, Part::Large, Part::Check, Part::Restart])]
     only: Vec<Part>,
     /// MiB of state in the large cluster
     #[arg(long, default_value_t = 1024)]
@@ -53,6 +57,12 @@ pub(crate) struct Repair {
     /// Rounds with a check, and as many without
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Keys of a restarted node
+    #[arg(long, default_value_t = 1_000_000)]
+    keys: u64,
+    /// Entries that a restarted node replays
+    #[arg(long, default_value_t = 200_000)]
+    entries: u64,
 }
 
 impl Repair {
@@ -64,6 +74,7 @@ impl Repair {
                 Part::Small => rejoin(&program, dir.path(), 1, 30.0).await,
                 Part::Large => rejoin(&program, dir.path(), self.state_mib, 60.0).await,
                 Part::Check => self.check(&program, dir.path()).await,
+                Part::Restart => restart::measure(self, &program, dir.path()).await,
             };
             let measured = measured.map_err(|why| format!("{why}{}", log_tails(dir.path())).into());
             report::print(&cluster_bench::name(part), measured);
@@ -101,7 +112,7 @@ async fn rejoin(program: &Path, dir: &Path, state_mib: u64, seconds_max: f64) ->
     let before = cluster.status(node).await?;
     cluster.nodes.wipe(node)?;
     let started = Instant::now();
-    cluster.start_node(node, false, AUTOMATIC)?;
+    cluster.start_node(node, AUTOMATIC)?;
     let votes = |status: &NodeStatus| {
         let member = status.members.iter().find(|member| member.node == node);
         member.is_some_and(|member| member.kind == "voter" && member.incarnation == status.incarnation)

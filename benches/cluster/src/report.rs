@@ -1,4 +1,4 @@
-//! The rows of the table that `scale`, `living` and `etcd` print: a figure and, if it has one, its target.
+//! The rows that the benchmarks print: a figure and, if it has one, its target.
 
 use three_nodes::Result;
 

@@ -2,12 +2,12 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d_engine::{Client, Txn};
-use d_engine_harness::load::{Figures, Load, Round};
+use d_engine_harness::load::Load;
 use three_nodes::Result;
 use tokio::task::JoinSet;
 
@@ -95,35 +95,6 @@ impl Rates {
             format!("    ÷ normal, over {} pairs of rounds, which range from {low:.2} to {high:.2}", self.0.len());
         [stated(what, self.median()), at_least(&ratio, mean, 0.95)]
     }
-}
-
-/// Half of a peak, as the rate of an open loop.
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate")]
-pub(crate) fn half(peak: f64) -> u64 {
-    (peak / 2.0).max(1.0) as u64
-}
-
-/// Runs rounds of a load until `work` has ended, at least one.
-pub(crate) async fn load_during<T>(
-    load: &Load,
-    client: &Client,
-    work: impl Future<Output = Result<T>>,
-) -> Result<(T, Figures)> {
-    let has_ended = AtomicBool::new(false);
-    let rounds = async {
-        let mut rounds: Vec<Round> = Vec::new();
-        while rounds.is_empty() || !has_ended.load(Ordering::Relaxed) {
-            rounds.push(load.round(put(client)).await?);
-        }
-        Figures::new(load, rounds)
-    };
-    let work = async {
-        let done = work.await;
-        has_ended.store(true, Ordering::Relaxed);
-        done
-    };
-    let (done, figures) = tokio::join!(work, rounds);
-    Ok((done?, figures?))
 }
 
 /// Appends `entries` entries with this many concurrent callers. Returns writes per second.

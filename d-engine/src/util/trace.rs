@@ -1,7 +1,7 @@
 //! Latency trace points: how long each stage of a call takes, at level `trace` under the target `d_engine::budget`.
 //!
-//! Each event has a `stage`, the `node`, the `peer` of a message (0: none), and `last`, the index or number that it reaches;
-//! `cargo xtask bench budget` puts them together. Without a subscriber for the target, a trace point costs one relaxed load.
+//! Each event has a `stage`, the `node`, the `peer` of a message (0: none), and `last`, the index or number that it reaches.
+//! Without a subscriber for the target, a trace point costs one relaxed load.
 
 use d_engine_raft::{Answer, Body, Command, Event, Input, Message, NodeId};
 use d_engine_raft::{AppendOutcome, AppendReply};

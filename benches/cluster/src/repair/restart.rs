@@ -6,7 +6,7 @@ use std::time::Instant;
 use d_engine_harness::load::Spread;
 use three_nodes::Result;
 
-use super::{Living, NO_SNAPSHOTS};
+use super::{QUIET, Repair};
 use crate::processes::Processes;
 use crate::report::{Row, at_most};
 use crate::writes;
@@ -14,9 +14,9 @@ use crate::writes;
 const VALUE_BYTES: usize = 256;
 const CALLERS: usize = 400;
 
-pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Result<Vec<Row>> {
-    let mut cluster = Processes::start(program, dir, 3, NO_SNAPSHOTS).await?;
-    let (keys, entries) = (living.scaled(living.keys), living.scaled(living.entries));
+pub(super) async fn measure(repair: &Repair, program: &Path, dir: &Path) -> Result<Vec<Row>> {
+    let mut cluster = Processes::start(program, dir, 3, QUIET).await?;
+    let (keys, entries) = (repair.keys, repair.entries);
     eprintln!("  {keys} keys of {VALUE_BYTES} bytes, snapshots on all nodes, {entries} entries");
     writes::fill(&cluster.client, keys, VALUE_BYTES).await?;
     let leader = cluster.leader().await?;
@@ -34,7 +34,7 @@ pub(super) async fn measure(living: &Living, program: &Path, dir: &Path) -> Resu
         let commit = cluster.status(leader).await?.commit;
         cluster.nodes.kill(node)?;
         let started = Instant::now();
-        cluster.start_node(node, false, NO_SNAPSHOTS)?;
+        cluster.start_node(node, QUIET)?;
         let client = cluster.client_of(node)?;
         cluster.wait_until(node, "has applied its log", |status| status.applied >= commit).await?;
         // A linearizable read from the node's own state.

@@ -1,12 +1,12 @@
-//! The leader's processor time per write with 3, 5 and 7 nodes.
+//! The leader's CPU time per write with 3, 5 and 7 nodes.
 
 use std::fs;
 use std::path::Path;
 
-use d_engine_harness::load::Spread;
+use d_engine_harness::load::{Load, Spread};
 use three_nodes::Result;
 
-use super::{CLIENTS, Scale};
+use super::Growth;
 use crate::processes::Processes;
 use crate::report::{Row, at_most};
 use crate::writes;
@@ -17,13 +17,14 @@ struct Size {
     cpu_us_per_write: f64,
 }
 
-pub(super) async fn measure(scale: &Scale, program: &Path, dir: &Path) -> Result<Vec<Row>> {
+pub(super) async fn measure(options: &Growth, program: &Path, dir: &Path) -> Result<Vec<Row>> {
     let mut sizes = Vec::new();
     for nodes in [3, 5, 7] {
         let dir = dir.join(nodes.to_string());
         let mut processes = Processes::start(program, &dir, nodes, &[]).await?;
         let leader = processes.leader().await?;
-        let (load, put) = (scale.load(CLIENTS), writes::put(&processes.client_of(leader)?));
+        let load = Load { clients: 100, rate: None, round: options.round(), rounds: 3 };
+        let put = writes::put(&processes.client_of(leader)?);
         load.round(put.clone()).await?;
         let mut times = Vec::new();
         for _ in 0..load.rounds {
