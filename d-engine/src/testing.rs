@@ -4,7 +4,7 @@
 //! partitioned and can delay, drop or throttle messages. Disks can be slowed down, stalled or erased.
 //! The `wait_` methods let a test wait for a condition instead of sleeping.
 //!
-//! The seed determines the schedule returned by [`Cluster::faults`] and which messages [`Cluster::weather`] drops. Threads and clocks are
+//! The seed determines the schedule returned by [`Cluster::faults`] and which messages [`Cluster::degrade_network`] drops. Threads and clocks are
 //! real, so two runs with the same seed inject the same faults but may interleave differently.
 //!
 //! A killed node loses its memory and any data that it had not yet passed to the operating system. Power failures are not simulated here;
@@ -15,7 +15,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let cluster = d_engine::testing::Cluster::builder(3).seed(7).start().await?;
 //! for fault in cluster.faults(3) {
-//!     cluster.suffer(&fault).await?; // a kill, a partition, a lost directory, packet loss …
+//!     cluster.inject(&fault).await?; // a kill, a partition, a lost directory, packet loss …
 //!     cluster.wait_for_leader().await?.put("colour", "blue").await?;
 //! }
 //! cluster.digests_agree().await?;
@@ -27,10 +27,10 @@ mod builder;
 mod disks;
 mod error;
 mod fault;
+mod injection;
 mod narrow;
 mod network;
 mod ports;
-mod suffering;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -81,7 +81,7 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(500);
 /// cluster.heal();
 /// cluster.kill(old).await?;
 /// cluster.restart(old).await?;
-/// cluster.wait_until_level().await?;
+/// cluster.wait_until_caught_up().await?;
 /// cluster.digests_agree().await?;
 /// assert_eq!(cluster.node(old)?.get("color").await?.value.as_deref(), Some(&b"blue"[..]));
 /// # Ok(())
@@ -230,7 +230,7 @@ impl Cluster {
                     Err(error) => last = error,
                 }
             }
-            if started.elapsed() > self.options.patience {
+            if started.elapsed() > self.options.timeout {
                 return Err(last);
             }
             sleep(LOOK).await;
@@ -252,16 +252,22 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails on timeout, with an error that shows each node's progress.
-    pub async fn wait_until_level(&self) -> Result<(), TestError> {
+    pub async fn wait_until_caught_up(&self) -> Result<(), TestError> {
         let started = Instant::now();
         loop {
             let goal = self.wait_for_leader().await?.status().commit;
-            let is_level = |status: &NodeStatus| status.applied == goal && status.failure.is_none();
-            if self.nodes().iter().all(|node| is_level(&node.status())) {
+            let has_caught_up = |status: &NodeStatus| status.applied == goal && status.failure.is_none();
+            if self.nodes().iter().all(|node| has_caught_up(&node.status())) {
                 return Ok(());
             }
             self.go_on(started, || "all nodes to apply the same entries".into()).await?;
         }
+    }
+
+    /// The former name of [`wait_until_caught_up`](Self::wait_until_caught_up).
+    #[doc(hidden)]
+    pub async fn wait_until_level(&self) -> Result<(), TestError> {
+        self.wait_until_caught_up().await
     }
 
     /// Waits until all running nodes have caught up, checks that their key-value stores have the same digest, and returns it.
@@ -269,7 +275,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the digests differ or the nodes do not catch up in time.
     pub async fn digests_agree(&self) -> Result<Digest, TestError> {
-        self.wait_until_level().await?;
+        self.wait_until_caught_up().await?;
         let mut found = Vec::new();
         for node in self.nodes() {
             let doing = || format!("asking node {} for the digest of its state", node.id());
@@ -288,7 +294,7 @@ impl Cluster {
     /// Fails if the responses differ or the nodes do not catch up in time.
     pub async fn answers_agree(&self, query: impl Into<Bytes>) -> Result<Bytes, TestError> {
         let query = query.into();
-        self.wait_until_level().await?;
+        self.wait_until_caught_up().await?;
         let mut found = Vec::new();
         for node in self.nodes() {
             let doing = || format!("querying node {}", node.id());
@@ -341,7 +347,7 @@ impl Cluster {
             match self.options.start(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
                 Ok(node) => break node,
                 // A task of its life before may hold a file for a moment longer.
-                Err(StartupError::Locked { .. }) if started.elapsed() < self.options.patience => sleep(LOOK).await,
+                Err(StartupError::Locked { .. }) if started.elapsed() < self.options.timeout => sleep(LOOK).await,
                 Err(source) => return Err(TestError::Start { node: id, source }),
             }
         };
@@ -417,9 +423,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sleeps a little; an error once the patience has ended.
+    /// Sleeps briefly, or returns an error if the timeout has expired.
     async fn go_on(&self, started: Instant, what: impl Fn() -> String) -> Result<(), TestError> {
-        let within = self.options.patience;
+        let within = self.options.timeout;
         if started.elapsed() > within {
             return Err(TestError::NotInTime { what: what(), within, seed: self.seed(), found: self.situation() });
         }

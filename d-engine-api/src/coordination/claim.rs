@@ -103,17 +103,23 @@ impl Claim {
     /// # Errors
     /// `Lost` if the claim is lost or any other comparison in the transaction is false. `Store` with `Unknown` if the
     /// transaction may or may not have been applied.
-    pub async fn carry_out(&self, txn: Txn) -> Result<u64> {
+    pub async fn txn(&self, txn: Txn) -> Result<u64> {
         let decided = self.store.txn(txn).await?;
         if decided.succeeded { Ok(decided.revision) } else { Err(lost(&self.queue)) }
+    }
+
+    /// The former name of [`txn`](Self::txn).
+    #[doc(hidden)]
+    pub async fn carry_out(&self, txn: Txn) -> Result<u64> {
+        self.txn(txn).await
     }
 
     /// Sets a key if this process still holds the claim, and returns the revision of the write.
     ///
     /// # Errors
-    /// See [`carry_out`](Claim::carry_out).
+    /// See [`txn`](Claim::txn).
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<u64> {
-        self.carry_out(self.fenced().then_put(key, value)).await
+        self.txn(self.fenced().then_put(key, value)).await
     }
 
     /// Releases the claim to the next waiter.

@@ -51,9 +51,9 @@ impl Elected {
     /// Changes the value that observers receive, and returns the revision of the change.
     ///
     /// # Errors
-    /// See [`carry_out`](Claim::carry_out).
+    /// See [`txn`](Claim::txn).
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<u64> {
-        self.carry_out(self.fenced().then(Put::new(self.key().clone(), value).keep_lease())).await
+        self.txn(self.fenced().then(Put::new(self.key().clone(), value).keep_lease())).await
     }
 
     /// Gives up leadership, so that the next candidate is elected immediately.

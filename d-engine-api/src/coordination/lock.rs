@@ -1,7 +1,7 @@
 //! A distributed lock with fencing tokens.
 //!
 //! A paused process may find out too late that its lease has expired and another process holds the lock. No lock
-//! service can prevent that, but the stale holder's writes can be made to fail. [`Claim::put`] and [`Claim::carry_out`]
+//! service can prevent that, but the stale holder's writes can be made to fail. [`Claim::put`] and [`Claim::txn`]
 //! do so with a comparison in the same transaction. To protect an external resource, send it the
 //! [`token`](Claim::token) with each request, and have it reject tokens lower than the highest it has seen.
 

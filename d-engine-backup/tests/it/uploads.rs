@@ -158,7 +158,7 @@ async fn a_new_leader_continues_without_a_gap_and_the_backup_ends_with_its_node(
 
     store.set(Fault::Down);
     propose("b").await;
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     for id in cluster.ids() {
         cluster.snapshot(id).await.unwrap();
     }

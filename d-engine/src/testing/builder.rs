@@ -18,7 +18,7 @@ type OpenStores = Arc<dyn Fn(NodeBuilder, &Path) -> Result<NodeBuilder, Error> +
 /// How to start a node, once or again.
 pub(super) struct Options {
     pub(super) seed: u64,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     founders: u64,
     configure: Configure,
     /// None: file storage and the built-in key-value machine.
@@ -74,7 +74,7 @@ impl ClusterBuilder {
     pub(super) fn new(size: u64) -> Self {
         let options = Options {
             seed: 1,
-            patience: Duration::from_secs(60),
+            timeout: Duration::from_secs(60),
             founders: size.max(1),
             configure: Arc::new(|config| config),
             stores: None,
@@ -83,7 +83,7 @@ impl ClusterBuilder {
         Self { options }
     }
 
-    /// Sets the seed for [`Cluster::faults`] and [`Cluster::weather`]. The default is 1.
+    /// Sets the seed for [`Cluster::faults`] and [`Cluster::degrade_network`]. The default is 1.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.seed = seed;
@@ -92,9 +92,16 @@ impl ClusterBuilder {
 
     /// Sets the timeout for all methods that wait or retry. The default is 60 seconds.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.options.patience = patience;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = timeout;
         self
+    }
+
+    /// The former name of [`timeout`](Self::timeout).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn patience(self, timeout: Duration) -> Self {
+        self.timeout(timeout)
     }
 
     /// Sets a function that adjusts each node's configuration before it starts.
@@ -173,7 +180,7 @@ impl Cluster {
     /// Fails if a node does not become ready in time.
     pub async fn wait_until_ready(&self) -> Result<(), TestError> {
         for node in self.nodes() {
-            let ready = node.wait_ready(self.options.patience).await;
+            let ready = node.wait_ready(self.options.timeout).await;
             ready.map_err(|source| TestError::Start { node: node.id(), source })?;
         }
         Ok(())

@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Drops `loss_percent` percent of the messages between nodes, and delays the rest by up to `delay_max`, which also reorders them.
-    pub fn weather(&self, loss_percent: u8, delay_max: Duration) {
+    pub fn degrade_network(&self, loss_percent: u8, delay_max: Duration) {
         *lock(&self.links.weather) = Some(Arc::new(SeededWeather {
             seed: self.seed(),
             loss_percent: loss_percent.into(),
@@ -108,6 +108,12 @@ impl Cluster {
             runtime: Handle::current(),
         }));
         self.router.set_weather(Some(self.links.clone()));
+    }
+
+    /// The former name of [`degrade_network`](Self::degrade_network).
+    #[doc(hidden)]
+    pub fn weather(&self, loss_percent: u8, delay_max: Duration) {
+        self.degrade_network(loss_percent, delay_max);
     }
 
     /// Limits the link from `from` to `to` to `bytes_per_s`, until [`heal`](Cluster::heal) or the next call for this link.

@@ -30,7 +30,7 @@ impl Cluster {
     ///
     /// The client connects over loopback TCP, so its requests take the same path as in production, including sessions and access
     /// control. Killing a node closes its connections. Network faults affect only the links between nodes. The request timeout is the
-    /// cluster's [`patience`](super::ClusterBuilder::patience).
+    /// cluster's [`timeout`](super::ClusterBuilder::timeout).
     ///
     /// # Errors
     /// Fails if a loopback port cannot be opened.
@@ -39,7 +39,7 @@ impl Cluster {
     /// Panics outside a tokio runtime.
     pub fn client(&self) -> Result<Client, TestError> {
         let endpoints = self.ids().into_iter().map(|id| self.open_port(id)).collect::<Result<Vec<_>, _>>()?;
-        let client = Client::with_options(endpoints, ClientOptions::default().timeout(self.options.patience));
+        let client = Client::with_options(endpoints, ClientOptions::default().timeout(self.options.timeout));
         let client = client.map_err(|source| TestError::Call { doing: "creating a client".into(), source })?;
         let ports = Arc::downgrade(&self.ports);
         Ok(client.translating(move |member| {

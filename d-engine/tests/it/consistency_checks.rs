@@ -40,7 +40,7 @@ async fn key_value_cluster() -> (Cluster, BTreeMap<u64, MemKvStore>) {
     let cluster = cluster_of(move |id| KvStateMachine::new(shared[&id].clone()).unwrap()).await;
     let node = cluster.any();
     eventually(|| node.put("key", "value")).await;
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     (cluster, stores)
 }
 
@@ -108,7 +108,7 @@ async fn the_replay_of_an_old_verdict_does_not_stop_a_replica() {
     stores[&3].replace_all(&mut std::iter::empty()).unwrap();
     std::fs::remove_file(cluster.directory(3).join("REPAIR")).unwrap();
     cluster.restart(3).await.unwrap();
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     assert_eq!(verify(&other).await, (Equal, vec![], vec![]));
     assert_all_run(&cluster);
 }

@@ -25,7 +25,7 @@ async fn next_key(watcher: &mut Watcher) -> String {
 }
 
 async fn leader_and_follower(cluster: &Cluster) -> (Node, Node) {
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let follower = cluster.nodes().into_iter().find(|node| node.id() != leader.id()).unwrap();
     (leader, follower)

@@ -80,7 +80,7 @@ async fn a_local_read_waits_for_an_installation_without_blocking_its_thread() {
     let leader = cluster.wait_for_leader().await.unwrap();
     let behind = cluster.ids().into_iter().find(|id| *id != leader.id()).unwrap();
     eventually(|| leader.put("key", "old")).await;
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     cluster.shut_down(behind).await.unwrap();
     let written = eventually(|| leader.put("key", "new")).await.index;
     for node in cluster.nodes() {

@@ -21,7 +21,7 @@ async fn start(builder: ClusterBuilder, configure: fn(NodeConfig) -> NodeConfig)
     show_log();
     let builder = builder.configure(move |config| configure(config).request_timeout_ms(120_000));
     let cluster = builder.start().await.unwrap();
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let mut followers = cluster.nodes().into_iter().filter(|node| node.id() != leader.id());
     let followers = [followers.next().unwrap(), followers.next().unwrap()];

@@ -148,7 +148,7 @@ async fn a_leader_whose_snapshot_is_damaged_or_gone_makes_another_for_the_follow
         tokio::time::timeout(WITHIN, purging).await.expect("the log is purged in time");
         spoil(&cluster.directory(leader.id()).join("snapshots"));
         cluster.restart(behind).await.unwrap();
-        cluster.wait_until_level().await.unwrap();
+        cluster.wait_until_caught_up().await.unwrap();
         cluster.digests_agree().await.unwrap();
     }
 }

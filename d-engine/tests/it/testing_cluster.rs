@@ -56,11 +56,11 @@ async fn a_minority_commits_nothing_and_the_majority_goes_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_network_may_be_changed_while_messages_are_carried_at_once() {
     let cluster = of_three(8).await;
-    cluster.weather(0, Duration::ZERO);
+    cluster.degrade_network(0, Duration::ZERO);
     let changing = async {
         for number in 0..200 {
             cluster.heal();
-            cluster.weather(0, Duration::ZERO);
+            cluster.degrade_network(0, Duration::ZERO);
             if number % 20 == 0 {
                 put(&cluster, &number.to_string()).await;
             }
@@ -81,7 +81,7 @@ async fn groups_reach_each_other_only_within_and_one_direction_may_be_cut_alone(
         assert!(cluster.node(id).unwrap().put("key", "x").await.is_err());
     }
     cluster.heal();
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
 
     // A leader that nobody hears is soon replaced.
     let mute = cluster.wait_for_leader().await.unwrap();
@@ -162,7 +162,7 @@ async fn nodes_are_added_wiped_and_removed_and_all_hold_the_same() {
 async fn an_erased_node_refuses_every_request_while_the_others_serve() {
     let cluster = of_three(1).await;
     put(&cluster, "key").await;
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     let query = KvQuery::Get { key: "key".into() }.encode();
     let expected = cluster.read(query.clone()).await.unwrap().response;
     let empty = cluster.erase(cluster.wait_for_leader().await.unwrap().id()).await.unwrap();
@@ -259,7 +259,7 @@ async fn a_state_machine_of_ones_own_suffers_every_fault_and_adds_up() {
         })
         .collect();
     for fault in cluster.faults(9) {
-        cluster.suffer(&fault).await.unwrap();
+        cluster.inject(&fault).await.unwrap();
         let before = acknowledged.load(Ordering::Relaxed);
         let service = async {
             while acknowledged.load(Ordering::Relaxed) == before {
@@ -282,7 +282,7 @@ async fn a_state_machine_of_ones_own_suffers_every_fault_and_adds_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_weather_costs_time_and_nothing_else() {
     let cluster = of_three(5).await;
-    cluster.weather(15, Duration::from_millis(40));
+    cluster.degrade_network(15, Duration::from_millis(40));
     for n in 0..20 {
         put(&cluster, &format!("key{n}")).await;
     }

@@ -18,7 +18,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a node cannot be killed, restarted or replaced. A failed snapshot or leadership transfer is not an error.
-    pub async fn suffer(&self, fault: &Fault) -> Result<(), TestError> {
+    pub async fn inject(&self, fault: &Fault) -> Result<(), TestError> {
         tracing::info!(?fault, "injecting a fault");
         match fault.kind {
             FaultKind::Kill(node) => {
@@ -48,7 +48,7 @@ impl Cluster {
                 sleep(fault.lasts).await;
             }
             FaultKind::Weather { loss_percent, delay_max } => {
-                self.weather(loss_percent, delay_max);
+                self.degrade_network(loss_percent, delay_max);
                 sleep(fault.lasts).await;
             }
             FaultKind::Snapshot(node) => {
@@ -67,5 +67,11 @@ impl Cluster {
         }
         self.heal();
         Ok(())
+    }
+
+    /// The former name of [`inject`](Self::inject).
+    #[doc(hidden)]
+    pub async fn suffer(&self, fault: &Fault) -> Result<(), TestError> {
+        self.inject(fault).await
     }
 }
