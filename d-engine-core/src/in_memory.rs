@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_types::sync::{read_lock, write_lock};
 
+use crate::directory::{create_file, sync_dir};
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
     ApplyResult, ChecksumWriter, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata,
@@ -307,7 +308,7 @@ impl SnapshotView for Saved {
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum> {
         let path = dir.join(SNAPSHOT_FILE);
         let doing = |what: &str| format!("{what} snapshot {}", path.display());
-        let file = create(&path).map_err(|error| Error::io(doing("creating"), error))?;
+        let file = create_file(&path).map_err(|error| Error::io(doing("creating"), error))?;
         let output = ChecksumWriter::new(BufWriter::new(Steady::new(file)));
         let mut writer = SnapshotWriter::new(output, self.header)?;
         for (number, piece) in (0_u64..).zip(self.state.chunks(PIECE_LEN)) {
@@ -354,18 +355,4 @@ impl Saved {
         }
         Ok(Self { header, state })
     }
-}
-
-/// Makes an empty file that nobody but its owner may read.
-fn create(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.open(path)
-}
-
-/// Only Unix can, and needs to, sync a directory.
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }

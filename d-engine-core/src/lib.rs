@@ -1,13 +1,14 @@
 //! The storage and state machine traits of d-engine, and the types in their signatures.
 //!
 //! A storage adaptor needs only this crate, plus `d-engine-test-suite` for its tests. The crate contains no consensus logic,
-//! async runtime or network protocol, and performs no I/O except for the snapshots of [`InMemory`].
+//! async runtime or network protocol, and performs no I/O except in [`directory`] and for the snapshots of [`InMemory`].
 //!
 //! * [`Backend`] names a kind of storage and opens its stores, for the laws, the node and the command line.
 //! * [`StorageEngine`] combines a [`LogStore`] for the Raft log and a [`MetaStore`] for the hard state.
 //! * [`StateMachine`] applies committed entries. [`InMemoryState`] is a simpler alternative for state that fits in memory.
 //! * [`KvStore`] is an ordered map with atomic batches, and the quickest way to write a backend. [`KvStorageEngine`] stores the
 //!   log in one.
+//! * [`directory`] creates, locks and fsyncs the directory of a store.
 
 mod backend;
 mod digest;
@@ -29,6 +30,7 @@ pub use d_engine_types::*;
 #[doc(inline)]
 pub use d_engine_types::{
     Entry, EntryKind, Error, HardState, KeyRange, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata,
+    directory,
 };
 pub use digest::{DigestView, StateDigest};
 pub use in_memory::{InMemory, InMemoryState};

@@ -17,7 +17,6 @@ mod deferred_delete;
 mod digest;
 mod evaluate;
 mod fault;
-mod files;
 mod history_clock;
 mod history_size;
 mod holds;

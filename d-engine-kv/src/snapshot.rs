@@ -13,6 +13,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
+use d_engine_core::directory::{create_file, sync_dir};
 use d_engine_core::snapshot::{
     ChecksumWriter, SnapshotCompression, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady,
 };
@@ -22,7 +23,6 @@ use d_engine_core::{
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
-use crate::files::{create, sync_dir};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key};
 use crate::past;
 use crate::record::Record;
@@ -49,7 +49,7 @@ pub(crate) fn write(
     let path = dir.join(SNAPSHOT_FILE);
     let unfinished = path.with_extension("unfinished");
     let doing = |what: &str| format!("{what} snapshot {}", path.display());
-    let file = create(&unfinished).map_err(|source| Error::io(doing("creating"), source))?;
+    let file = create_file(&unfinished).map_err(|source| Error::io(doing("creating"), source))?;
     let header = SnapshotHeader::new(book.last_applied, book.revision);
     let output = ChecksumWriter::new(BufWriter::new(Steady::new(file)));
     let mut writer = SnapshotWriter::new(output, header)?.with_compression(compression);

@@ -5,10 +5,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use d_engine_core::directory::{FileLock, create_durably, parent_of};
+use d_engine_core::directory::{FileLock, create_durably, parent_of, sync_dir};
 use d_engine_core::{Error, Result};
 
-const LOCK: &str = "LOCK";
 const STORE: &str = "store";
 const REPLACEMENT: &str = "store.new";
 
@@ -30,10 +29,9 @@ impl Directory {
         let failed = |error| Error::refused(format!("opening {}", path.display()), error);
         create_durably(path).map_err(failed)?;
         // Also for an existing directory, whose creator may have crashed before this fsync.
-        File::open(parent_of(path)).and_then(|parent| parent.sync_all()).map_err(failed)?;
+        sync_dir(parent_of(path)).map_err(failed)?;
         let handle = File::open(path).map_err(failed)?;
-        let lock = FileLock::try_new(&path.join(LOCK)).map_err(failed)?;
-        let lock = lock.ok_or_else(|| Error::Locked { path: path.display().to_string() })?;
+        let lock = FileLock::of_directory(path)?;
         let directory = Self { path: path.to_owned(), handle, lock };
         directory.discard_replacement();
         Ok(directory)

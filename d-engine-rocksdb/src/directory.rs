@@ -2,13 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use d_engine_core::directory::{FileLock, create_durably, make_private, parent_of};
+use d_engine_core::directory::{FORMAT, FileLock, create_durably, create_file, has_format, make_private, parent_of};
 use d_engine_core::{Error, Result};
 
-const FORMAT: &str = "FORMAT";
 const VERSION: u32 = 1;
 
 /// Space that a write leaves free, in bytes: RocksDB itself decides when to write its memory to files, and a purge writes a
@@ -54,7 +52,7 @@ impl Directory {
     pub(crate) fn open(path: &Path, content: Content) -> Result<Self> {
         create_durably(path).map_err(|error| Error::io(format!("creating the directory {}", path.display()), error))?;
         let lock = FileLock::of_directory(path)?;
-        let is_new = !is_used(path, content)?;
+        let is_new = !has_format(path, &content.format())?;
         if !is_new {
             // Best effort, because another user may own the directory.
             let _ = make_private(path);
@@ -109,43 +107,17 @@ impl Directory {
     }
 }
 
-/// Whether the directory has been opened before; its content must then be what is asked for.
-fn is_used(dir: &Path, content: Content) -> Result<bool> {
-    let path = dir.join(FORMAT);
-    let found = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        found => found.map_err(|error| Error::io(format!("reading {}", path.display()), error))?,
-    };
-    let expected = content.format();
-    if found == expected.as_bytes() {
-        return Ok(true);
-    }
-    let found = String::from_utf8_lossy(&found);
-    let what =
-        format!("{} contains \"{}\", but this build expects \"{}\"", path.display(), found.trim(), expected.trim());
-    // The file has no checksum, so only one that no version could have written counts as damaged.
-    let is_well_formed = matches!(
-        found.strip_suffix('\n').unwrap_or_default().split(' ').collect::<Vec<_>>()[..],
-        ["d-engine-rocksdb" | "d-engine-sled", "log" | "data", version] if version.parse().is_ok_and(|it: u32| it > 0)
-    );
-    Err(if is_well_formed { Error::unsupported(what) } else { Error::corrupt(what) })
-}
-
 /// Gives a file of the directory new content, in one step for a crash. Durable once the directory is synced. After an error
 /// the old content is there.
 pub(crate) fn replace_file(dir: &Path, name: &str, content: &[u8]) -> Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options
-        .open(&temporary)
+    create_file(&temporary)
         .and_then(|mut file| file.write_all(content).and_then(|()| file.sync_all()))
         .and_then(|()| fs::rename(&temporary, dir.join(name)))
         .map_err(|error| Error::refused(format!("writing {}", dir.join(name).display()), error))
 }
 
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
-    File::open(dir)
-        .and_then(|file| file.sync_all())
+    d_engine_core::directory::sync_dir(dir)
         .map_err(|error| Error::io(format!("syncing the directory {}", dir.display()), error))
 }

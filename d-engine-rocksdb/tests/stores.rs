@@ -487,15 +487,7 @@ fn a_lack_of_file_descriptors_is_waited_out() {
 }
 
 fn copy_all(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_all(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
+    d_engine_core::directory::copy_dir(from, to).unwrap();
 }
 
 fn put_random(store: &RocksKvStore, keys: std::ops::Range<u32>) {

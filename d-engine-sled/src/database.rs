@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use d_engine_core::directory::{FileLock, create_durably, make_private, parent_of};
+use d_engine_core::directory::{FORMAT, FileLock, create_durably, has_format, make_private, parent_of, sync_dir};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
 
-const FORMAT: &str = "FORMAT";
 const SLED: &str = "sled";
 /// This file exists while sled makes its first files, because sled cannot open what a crash leaves of them.
 const MAKING: &str = "MAKING";
@@ -167,13 +166,13 @@ impl Database {
                 .and_then(|()| fs::rename(&temporary, self.dir.join(FORMAT)))
                 .map_err(doing)?;
         }
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(doing)?;
+        sync_dir(&self.dir).map_err(doing)?;
         // The marker must outlive any crash that could lose `FORMAT`.
         match fs::remove_file(self.dir.join(MAKING)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(doing(error)),
             _ => {}
         }
-        File::open(parent_of(&self.dir)).and_then(|dir| dir.sync_all()).map_err(doing)
+        sync_dir(parent_of(&self.dir)).map_err(doing)
     }
 }
 
@@ -214,7 +213,7 @@ fn begin_to_make(dir: &Path) -> Result<()> {
     if dir.join(SLED).exists() {
         return Ok(());
     }
-    File::create(mark).and_then(|_| File::open(dir)?.sync_all()).map_err(doing)
+    File::create(mark).and_then(|_| sync_dir(dir)).map_err(doing)
 }
 
 /// Removes what a crash left of a summary that sled was writing of its log: it would take it for the newest one, and refuse to
@@ -241,27 +240,13 @@ fn sync_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         File::open(entry?.path())?.sync_all()?;
     }
-    File::open(dir)?.sync_all()
+    sync_dir(dir)
 }
 
-/// Whether the directory has been opened before. Its content must then be what is asked for, and its files be there:
-/// sled would make new ones.
+/// Returns whether the directory has been opened before. If so, sled's files must exist, because sled would create empty ones.
 fn is_used(dir: &Path, content: Content) -> Result<bool> {
-    let path = dir.join(FORMAT);
-    let found = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        found => found.map_err(|error| Error::io(format!("reading {}", path.display()), error))?,
-    };
-    let found = String::from_utf8_lossy(&found);
-    if found != content.format() {
-        // The file has no checksum, so only one that no version could have written counts as damaged.
-        let is_well_formed = matches!(
-            found.strip_suffix('\n').unwrap_or_default().split(' ').collect::<Vec<_>>()[..],
-            ["d-engine-rocksdb" | "d-engine-sled", "log" | "data", version] if version.parse().is_ok_and(|it: u32| it > 0)
-        );
-        let (found, expected) = (found.trim(), content.format());
-        let what = format!("{} contains \"{found}\", but this build expects \"{}\"", path.display(), expected.trim());
-        return Err(if is_well_formed { Error::unsupported(what) } else { Error::corrupt(what) });
+    if !has_format(dir, &content.format())? {
+        return Ok(false);
     }
     match ["db", "conf"].into_iter().find(|name| !dir.join(SLED).join(name).exists()) {
         Some(missing) => Err(Error::corrupt(format!("{}: {SLED}/{missing} is missing", dir.display()))),
@@ -319,5 +304,5 @@ fn sync_blobs(dir: &Path, synced: &mut BTreeSet<OsString>) -> Result<(), (PathBu
         present.insert(name);
     }
     *synced = present;
-    if added { File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir)) } else { Ok(()) }
+    if added { sync_dir(dir).map_err(at(dir)) } else { Ok(()) }
 }

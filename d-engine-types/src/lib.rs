@@ -2,13 +2,12 @@
 //!
 //! `d-engine-core` re-exports the types that appear in its traits, so a storage adaptor rarely needs this crate. It is useful for
 //! tools that read the [`snapshot`] format or decode a [`command`], and for backends that store their hard state in a [`slot`].
+//! The [`directory`] module creates and locks the directory of a store.
 
 mod allocator;
 mod codec;
 pub mod command;
 mod compact;
-#[cfg(unix)]
-#[doc(hidden)]
 pub mod directory;
 mod entry;
 mod entry_maker;

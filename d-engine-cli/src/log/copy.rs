@@ -4,6 +4,7 @@ use std::path::Path;
 
 use d_engine::config::Engine;
 use d_engine::file::vfs::{ReadOnlyDisk, Vfs};
+use d_engine::storage::directory::copy_dir;
 use d_engine::storage::{BackendOptions, LogStore, Remedy};
 use d_engine::{AnyBackend, AnyStorage, Error};
 
@@ -90,20 +91,6 @@ pub(super) fn name_original(error: &mut Error, copy: &Path, dir: &Path) {
         let (copy, dir) = (copy.display().to_string(), dir.display().to_string());
         *place = if place.contains(&copy) { place.replace(&copy, &dir) } else { format!("{dir}: {place}") };
     }
-}
-
-pub(super) fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_dir(&entry.path(), &target)?;
-        } else {
-            std::fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
 }
 
 async fn read_all(log: &dyn LogStore) -> Result<(), Error> {

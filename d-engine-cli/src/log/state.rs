@@ -5,9 +5,10 @@ use std::path::Path;
 use d_engine::config::Engine;
 use d_engine::file::FileKvStore;
 use d_engine::storage::BackendOptions;
+use d_engine::storage::directory::copy_dir;
 use d_engine::{AnyBackend, Error};
 
-use super::copy::{copy_dir, name_original};
+use super::copy::name_original;
 use crate::common::temporary::Temporary;
 
 /// Returns the damage in the data directory `dir` of a stopped node, and changes nothing. A database is copied to `temporary` first.

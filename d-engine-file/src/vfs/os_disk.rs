@@ -45,7 +45,7 @@ impl Vfs for OsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        directory::sync_dir(path)
     }
 
     fn hold_dir(&self, path: &Path) -> io::Result<Option<Arc<dyn VfsDir>>> {

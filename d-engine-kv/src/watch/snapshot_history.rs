@@ -7,10 +7,10 @@ use std::io::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use d_engine_core::directory::create_file;
 use d_engine_core::{LogId, Reader, checksum};
 
 use super::history::History;
-use crate::files::create;
 
 /// The `local-` prefix tells the engine to keep the file on this node.
 const NAME: &str = "local-watches";
@@ -27,7 +27,7 @@ pub(crate) fn save(dir: &Path, mut history: History, last_applied: LogId) {
     let sum = checksum(&[&bytes[4..]]);
     bytes[..4].copy_from_slice(&sum.to_le_bytes());
     let path = dir.join(NAME);
-    let written = create(&path).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
+    let written = create_file(&path).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
     if written.is_err() {
         let _ = fs::remove_file(path);
     }

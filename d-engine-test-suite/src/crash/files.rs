@@ -2,24 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+pub(crate) use d_engine_core::directory::copy_dir;
 use tempfile::TempDir;
 
 use crate::crash::process::MEMORY;
-
-/// Copies a directory with everything below it.
-pub(crate) fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_dir(&entry.path(), &target)?;
-        } else if entry.file_type()?.is_file() {
-            std::fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
-}
 
 /// Every file below a directory, in order.
 pub(crate) fn files_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -1,10 +1,13 @@
 //! Creates files and directories that are durable, including their names, and readable only by their owner.
 
-use std::fs::{self, DirBuilder, DirEntry, File, OpenOptions};
+use std::fs::{self, DirEntry, File};
 use std::io;
 use std::path::Path;
 
-use d_engine_core::{Error, Result};
+pub(crate) use d_engine_core::directory::{
+    create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
+};
+use d_engine_core::{Error, Result, directory};
 
 /// Bytes that all files below a directory take on disk. What goes away meanwhile, or cannot be read, does not count.
 pub(crate) fn size_on_disk(dir: &Path) -> u64 {
@@ -31,20 +34,6 @@ pub(crate) fn io_error(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Er
     move |source| Error::refused(doing, source)
 }
 
-/// How new files are opened: others never could read them, not even before a `chmod`.
-pub(crate) fn private() -> OpenOptions {
-    #[allow(unused_mut, reason = "elsewhere than on Unix")]
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options
-}
-
-/// Makes an empty file, in place of one that is there.
-pub(crate) fn create(path: &Path) -> io::Result<File> {
-    private().write(true).create(true).truncate(true).open(path)
-}
-
 /// Creates or replaces a small file, atomically and durably.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
     let unfinished = path.with_added_extension("tmp");
@@ -55,50 +44,17 @@ pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
     sync_dir(parent(path))
 }
 
-/// Makes a directory. Not durable before the one above it is synced.
-pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    #[allow(unused_mut, reason = "elsewhere than on Unix")]
-    let mut builder = DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)
-}
-
-/// Only Unix can, and needs to, sync a directory.
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
-    if !cfg!(unix) {
-        return Ok(());
-    }
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("syncing", dir))
+    directory::sync_dir(dir).map_err(io_error("syncing", dir))
 }
 
 pub(crate) fn sync_file(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(io_error("syncing", path))
 }
 
-/// The directory that holds `path`'s name.
-pub(crate) fn parent(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    }
-}
-
-/// Makes a directory and those above it that are missing, each durably: the name of each is synced in the one above.
+/// Creates a directory and its missing ancestors durably.
 pub(crate) fn make_dir_all(dir: &Path) -> Result<()> {
-    let mut missing = Vec::new();
-    let mut above = dir;
-    while !above.exists() {
-        missing.push(above);
-        above = parent(above);
-    }
-    for dir in missing.into_iter().rev() {
-        match create_dir(dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(io_error("making", dir)(error)),
-            _ => sync_dir(parent(dir))?,
-        }
-    }
-    Ok(())
+    directory::create_durably(dir).map_err(io_error("making", dir))
 }
 
 /// Gives `from` the name `to`, which nothing else may have; durable on return. Both are in the same directory.

@@ -377,7 +377,8 @@ impl Cluster {
             let (data, copy) = (self.nodes.processes.data(id), copies.join(id.to_string()));
             let (from, to) = if restore { (&copy, &data) } else { (&data, &copy) };
             let _ = fs::remove_dir_all(to);
-            copy_all(from, to).map_err(|error| format!("{} cannot be copied: {error}", from.display()))?;
+            d_engine_core::directory::copy_dir(from, to)
+                .map_err(|error| format!("{} cannot be copied: {error}", from.display()))?;
         }
         self.start_all()
     }
@@ -389,20 +390,6 @@ fn all_equal(digests: &[Option<Digest>]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("replicas that applied the same entries hold different states: {digests:?}"))
-}
-
-fn copy_all(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_all(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), &target)?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Stores a new token before the cluster accepts it, so that lost output never invalidates the only working token.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use d_engine::command::shown_name;
+use d_engine::storage::directory::{parent_of, sync_dir};
 use d_engine_net::AccessToken;
 use serde_json::json;
 
@@ -107,7 +108,7 @@ async fn to_file(
         Failure { exit: Exit::Unwritten, ..Failure::new(why) }
     })?;
     // If this fails, the token is still durable under its temporary name.
-    let _ = sync_parent(&target);
+    let _ = sync_dir(parent_of(&target));
     let what = format!("wrote the token for user {} to {shown}", shown_name(token.user()));
     format.print(what, &shown, json!({ "user": token.user(), "token_file": shown }));
     Ok(())
@@ -128,12 +129,8 @@ fn stage(target: &Path, token: &AccessToken) -> io::Result<PathBuf> {
     }
     writeln!(file, "{}", token.reveal())?;
     file.as_file().sync_all()?;
-    sync_parent(target)?;
+    sync_dir(parent_of(target))?;
     Ok(file.keep()?.1)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 fn not_written(place: &str, error: &io::Error) -> Failure {
