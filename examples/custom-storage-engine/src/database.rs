@@ -13,15 +13,15 @@
 //! * **A full disk is not such a failure**: SQLite reports it before the transaction commits, and rolls back without
 //!   writing.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use d_engine_core::directory::{FileLock, create_durably, parent_of, sync_dir};
 use d_engine_core::{Error, Result};
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior};
 
-const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const DATABASE: &str = "store.db";
 const VERSION: u32 = 1;
@@ -72,7 +72,7 @@ pub(crate) struct Database {
     connection: Mutex<Guarded>,
     path: PathBuf,
     // Dropped last: SQLite closes its files before.
-    _lock: File,
+    _lock: FileLock,
 }
 
 /// The connection, and whether it may write.
@@ -86,8 +86,8 @@ struct Guarded {
 impl Database {
     /// Opens or makes the directory, with `initial` as its state row. What the database shows then is durable.
     pub(crate) fn open(dir: &Path, content: Content, initial: &[u8]) -> Result<Self> {
-        make(dir).map_err(|error| Error::io(format!("making the directory {}", dir.display()), error))?;
-        let lock = lock(dir)?;
+        create_durably(dir).map_err(|error| Error::io(format!("making the directory {}", dir.display()), error))?;
+        let lock = FileLock::of_directory(dir)?;
         let path = dir.join(DATABASE);
         let is_new = !is_used(dir, content)?;
         let connection = connect(&path, content, is_new.then_some(initial))
@@ -288,43 +288,6 @@ fn connect(path: &Path, content: Content, initial: Option<&[u8]>) -> rusqlite::R
     Ok(connection)
 }
 
-/// Makes a directory and those above it. The names of all that it made are durable on return: a store whose name is lost
-/// with the power is lost whole.
-fn make(dir: &Path) -> io::Result<()> {
-    for dir in missing(dir).into_iter().rev() {
-        match fs::create_dir(dir) {
-            // Somebody else was faster.
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(error),
-            _ => {}
-        }
-        File::open(parent_of(dir))?.sync_all()?;
-    }
-    Ok(())
-}
-
-/// The directory and those above it that are not there, the lowest first.
-fn missing(dir: &Path) -> Vec<&Path> {
-    dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()).collect()
-}
-
-fn parent_of(dir: &Path) -> &Path {
-    match dir.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-        None => dir,
-    }
-}
-
-fn lock(dir: &Path) -> Result<File> {
-    let doing = |error| Error::io(format!("locking {}", dir.display()), error);
-    let file = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(doing)?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(doing(error)),
-    }
-}
-
 /// Whether the directory has been opened before. Its content must then be what is asked for, and the database be there:
 /// SQLite would make a new one.
 fn is_used(dir: &Path, content: Content) -> Result<bool> {
@@ -362,8 +325,8 @@ fn note_format(dir: &Path, content: Content) -> io::Result<()> {
     file.write_all(content.format().as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, dir.join(FORMAT))?;
-    File::open(dir)?.sync_all()?;
-    File::open(parent_of(dir))?.sync_all()
+    sync_dir(dir)?;
+    sync_dir(parent_of(dir))
 }
 
 /// What SQLite said, as an error of the contract.
@@ -387,31 +350,5 @@ fn name(path: &Path, doing: &str, error: rusqlite::Error) -> Error {
         )
         | None => corrupt(),
         Some(_) => Error::backend(what),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use super::*;
-
-    #[test]
-    fn every_directory_that_is_made_is_named_in_one_that_is_synced() {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("a/b/c");
-        assert_eq!(missing(&dir), [&dir, &place.path().join("a/b"), &place.path().join("a")]);
-        let synced: Vec<_> = missing(&dir).into_iter().map(parent_of).collect();
-        assert_eq!(synced, [&place.path().join("a/b"), &place.path().join("a"), place.path()]);
-        make(&dir).unwrap();
-        assert!(missing(&dir).is_empty());
-        make(&dir).unwrap();
-        assert_eq!(
-            missing(Path::new("no such place/below")),
-            [Path::new("no such place/below"), Path::new("no such place")]
-        );
-        assert_eq!(parent_of(Path::new("no such place")), Path::new("."));
-        fs::write(place.path().join("file"), "").unwrap();
-        make(&place.path().join("file/below")).unwrap_err();
     }
 }
