@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Prints a Rust file that uses every public item of the libraries, and so compiles only if none was removed or changed.
 
-Usage: api.py [EARLIER.rs ...]. Checks that one of the earlier files already contains are left out.
+Usage: api.py [--backup] [EARLIER.rs ...]. Checks that one of the earlier files already contains are left out.
+The checks of d-engine-backup go into a file of their own, which --backup prints.
 """
 import json
 import os
@@ -11,10 +12,12 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-LIBRARIES = ["d-engine"] + ["d-engine-" + name for name in "core etcd file harness kv mem net raft sled test-suite".split()]
+ROOT = Path(__file__).resolve().parents[2]
+LIBRARIES = ["d-engine"] + ["d-engine-" + name for name in "api backup cli core etcd file harness kv mem net raft redb sled test-suite types".split()]
 FEATURES = ",".join("d-engine/" + name for name in "mem prometheus sled test-suite testing".split())
 PUBLIC = {}  # full path of a definition -> the shortest path by which others reach it
+# Crates that another one re-exports as a whole. Their checks use that crate's name, as those of earlier releases do.
+REEXPORTED = {"d_engine_types": "d_engine_core", "d_engine_api": "d_engine_net"}
 # Where the standard library and others keep what they export elsewhere.
 PRIVATE = {
     "core::ops::range::": "std::ops::", "core::future::future::": "std::future::", "core::ops::deref::": "std::ops::",
@@ -29,6 +32,7 @@ PRIVATE = {
     "core::ops::arith::": "std::ops::", "core::ops::async_function::": "std::ops::", "core::slice::iter::": "std::slice::",
     "core::iter::adapters::cloned::": "std::iter::", "core::iter::adapters::filter_map::": "std::iter::",
     "bytes::buf::buf_impl::": "bytes::", "bytes::buf::buf_mut::": "bytes::", "futures_core::future::": "futures_util::future::",
+    "futures_core::stream::": "futures_util::stream::", "object_store::": "d_engine_backup::object_store::",
     "http::": "tonic::codegen::http::", "metrics_exporter_prometheus::common::": "metrics_exporter_prometheus::",
     "prost::error::": "prost::", "prost::message::": "prost::", "serde_json::value::": "serde_json::",
     "tonic::codec::decode::": "tonic::", "tonic::status::": "tonic::",
@@ -57,7 +61,8 @@ class Crate:
         self.root = self.index[str(data["root"])]
         self.name = self.root["name"]
         self.exported = defaultdict(list)  # id -> public paths
-        self.walk(self.root, self.name)
+        self.prefix = REEXPORTED.get(self.name, self.name)
+        self.walk(self.root, self.prefix)
 
     def walk(self, module, path):
         for child in module["inner"]["module"]["items"]:
@@ -67,9 +72,9 @@ class Crate:
             what, inner = kind(item)
             if what == "use":
                 target = self.index.get(str(inner["id"]))
-                if inner["is_glob"]:
+                if inner["is_glob"] and target is not None:
                     self.walk(target, path)
-                else:
+                elif not inner["is_glob"]:
                     self.export(str(inner["id"]), f"{path}::{inner['name']}")
             else:
                 self.export(str(child), f"{path}::{item['name']}")
@@ -239,6 +244,9 @@ def function(crate, item, path, owner=None, generics=()):
     names, where = named.generics(*generics, inner["generics"], more=["'s"] if elided else [])
     output = f" -> {named.type(inner['sig']['output'])}" if inner["sig"]["output"] else ""
     is_async = inner["header"]["is_async"]
+    own = [p["name"] for p in inner["generics"]["params"] if "type" in p["kind"] and not p["kind"]["type"]["is_synthetic"]]
+    if any(not re.search(rf"\b{name}\b", " ".join(parameters) + output + where) for name in own):
+        path += f"::<{', '.join(own)}>"
     call = f"{path}({', '.join(f'a{place}' for place in range(len(inputs)))}){'.await' if is_async else ''}"
     emit(f"{'async ' if is_async else ''}fn @{names}({', '.join(parameters)}){output}{where} {{ {call} }}")
 
@@ -295,7 +303,7 @@ def members(crate, item, path):
                 elif "assoc_const" in member["inner"] and not names:
                     emit(f"const _: {of.type(member['inner']['assoc_const']['type'])} = {target};")
         elif not block["generics"]["params"] and not names and block["trait"]["path"].split("::")[-1] not in SILENT:
-            traits.append(of.resolved_path(block["trait"]))
+            traits.append(Signature(crate, of.self_type, STATIC).resolved_path(block["trait"]))
     if traits:
         emit(f"const _: fn() = || {{ fn is<T: {' + '.join(sorted(set(traits)))}>() {{}} is::<{owner}>() }};")
 
@@ -326,6 +334,10 @@ def trait(crate, item, path):
             generics = {"params": [{"name": "S", "kind": {"type": {"bounds": [], "is_synthetic": False}}}], "where_predicates": []}
             function(crate, member, f"<S as {path}>::{member['name']}", "S", [generics])
             OUT[-1] = re.sub(r"\bS([,>])", rf"S: {path}\1", OUT[-1], count=1)
+        elif what == "assoc_const":
+            constant = f"{member['name']}: {signature.type(value['type'])}"
+            required += [f'const {constant} = "mine";'] if value["value"] is None else []
+            emit(f"fn @<S: {path}>() -> {Signature(crate, 'S', STATIC).type(value['type'])} {{ <S as {path}>::{member['name']} }}")
         elif what == "assoc_type" and value["type"] is None:
             required.append(f"type {member['name']} = {ASSOCIATED[member['name']]};")
     if path not in SEALED:
@@ -334,13 +346,15 @@ def trait(crate, item, path):
         emit(f"const _: () = {{ #[derive(Debug)] struct Mine; {IMPLEMENTED[path]} }};")
 
 
-# The second is a trait of one crate's own tests, with a parameter.
-SEALED = {"d_engine::SharedStateMachine", "d_engine_test_suite::SimulatedDisk"}
+# Traits that other crates cannot implement, and one with a parameter that only the tests of a backend use.
+SEALED = {"d_engine::SharedStateMachine", "d_engine::app::Data", "d_engine_test_suite::SimulatedDisk"}
+STATIC = "'static"
 IMPLEMENTED = {}  # trait -> its implementation with those above it
 ASSOCIATED = {
     "Engine": "d_engine_mem::MemStorageEngine", "LogStore": "d_engine_mem::MemLogStore",
     "MetaStore": "d_engine_mem::MemMetaStore", "Store": "d_engine_mem::MemKvStore",
-    "Machine": "d_engine_kv::KvStateMachine",
+    "Machine": "d_engine_kv::KvStateMachine", "Log": "d_engine_mem::MemStorageEngine", "Data": "d_engine_mem::MemKvStore",
+    "Command": "()", "Output": "()", "Error": "()", "Query": "()", "Answer": "()", "Event": "()",
 }
 
 
@@ -367,14 +381,18 @@ def not_pinned(checks: list[str], earlier: list[str]) -> list[str]:
 
 
 def main():
+    earlier = [argument for argument in sys.argv[1:] if argument != "--backup"]
     crates = [Crate(path) for path in documented()]
     for crate in crates:
         for id, paths in crate.exported.items():
             if id in crate.index:
                 PUBLIC[crate.definition(id) if id in crate.paths else paths[0]] = min(paths, key=len)
     for crate in crates:
+        if (crate.name == "d_engine_backup") != ("--backup" in sys.argv):
+            continue
         uses = sorted(path for id, paths in crate.exported.items() for path in paths if "macro" not in crate.index.get(id, {"inner": {}})["inner"])
-        OUT.append(f"use {crate.name}::{{{', '.join(path.split('::', 1)[1] + ' as _' for path in uses)}}};")
+        for name in sorted({crate.name, crate.prefix}):
+            OUT.append(f"use {name}::{{{', '.join(path.split('::', 1)[1] + ' as _' for path in uses)}}};")
         for id, paths in crate.exported.items():
             item = crate.index.get(id)
             if item is None:
@@ -392,7 +410,7 @@ def main():
                 emit(f"const _: {Signature(crate).type(inner['type'])} = {path};")
     print("//! Every public item that no earlier release pins. Generated by `api.py` from the released commit.")
     print('#![allow(dead_code, deprecated, unused, clippy::all, clippy::pedantic, reason = "generated; it only has to compile")]')
-    print("\n".join(not_pinned(OUT, sys.argv[1:])))
+    print("\n".join(not_pinned(OUT, earlier)))
 
 
 main()

@@ -57,7 +57,7 @@ const DEV: &[(&str, &[&str])] = &[
     ("d-engine-sled", &["d-engine-test-suite", "d-engine-kv"]),
     ("d-engine-kv", &["d-engine-mem", "d-engine-file"]),
     ("d-engine-net", &["d-engine-harness"]),
-    ("d-engine", &["d-engine-harness"]),
+    ("d-engine", &["d-engine-harness", "d-engine-redb"]),
     ("d-engine-test-suite", &["d-engine-mem"]),
 ];
 

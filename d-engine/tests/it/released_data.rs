@@ -9,11 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use d_engine::access::{AccessRights, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::command::{KvAnswer, KvQuery, KvRecord};
-use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::key_value::Range;
-use d_engine::sled::{SledKvStore, SledStorageEngine};
+use d_engine::sled::{Sled, SledKvStore, SledStorageEngine};
 use d_engine::state_machine::SnapshotContent;
-use d_engine::{KvStateMachine, KvStore, LocalRouter, Node, StorageEngine};
+use d_engine::{Backend, KvStateMachine, KvStore, LocalRouter, Node, NodeBuilder, StorageEngine};
+use d_engine_redb::Redb;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -43,12 +44,11 @@ fn unpack(archive: &str) -> TempDir {
 }
 
 /// Starts the three nodes in `cluster`, and checks that each of them reports the expected state.
-async fn start_with_state<L: StorageEngine, D: KvStore>(
+async fn start_with_state(
     cluster: &Path,
     expected: &State,
     start: &str,
-    log: impl Fn(&Path) -> L,
-    data: impl Fn(&Path) -> D,
+    stores: impl Fn(NodeBuilder, &Path) -> NodeBuilder,
 ) -> Vec<Node> {
     // The addresses in the stored membership are no longer in use.
     let router = LocalRouter::new();
@@ -56,9 +56,7 @@ async fn start_with_state<L: StorageEngine, D: KvStore>(
     for id in 1..=3 {
         let dir = cluster.join(format!("n{id}"));
         let config = support::founder_in_process(id, &dir);
-        let node = support::builder(config).in_process(&router).storage_engine(Arc::new(log(&dir)));
-        let machine = Arc::new(KvStateMachine::new(data(&dir)).unwrap());
-        nodes.push(node.state_machine(machine).start().await.unwrap());
+        nodes.push(stores(support::builder(config).in_process(&router), &dir).start().await.unwrap());
     }
     for node in &nodes {
         node.wait_ready(support::WITHIN).await.unwrap();
@@ -79,8 +77,11 @@ async fn open_whole<L: StorageEngine, D: KvStore>(
     data: impl Fn(&Path) -> D,
 ) {
     let unpacked = unpack(archive);
+    let stores = |node: NodeBuilder, dir: &Path| {
+        node.storage_engine(Arc::new(log(dir))).state_machine(Arc::new(KvStateMachine::new(data(dir)).unwrap()))
+    };
     for start in ["first", "second"] {
-        let nodes = start_with_state(&unpacked.path().join(directory), &expected, start, &log, &data).await;
+        let nodes = start_with_state(&unpacked.path().join(directory), &expected, start, stores).await;
         support::shut_down(nodes).await;
     }
 }
@@ -131,20 +132,14 @@ async fn rocksdb_of_5db9283() {
 }
 
 /// Like `open_whole`, but also checks `gold.archive`, the history, the lease and access control.
-async fn open_4cd7b43<L: StorageEngine, D: KvStore>(
-    engine: &str,
-    digest: &'static str,
-    gold_digest: &'static str,
-    log: impl Fn(&Path) -> L,
-    data: impl Fn(&Path) -> D,
-) {
-    let unpacked = unpack(&format!("4cd7b43/{engine}.tar.zst"));
+async fn open_with_facts<B: Backend>(commit: &str, digest: &'static str, gold_digest: &'static str) {
+    let unpacked = unpack(&format!("{commit}/{}.tar.zst", B::NAME));
     let dir = unpacked.path();
     // The archive was saved before the last 20 writes.
     State { digest: gold_digest, revision: 96, keys: 54 }.assert_is_in(&dir.join("gold.archive"), "gold.archive");
     let expected = State { digest, revision: 116, keys: 74 };
     for start in ["first", "second"] {
-        let nodes = start_with_state(&dir.join("cluster"), &expected, start, &log, &data).await;
+        let nodes = start_with_state(&dir.join("cluster"), &expected, start, |node, _| node.backend::<B>()).await;
         for node in &nodes {
             assert_records_and_lease(node, dir, expected.keys as usize).await;
             assert_access_control(node, dir).await;
@@ -212,23 +207,49 @@ async fn assert_access_control(node: &Node, dir: &Path) {
 async fn files_of_4cd7b43() {
     let digest = "21969e88b11411758b22da1d9ecf8e90fee8d784fffaf1f6fac03c77100b94bc";
     let gold_digest = "5faa3afb03a17bf7ea39c17efbc6bb418bea7194d1dc1d7f5aa10bce5482f848";
-    open_4cd7b43("file", digest, gold_digest, file_log, file_data).await;
+    open_with_facts::<Files>("4cd7b43", digest, gold_digest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sled_of_4cd7b43() {
     let digest = "49c777bd44220db19dc4e9f651599a198beef8ad8d913a328b298a77513ac94e";
     let gold_digest = "c40248b1ffcf80a98da70690e30296d34bf542bc0f0e377f90508ae15cf88517";
-    let data = |dir: &Path| SledKvStore::open(dir.join("kv")).unwrap();
-    open_4cd7b43("sled", digest, gold_digest, sled_log, data).await;
+    open_with_facts::<Sled>("4cd7b43", digest, gold_digest).await;
 }
 
-/// This engine keeps its log in files.
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread")]
 async fn rocksdb_of_4cd7b43() {
     let digest = "eaecff39a39e741ff273dba267c6814b730cc4c829de865d84d2ed331cea23b0";
     let gold_digest = "764c398535912423722e9cfd518b688d043a8f035aca96cf9b915d355764eb25";
-    let data = |dir: &Path| d_engine::rocksdb::RocksKvStore::open(dir.join("kv")).unwrap();
-    open_4cd7b43("rocksdb", digest, gold_digest, file_log, data).await;
+    open_with_facts::<d_engine::rocksdb::RocksDb>("4cd7b43", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_5f5ef2b() {
+    let digest = "ba648626503cd50e35f100a99d1605fe98ff172340b93776f5f58bac2d0a65ed";
+    let gold_digest = "fb39e4df51d92394911fd0be6c9d1cdb74ff49df405428312d7652fd3569ab54";
+    open_with_facts::<Files>("5f5ef2b", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_5f5ef2b() {
+    let digest = "edd8245ac23c4dc6c469b745f767942781c5f583372bdeba94ad0841f5df03a1";
+    let gold_digest = "73c9438724a027d7eccc7069ddce32a69103d5f04c392ce72208d33ffc85eb3e";
+    open_with_facts::<Sled>("5f5ef2b", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_of_5f5ef2b() {
+    let digest = "4874a6e0df915b625692253239fb2c79e789cafc550d6cb18276ba574bae0614";
+    let gold_digest = "b3bbf97538cead53e1eed103d398d673157cb4a920feab832d6c4914c1ed9eb2";
+    open_with_facts::<Redb>("5f5ef2b", digest, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_5f5ef2b() {
+    let digest = "1e9a34467fc1bb36d08bd31a22b99578d6c22ddcdee6d69c5ece8e461801285d";
+    let gold_digest = "1920196645921668d607d33c9a1b73bd90ee73ba9ee5da1c29c798833c6d471e";
+    open_with_facts::<d_engine::rocksdb::RocksDb>("5f5ef2b", digest, gold_digest).await;
 }
