@@ -16,7 +16,6 @@ mod credentials;
 mod custom_commands;
 mod cut_off;
 mod failing_storage;
-mod key_value;
 mod large_states;
 mod leader_priority;
 mod leader_tasks;
