@@ -25,6 +25,7 @@ mod libclang;
 mod macos;
 mod package;
 mod process;
+mod semver;
 mod tests_log;
 mod upgrade;
 mod verify;
@@ -111,6 +112,11 @@ enum Task {
     #[command(disable_help_flag = true)]
     /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every response
     Upgrade(Forwarded),
+    /// Compares the public API of the libraries with that of the last release, using cargo-semver-checks
+    Semver {
+        /// Only these crates
+        crates: Vec<String>,
+    },
     /// Creates the packages of every library and the binary, builds them, and runs the README's program on them
     Package(package::Arguments),
     /// Builds the release artefacts: a static binary in an archive, and a Debian package
@@ -163,6 +169,7 @@ fn main() -> ExitCode {
         Task::Package(arguments) => package::package(&arguments),
         Task::Dist(arguments) => dist::dist(&arguments),
         Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),
+        Task::Semver { crates } => semver::check(&crates),
         Task::Chaos(Forwarded { arguments }) => chaos("chaos", &arguments),
         Task::BadTraffic(Forwarded { arguments }) => chaos("bad-traffic", &arguments),
         Task::Bench(benchmark) => bench::bench(&benchmark),

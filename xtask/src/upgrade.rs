@@ -7,9 +7,12 @@ use std::process::{Command, Stdio};
 use crate::process::succeeds;
 use crate::{Failed, cargo_command, root, run, target};
 
-/// The commit and the feature level of each released version.
-const RELEASED: [(&str, u32); 2] =
-    [("5db92834a41b6fa82e93870eec49e25d96aa4b4d", 1), ("4cd7b4377867f07bcef301e561a26fe1be9ae6cc", 2)];
+/// The commit and the feature level of each released version, oldest first.
+pub(crate) const RELEASED: [(&str, u32); 3] = [
+    ("5db92834a41b6fa82e93870eec49e25d96aa4b4d", 1),
+    ("4cd7b4377867f07bcef301e561a26fe1be9ae6cc", 2),
+    ("5f5ef2b4a2bd0ca52b666ca281aca4bb83bbfe95", 3),
+];
 
 /// Whether the history has the released versions, which a shallow clone lacks.
 pub(crate) fn is_in_history() -> bool {
@@ -28,9 +31,6 @@ pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
             "{} does not exist; build it first: cargo verify --only build",
             missing.display()
         )));
-    }
-    if !is_in_history() {
-        return Err(Failed::Because("the git history lacks a released version; run git fetch --unshallow".to_owned()));
     }
     for (commit, level) in RELEASED {
         println!("upgrading from {}", &commit[..7]);
@@ -54,14 +54,7 @@ fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
         return Ok(built);
     }
     let because = |error| Failed::Because(format!("could not write below {}: {error}", place.display()));
-    // Left by a run that was interrupted, or not there at all.
-    let _ = fs::remove_dir_all(&sources);
-    fs::create_dir_all(&sources).map_err(because)?;
-    let archive = place.join("sources.tar");
-    let mut export = Command::new("git");
-    run("git archive", export.args(["archive", commit, "--output"]).arg(&archive).current_dir(root()))?;
-    // With fresh modification times (-m): both releases have the same version, and cargo would take one for the other.
-    run("tar", Command::new("tar").arg("-xmf").arg(&archive).arg("-C").arg(&sources))?;
+    export(commit, &sources)?;
     let mut cargo = cargo_command();
     let profile = ["debug=false", "incremental=false", "opt-level=0", "package.\"*\".opt-level=0"];
     cargo.args(["build", "--quiet", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"]);
@@ -73,6 +66,22 @@ fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
     for done in [place.join("target"), sources] {
         fs::remove_dir_all(done).map_err(because)?;
     }
-    fs::remove_file(archive).map_err(because)?;
     Ok(built)
+}
+
+/// Replaces the directory `sources` with the files of a released commit.
+pub(crate) fn export(commit: &str, sources: &Path) -> Result<(), Failed> {
+    if !is_in_history() {
+        return Err(Failed::Because("the git history lacks a released version; run git fetch --unshallow".to_owned()));
+    }
+    let because = |error| Failed::Because(format!("could not write {}: {error}", sources.display()));
+    // The directory exists only if an earlier run left it behind.
+    let _ = fs::remove_dir_all(sources);
+    fs::create_dir_all(sources).map_err(because)?;
+    let archive = sources.with_extension("tar");
+    let mut git = Command::new("git");
+    run("git archive", git.args(["archive", commit, "--output"]).arg(&archive).current_dir(root()))?;
+    // Two releases share a version number. Fresh modification times (-m) keep cargo from reusing one's build for the other.
+    run("tar", Command::new("tar").arg("-xmf").arg(&archive).arg("-C").arg(sources))?;
+    fs::remove_file(archive).map_err(because)
 }

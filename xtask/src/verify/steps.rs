@@ -34,6 +34,13 @@ macro_rules! backup {
     };
 }
 
+/// Arguments of cargo that add the released programs that use continuous backup.
+macro_rules! released_backup {
+    () => {
+        " -p d-engine-released --features=d-engine-released/backup "
+    };
+}
+
 /// Arguments of `cargo test` that run the ignored tests with `performance` in their names, one at a time.
 macro_rules! timed {
     () => {
@@ -247,6 +254,7 @@ pub(super) const STEPS: &[Step] = &[
     ),
     built(Soak, "upgrade", "rolling upgrade under load from each released version", Xtask("upgrade --json"))
         .with(HISTORY),
+    step(Soak, "semver", "cargo-semver-checks finds no break of the last release's API", Xtask("semver")).with(SEMVER),
     // A fixed seed tries the same inputs in every run. `cargo xtask fuzz` tries new ones.
     step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed 1")).with(CXX),
     step(Packages, "deny", "the dependencies follow the licence, ban and source rules in deny.toml", Xtask("deny"))
@@ -330,7 +338,12 @@ pub(super) const STEPS: &[Step] = &[
         "tests of continuous backup, on a store with faults",
         Tests("--locked -p unify-features -p d-engine-backup --features=d-engine-cli/backup"),
     ),
-    step(Backup, "backup-binary", "the binary with continuous backup", Tests(concat!(backup!(), "--test=backup"))),
+    step(
+        Backup,
+        "backup-binary",
+        "the binary with continuous backup; the programs and backups of the released versions",
+        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup")),
+    ),
     step(
         Backup,
         "backup-s3",
@@ -348,7 +361,7 @@ pub(super) const STEPS: &[Step] = &[
         Backup,
         "backup-lints",
         "clippy finds nothing in continuous backup",
-        Cargo(concat!("clippy", backup!(), "--all-targets -- -D warnings")),
+        Cargo(concat!("clippy", backup!(), released_backup!(), "--all-targets -- -D warnings")),
     )
     .with(CLIPPY),
     step(
@@ -426,6 +439,10 @@ const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("ca
 const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
 const NAMESPACES: Tool = Tool { name: "root, iproute2, util-linux, curl and dpkg", is_present: dist::check::can_run };
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
+const SEMVER: Tool = Tool {
+    name: "cargo-semver-checks and the full git history",
+    is_present: || installed("cargo-semver-checks").is_some() && upgrade::is_in_history(),
+};
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
 
 /// Debian installs servers in /usr/sbin, which is only in root's PATH.
