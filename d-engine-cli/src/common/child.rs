@@ -8,33 +8,36 @@ use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgrp};
 use tokio::process::{ChildStdin, Command};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{sleep, timeout};
 
 use super::failure::{Exit, Failure};
+use super::job::Job;
 use super::text::shown;
 
-/// How long a command may take to end after SIGTERM. Then it gets SIGKILL.
+/// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
+/// The interval at which orphans are reaped while the command runs.
+const REAP_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the remaining processes are checked after the command has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a command ended with, as a shell has it.
+/// Returns the exit code that a shell would report.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
-/// A command that runs.
+/// A running command, with all the processes that it starts.
 pub(crate) struct Child {
     process: tokio::process::Child,
-    pid: Pid,
-    /// Without a terminal the command has a process group, so that signals reach whatever it has started. In a terminal it has to
-    /// stay in that of this process, or it could not read from there.
-    has_group: bool,
+    job: Job,
 }
 
 impl Child {
-    /// Starts a command with these variables beside those of this process.
+    /// Starts a command with these additional environment variables.
     pub(crate) fn start(command: &[OsString], variables: &[(String, OsString)], input: Stdio) -> io::Result<Self> {
         let [program, arguments @ ..] = command else { return Err(io::ErrorKind::InvalidInput.into()) };
         let mut prepared = Command::new(program);
@@ -43,42 +46,51 @@ impl Child {
         if has_group {
             prepared.process_group(0);
         }
-        let process = prepared.spawn()?;
-        let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed())).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Self { process, pid, has_group })
+        let (process, job) = Job::start(has_group, || {
+            let process = prepared.spawn()?;
+            let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed())).ok_or(io::ErrorKind::NotFound)?;
+            Ok((process, pid))
+        })?;
+        Ok(Self { process, job })
     }
 
-    /// The command's standard input, if that is a pipe; given once.
+    /// Takes the command's standard input, if that is a pipe.
     pub(crate) fn input(&mut self) -> Option<ChildStdin> {
         self.process.stdin.take()
     }
 
-    /// Returns once the command has ended. Cancel safe.
+    /// Waits until the command and every process that it has started have exited, and returns the command's status. Cancel safe.
     pub(crate) async fn ended(&mut self) -> io::Result<ExitStatus> {
-        self.process.wait().await
+        let status = loop {
+            match timeout(REAP_INTERVAL, self.process.wait()).await {
+                Ok(status) => break status?,
+                Err(_) => self.job.reap(),
+            }
+        };
+        self.job.leader_exited();
+        while self.job.is_running() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(status)
     }
 
-    /// Passes on a signal that this process has got.
+    /// Forwards a signal, unless the terminal has already sent it to the command.
     pub(crate) fn pass_on(&self, signal: Signal) {
-        let is_from_terminal = !self.has_group && [Signal::INT, Signal::QUIT].contains(&signal);
+        let is_from_terminal = !self.job.has_group() && [Signal::INT, Signal::QUIT].contains(&signal);
         if !is_from_terminal {
-            self.signal(signal);
+            self.job.signal(signal);
         }
     }
 
-    /// Ends the command: SIGTERM, and SIGKILL if that does not help.
+    /// Terminates all processes with SIGTERM, and with SIGKILL if any of them remains after [`GRACE`].
     pub(crate) async fn end(mut self) {
-        self.signal(Signal::TERM);
-        if tokio::time::timeout(GRACE, self.process.wait()).await.is_err() {
-            self.signal(Signal::KILL);
-            // Nothing is left to do if it cannot be waited for.
-            let _ = self.process.wait().await;
+        self.job.signal(Signal::TERM);
+        let mut wait = GRACE;
+        // Repeated, because a process may fork just before it is killed.
+        while timeout(wait, self.ended()).await.is_err() {
+            self.job.signal(Signal::KILL);
+            wait = POLL_INTERVAL * 2;
         }
-    }
-
-    fn signal(&self, signal: Signal) {
-        // It may have ended by itself.
-        let _ = if self.has_group { kill_process_group(self.pid, signal) } else { kill_process(self.pid, signal) };
     }
 }
 

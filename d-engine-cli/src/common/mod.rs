@@ -8,6 +8,7 @@ pub(crate) mod exposure;
 pub(crate) mod failure;
 pub(crate) mod inline_pem;
 pub(crate) mod input;
+mod job;
 pub(crate) mod names;
 pub(crate) mod output;
 pub(crate) mod signals;

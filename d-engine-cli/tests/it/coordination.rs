@@ -123,6 +123,44 @@ fn a_command_ends_when_its_lock_is_lost() {
 }
 
 #[test]
+fn the_next_holder_waits_for_a_job_that_outlives_its_shell() {
+    let (server, directory) = (Server::temporary(), tempfile::tempdir().unwrap());
+    let path = directory.path().to_str().unwrap();
+    let log = || read_to_string(directory.path().join("log")).unwrap_or_default();
+    let job = r#"cd "$0"; trap 'echo stopping >>log; until [ -e go ]; do sleep 0.01; done; echo stopped >>log; exit' TERM
+        echo working >>log; for _ in $(seq 600); do sleep 0.1; done"#;
+    let first = lock(&server, &["l"], &["sh", "-c", r#"sh -c "$0" "$1"; echo finished"#, job, path]);
+    eventually("the job works", || log() == "working\n");
+    let second = lock(&server, &["l"], &["sh", "-c", r#"echo second >>"$0/log""#, path]);
+    eventually("the second holder waits", || claims(&server) == "2");
+    signal("TERM", &[first.id()]);
+    eventually("the job is stopping", || log().contains("stopping"));
+    assert_eq!(claims(&server), "2");
+    std::fs::write(directory.path().join("go"), "").unwrap();
+    assert_eq!(ended(first).code, 128 + 15);
+    ended(second).ok();
+    assert_eq!(log(), "working\nstopping\nstopped\nsecond\n");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_lost_lock_kills_an_orphan_in_another_process_group_but_not_a_daemon() {
+    let (server, directory) = (Server::temporary(), tempfile::tempdir().unwrap());
+    let pid = |name| read_to_string(directory.path().join(name)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
+    // `timeout` creates a process group.
+    let script = r#"cd "$0"; exec >/dev/null 2>&1
+        setsid sh -c 'echo $$ >daemon; exec sleep 120' &
+        timeout 120 sh -c 'trap "" TERM; echo $$ >orphan; exec sleep 120' &"#;
+    let holder = lock(&server, &["l", "--ttl", "2"], &["sh", "-c", script, directory.path().to_str().unwrap()]);
+    eventually("both have started", || pid("daemon").and(pid("orphan")).is_some());
+    let (daemon, orphan) = (pid("daemon").unwrap(), pid("orphan").unwrap());
+    drop(server);
+    ended(holder).failed(125, "was lost");
+    assert_eq!((is_alive(orphan), is_alive(daemon)), (false, true));
+    signal("KILL", &[daemon]);
+}
+
+#[test]
 fn a_command_ends_when_the_cluster_is_out_of_reach_for_longer_than_the_lease_lasts() {
     let server = Server::temporary();
     let holder = lock(&server, &["--ttl", "3", "l"], &["sleep", "600"]);
