@@ -14,8 +14,17 @@ impl NodeConfig {
     pub(crate) fn quota_bytes(&self, memory: Option<u64>) -> Option<u64> {
         match self.limits.max_data_bytes {
             Some(0) => None,
-            Some(bytes) => Some(bytes.max(QUOTA_MIN)),
+            Some(bytes) => Some(bytes),
             None => memory.map(|memory| (memory.saturating_sub(BASE_BYTES) * DATA_PERCENT / 100).max(QUOTA_MIN)),
+        }
+    }
+
+    /// Refuses a quota that is so small that its unit was probably forgotten. One voter's quota limits the whole cluster.
+    pub(super) fn check_quota(&self, problems: &mut Vec<(String, String)>) {
+        if let Some(bytes @ 1..QUOTA_MIN) = self.limits.max_data_bytes {
+            let why =
+                format!("must be at least 1 MiB, or 0 for no quota, found {bytes} bytes; add a unit, as in \"8GiB\"");
+            problems.push(("limits.max_data_bytes".into(), why));
         }
     }
 
@@ -66,6 +75,19 @@ mod tests {
         assert_eq!(config.quota_bytes(Some(512 << 20)), Some(1 << 30));
         config.limits.max_data_bytes = Some(0);
         assert_eq!(config.quota_bytes(Some(512 << 20)), None);
+    }
+
+    #[test]
+    fn a_quota_without_a_unit_is_refused() {
+        let check = |bytes| {
+            let mut config = NodeConfig::for_dir("x");
+            config.limits.max_data_bytes = Some(bytes);
+            config.check().map_err(|errors| errors.to_string())
+        };
+        assert_eq!([check(0), check(QUOTA_MIN)], [Ok(()), Ok(())]);
+        for bytes in [8, QUOTA_MIN - 1] {
+            assert!(check(bytes).unwrap_err().contains("limits.max_data_bytes must be at least 1 MiB"));
+        }
     }
 
     #[test]

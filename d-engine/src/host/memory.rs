@@ -73,17 +73,28 @@ impl Limits {
 fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
     let limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (root, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+        let (root, limit): (_, fn(&Path) -> Option<u64>) = match controllers {
+            "" => (root.to_owned(), limit_of_v2_group),
+            _ if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), limit_of_v1_group),
             _ => return None,
         };
         // In a container, the group's path may not exist, and the root is the container's own group.
         let path = root.join(group.trim_start_matches('/'));
         let levels = path.ancestors().take_while(|level| level.starts_with(&root));
-        levels.filter_map(|level| read(level.join(file)).trim().parse::<u64>().ok()).min()
+        levels.filter_map(limit).min()
     };
     groups.lines().filter_map(limit).min()
+}
+
+/// Above `memory.high`, the kernel throttles the process so much that it no longer serves requests.
+fn limit_of_v2_group(group: &Path) -> Option<u64> {
+    ["memory.max", "memory.high"].into_iter().filter_map(|file| field(&read(group.join(file)), "")).min()
+}
+
+/// The hierarchical limit includes parent groups that a container cannot see.
+fn limit_of_v1_group(group: &Path) -> Option<u64> {
+    let limits = [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
+    limits.into_iter().filter_map(|(file, name)| field(&read(group.join(file)), name)).min()
 }
 
 fn bytes(status: &str, name: &str) -> u64 {
@@ -121,6 +132,10 @@ mod tests {
         assert_eq!(limit("0::/not/seen/in/this/container\n"), Some(4096));
         set("memory/pod/memory.limit_in_bytes", "8192\n");
         assert_eq!(limit("5:cpu,cpuacct:/\n4:memory:/pod\n"), Some(8192));
+        set("memory/pod/memory.stat", "cache 1\nhierarchical_memory_limit 6000\nhierarchical_memsw_limit 7\n");
+        assert_eq!(limit("4:memory:/pod\n"), Some(6000));
+        set("system.slice/memory.high", "2048\n");
+        assert_eq!(limit("0::/system.slice/d-engine.service\n"), Some(2048));
     }
 
     #[test]
