@@ -8,8 +8,10 @@
 //! With `--app` the nodes run a typed application, and the clients are those of the module `app`.
 //! With `--damage` and `--corruptions` the faults are those of the module `damage`; in all other runs, any alarm or repair is false.
 //! With `--backup` points of each round are restored by the module `backup`.
+//! With `--accidents` the module `accidents` runs instead.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
+mod accidents;
 mod app;
 mod availability;
 mod backup;
@@ -104,7 +106,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "etcd", "degraded", "memory_mib", "program"])]
     app: bool,
     /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed.
-    /// --corruptions accepts several, and uses them in turn
+    /// --corruptions accepts several, and uses them in turn; --accidents runs every trial on each
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     engine: Vec<String>,
     /// Corrupts, alters and empties the directory of one node at a time, and kills it during its repair. First checks that
@@ -112,13 +114,13 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["upgrade_from", "etcd", "app", "degraded", "memory_mib", "sabotage", "keep_members"])]
     damage: bool,
     /// Corrupts a random file of one node in each of this many small clusters; all must end with equal replicas
-    #[arg(long, value_name = "COUNT", conflicts_with_all = [
+    #[arg(long, value_name = "COUNT", group = "trials", conflicts_with_all = [
         "upgrade_from", "etcd", "app", "secure", "degraded", "memory_mib", "sabotage", "damage", "backup", "only", "faults",
         "operations", "minutes", "nodes", "keep_members",
     ])]
     corruptions: Option<u64>,
-    /// How many of these clusters run at once
-    #[arg(long, value_name = "COUNT", default_value = "8", requires = "corruptions")]
+    /// How many clusters of --corruptions or --accidents run at once
+    #[arg(long, value_name = "COUNT", default_value = "8", requires = "trials")]
     parallel: NonZeroUsize,
     /// Backs up into a directory, restores 20 random points of each round, and at last destroys all nodes and measures the
     /// loss; the binary needs the feature `backup`
@@ -154,6 +156,8 @@ struct Arguments {
     /// The feature level of that released version
     #[arg(long, value_name = "LEVEL", default_value_t = 1, requires = "upgrade_from")]
     released_level: u32,
+    #[command(flatten)]
+    accidents: accidents::Options,
 }
 
 impl Arguments {
@@ -183,6 +187,11 @@ impl Arguments {
         format!("cargo xtask chaos --seed {seed} --nodes {}{only}{flags}{memory}{engine}", self.nodes)
     }
 
+    fn program(&self) -> std::io::Result<PathBuf> {
+        let name = if self.app { "chaos-bank" } else { "d-engine" };
+        self.program.clone().map_or_else(|| Ok(std::env::current_exe()?.with_file_name(name)), Ok)
+    }
+
     /// The kinds of faults that replace the usual ones, if any.
     fn special_kinds(&self) -> Option<&'static [Kind]> {
         match (self.degraded, self.memory_mib) {
@@ -195,7 +204,7 @@ impl Arguments {
     /// Fails if `--only` names a fault that the rounds do not contain, or if there are too many engines.
     fn check(&self) -> Result<(), String> {
         if self.engine.len() > 1 && self.corruptions.is_none() {
-            return Err("only --corruptions accepts several engines".to_owned());
+            return Err("only --corruptions and --accidents accept several engines".to_owned());
         }
         let kinds = self.special_kinds().unwrap_or(&schedule::KINDS);
         match self.only.iter().find(|kind| !kinds.contains(kind)) {
@@ -210,6 +219,9 @@ impl Arguments {
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.accidents.are_selected() {
+        return run_accidents(&arguments);
+    }
     if let Err(why) = arguments.check() {
         eprintln!("error: {why}");
         return ExitCode::FAILURE;
@@ -260,12 +272,24 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
+fn run_accidents(arguments: &Arguments) -> ExitCode {
+    let passed = arguments.program().and_then(|program| {
+        arguments.accidents.run(&accidents::Common {
+            program: &program,
+            names_program: arguments.program.is_some(),
+            engines: &arguments.engine,
+            parallel: arguments.parallel,
+            json: arguments.json,
+        })
+    });
+    match passed.inspect_err(|error| eprintln!("error: {error}")) {
+        Ok(true) => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    }
+}
+
 async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Result<(), String> {
-    let name = if arguments.app { "chaos-bank" } else { "d-engine" };
-    let program = match &arguments.program {
-        Some(program) => program.clone(),
-        None => std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name),
-    };
+    let program = arguments.program().map_err(|error| error.to_string())?;
     if let Some(count) = arguments.corruptions {
         let trials = Trials { program: &program, engines: &arguments.engine, directory };
         trials.run(count, arguments.parallel.get(), report).await;

@@ -2,10 +2,12 @@
 //!
 //! While a direction is cut, its bytes are held back; they arrive once it is healed: late, in order, none lost, as with TCP.
 //! Cutting one direction alone is a one-way partition. A narrow direction limits the bandwidth of each connection. Unlike a firewall
-//! this needs no privileges. The node that opened a connection is found by its socket, in /proc.
+//! this needs no privileges. The node that opened a connection is found by its socket, in /proc, or by its source address if each
+//! node has its own.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -84,6 +86,34 @@ impl Network {
             }
         }))
     }
+
+    /// Forwards connections to `port` at the [address of machine](machine_address) `to`, whose node listens on `address`. Nodes
+    /// must connect from the addresses of their machines.
+    pub(crate) async fn forward_to_machine(&mut self, port: u16, to: Id, address: String) -> io::Result<()> {
+        let (listener, links) = (TcpListener::bind((machine_address(to), port)).await?, Arc::clone(&self.links));
+        self.proxies.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((client, source)) = listener.accept().await {
+                let from = match source.ip() {
+                    IpAddr::V4(ip) if ip == machine_address(ip.octets()[3].into()) => ip.octets()[3].into(),
+                    _ => 0,
+                };
+                let (address, links) = (address.clone(), links.subscribe());
+                connections.spawn(async move {
+                    if let Ok(server) = TcpStream::connect(address).await {
+                        relay(client, server, (from, to), links).await;
+                    }
+                });
+                while connections.try_join_next().is_some() {}
+            }
+        });
+        Ok(())
+    }
+}
+
+/// A loopback address of its own for each machine. `accidents/shim.c` knows these too.
+pub(crate) fn machine_address(machine: Id) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 1, machine as u8)
 }
 
 /// Who connects to a proxy.
@@ -110,6 +140,10 @@ async fn proxy(client: TcpStream, candidates: Vec<(Id, u32)>, to: Id, address: S
     // Connecting first saves the lookup for the many attempts to reach a node that is down.
     let Ok(server) = TcpStream::connect(address).await else { return };
     let Some(from) = caller(&client, candidates).await else { return };
+    relay(client, server, (from, to), links).await;
+}
+
+async fn relay(client: TcpStream, server: TcpStream, (from, to): (Id, Id), links: watch::Receiver<Links>) {
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (client_read, client_write) = client.into_split();
     let (server_read, server_write) = server.into_split();

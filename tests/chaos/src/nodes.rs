@@ -282,7 +282,7 @@ impl Nodes {
 }
 
 /// The same command with `RLIMIT_DATA` set from its start, and without core dumps.
-fn with_memory_limit(command: &Command, mib: u64) -> Command {
+pub(crate) fn with_memory_limit(command: &Command, mib: u64) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!(r#"ulimit -c 0 && ulimit -d {} && exec "$0" "$@""#, mib << 10));
     shell.arg(command.get_program()).args(command.get_args());

@@ -121,6 +121,19 @@ pub(crate) fn alter(data: &Path, value: &[u8]) -> io::Result<bool> {
     Ok(is_found)
 }
 
+/// Flips a bit in the last copy of `value` in each file of this role. False if no such file holds it.
+pub(crate) fn flip(data: &Path, role: Role, value: &[u8]) -> io::Result<bool> {
+    let mut is_found = false;
+    for (_, file) in files_in_use(data)?.into_iter().filter(|(found, _)| *found == role) {
+        let bytes = fs::read(data.join(&file))?;
+        if let Some(offset) = bytes.windows(value.len()).rposition(|found| found == value) {
+            overwrite(&data.join(&file), offset, &[bytes[offset] ^ 1])?;
+            is_found = true;
+        }
+    }
+    Ok(is_found)
+}
+
 /// Overwrites the whole log and hard state.
 pub(crate) fn ruin(data: &Path) -> io::Result<()> {
     for (role, file) in files_in_use(data)? {

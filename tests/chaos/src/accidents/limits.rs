@@ -1,0 +1,134 @@
+//! The table of limits: trials that no implementation can pass, and the outcome that they must have instead.
+
+use super::catalog::Harm;
+use super::plan::Trial;
+use crate::network::Id;
+
+pub(super) struct Limit {
+    pub(super) name: &'static str,
+    pub(super) reason: &'static str,
+    pub(super) outcome: &'static str,
+    /// Receives the trial, and whether automatic repair is on.
+    applies: fn(&Trial, bool) -> bool,
+    allows: &'static [Allowance],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Allowance {
+    /// The cluster may stay unhealthy, if `status` and `doctor` fail and name the cause.
+    Operator,
+    /// The victims may serve the flipped value until a check finds it.
+    WrongValue,
+    /// The write in the damaged batch may be lost.
+    LastWrite,
+    /// A second cluster may serve while the accidents last.
+    SecondCluster,
+    /// The nodes may end as one new, empty cluster.
+    NewCluster,
+}
+
+use Allowance::{LastWrite, NewCluster, Operator, SecondCluster, WrongValue};
+
+const NEEDS_OPERATOR: &str = "status and doctor fail and name the cause";
+
+pub(super) const LIMITS: &[Limit] = &[
+    Limit {
+        name: "a node loses data while repair is off",
+        reason: "the operator has chosen to replace such nodes by hand",
+        outcome: NEEDS_OPERATOR,
+        applies: |trial, repairs| !repairs && losses(trial) > 0,
+        allows: &[Operator],
+    },
+    Limit {
+        name: "a majority loses data",
+        reason: "the rest cannot know that it has every acknowledged write",
+        outcome: NEEDS_OPERATOR,
+        applies: |trial, _| losses(trial) > 1,
+        allows: &[Operator],
+    },
+    Limit {
+        name: "a majority loses the last batch",
+        reason: "no copy of its writes may be left",
+        outcome: "only the writes in that batch are lost",
+        applies: |trial, _| losses(trial) > 1 && !trial.harmed(Harm::DamagedTail).is_empty(),
+        allows: &[LastWrite],
+    },
+    Limit {
+        name: "a bit flips in memory",
+        reason: "only a consistency check can find it",
+        outcome: "the wrong value is served until then, and never by a node that no accident has hit",
+        applies: |trial, _| !trial.harmed(Harm::Diverged).is_empty(),
+        allows: &[WrongValue],
+    },
+    Limit {
+        name: "a founder that lists no peers is reinstalled",
+        reason: "until a member reaches it, nothing distinguishes this from its first start",
+        outcome: "its new cluster stops serving once a member reaches it, and status and doctor name the cause",
+        applies: |trial, _| trial.is_grown && trial.harmed(Harm::Reinstalled).contains(&1),
+        allows: &[SecondCluster, Operator],
+    },
+    Limit {
+        name: "all machines are reinstalled",
+        reason: "nothing of the cluster is left",
+        outcome: "they form one new, empty cluster",
+        applies: |trial, _| trial.harmed(Harm::Reinstalled).len() == 3,
+        allows: &[SecondCluster, NewCluster],
+    },
+    Limit {
+        name: "a clone runs while its original is down or cut off",
+        reason: "the others cannot distinguish it from a member that has moved",
+        outcome: NEEDS_OPERATOR,
+        applies: |trial, _| trial.harmed(Harm::Cloned).iter().any(|node| trial.hit_twice().contains(node)),
+        allows: &[Operator],
+    },
+];
+
+/// The number of nodes that lose data.
+fn losses(trial: &Trial) -> usize {
+    trial.victims(|accident| accident.harm.is_loss()).len()
+}
+
+/// The rows that apply to one run of a trial.
+pub(super) struct Limits(Vec<&'static Limit>);
+
+impl Limits {
+    pub(super) fn of(trial: &Trial, repairs: bool) -> Self {
+        Self(LIMITS.iter().filter(|limit| (limit.applies)(trial, repairs)).collect())
+    }
+
+    pub(super) fn allow(&self, allowance: Allowance) -> bool {
+        self.0.iter().any(|limit| limit.allows.contains(&allowance))
+    }
+
+    /// The nodes that may serve the flipped value. Any victim may have received it in a snapshot.
+    pub(super) fn may_diverge(&self, trial: &Trial) -> Vec<Id> {
+        trial.victims(|_| self.allow(WrongValue)).into_iter().collect()
+    }
+
+    pub(super) fn names(&self) -> Vec<&'static str> {
+        self.0.iter().map(|limit| limit.name).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan;
+    use super::*;
+
+    #[test]
+    fn every_row_applies_to_a_trial_and_none_excuses_an_accident_that_leaves_the_data_intact() {
+        let trials = [plan::singles(), plan::pairs()].concat();
+        for limit in LIMITS {
+            assert!(trials.iter().any(|trial| (limit.applies)(trial, false)), "{}", limit.name);
+        }
+        for trial in trials.iter().filter(|trial| losses(trial) == 0 && trial.harmed(Harm::Cloned).is_empty()) {
+            assert!([false, true].iter().all(|repairs| Limits::of(trial, *repairs).names().is_empty()), "{trial}");
+        }
+    }
+
+    #[test]
+    fn with_repair_on_the_loss_of_one_volume_needs_no_operator() {
+        let trial = "grown:emptied@leader+killed@follower".parse().unwrap();
+        assert_eq!([false, true].map(|repairs| Limits::of(&trial, repairs).allow(Operator)), [true, false]);
+    }
+}

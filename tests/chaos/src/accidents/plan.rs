@@ -1,0 +1,162 @@
+//! The trials: which accidents hit which nodes. A trial's name, such as `full@leader+killed@follower`, describes it completely.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use super::catalog::{ACCIDENTS, Accident, Harm};
+use crate::network::Id;
+
+/// A quick selection: one trial for each mechanism that protects the identity of a node or makes its repair safe.
+const SAMPLE: &[&str] = &[
+    "late-volume@all",
+    "missing-volume@follower",
+    "cloned@follower",
+    "damaged-tail@follower",
+    "read-errors@two",
+    "download@leader",
+    "late-network@all",
+    "clock-ahead@leader",
+    "flipped-state@leader+emptied@follower",
+    "repair@leader+emptied@leader",
+    "damaged-state@leader+full@leader",
+    "grown:emptied@leader+late-network@leader",
+];
+const GROWN: &str = "grown:";
+
+#[derive(Clone)]
+pub(super) struct Trial {
+    pub(super) strikes: Vec<(&'static Accident, Place)>,
+    /// Whether node 1 has founded the cluster alone and the others have joined. Otherwise each node lists all three as peers.
+    pub(super) is_grown: bool,
+    pub(super) engine: Option<String>,
+}
+
+/// Node 1 leads when a trial begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Leader,
+    Follower,
+    Two,
+    All,
+}
+
+impl Place {
+    const ALL: [Self; 4] = [Self::Leader, Self::Follower, Self::Two, Self::All];
+
+    pub(super) fn nodes(self) -> &'static [Id] {
+        match self {
+            Self::Leader => &[1],
+            Self::Follower => &[2],
+            Self::Two => &[1, 2],
+            Self::All => &[1, 2, 3],
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Two => "two",
+            Self::All => "all",
+        }
+    }
+}
+
+pub(super) fn sample() -> Vec<Trial> {
+    SAMPLE.iter().map(|name| name.parse().expect("a test parses the sample")).collect()
+}
+
+/// Every accident in every place.
+pub(super) fn singles() -> Vec<Trial> {
+    ACCIDENTS.iter().flat_map(|accident| Place::ALL.map(|place| vec![(accident, place)])).flat_map(layouts).collect()
+}
+
+/// Every pair on different nodes, and every pair of different accidents on one node.
+pub(super) fn pairs() -> Vec<Trial> {
+    let mut pairs = Vec::new();
+    for (position, first) in ACCIDENTS.iter().enumerate() {
+        pairs.push(vec![(first, Place::Leader), (first, Place::Follower)]);
+        for second in &ACCIDENTS[position + 1..] {
+            pairs.extend([Place::Follower, Place::Leader].map(|place| vec![(first, Place::Leader), (second, place)]));
+        }
+    }
+    pairs.into_iter().flat_map(layouts).collect()
+}
+
+/// How the cluster was formed matters only to a node that starts on an empty directory. A pair then takes the harder layout, in
+/// which the founder knows no peers.
+fn layouts(strikes: Vec<(&'static Accident, Place)>) -> Vec<Trial> {
+    let listed = Trial { strikes, is_grown: false, engine: None };
+    let grown = Trial { is_grown: true, ..listed.clone() };
+    let starts_empty = listed.any(|accident| matches!(accident.harm, Harm::Hidden | Harm::Emptied | Harm::Reinstalled));
+    match (starts_empty, listed.strikes.len()) {
+        (false, _) => vec![listed],
+        (true, 1) => vec![listed, grown],
+        (true, _) => vec![grown],
+    }
+}
+
+impl Trial {
+    pub(super) fn any(&self, is_meant: impl Fn(&Accident) -> bool) -> bool {
+        self.strikes.iter().any(|(accident, _)| is_meant(accident))
+    }
+
+    pub(super) fn victims(&self, is_meant: impl Fn(&Accident) -> bool) -> BTreeSet<Id> {
+        let strikes = self.strikes.iter().filter(|(accident, _)| is_meant(accident));
+        strikes.flat_map(|(_, place)| place.nodes()).copied().collect()
+    }
+
+    pub(super) fn harmed(&self, harm: Harm) -> BTreeSet<Id> {
+        self.victims(|accident| accident.harm == harm)
+    }
+
+    pub(super) fn hit_twice(&self) -> Vec<Id> {
+        let hits = |node: &Id| self.strikes.iter().filter(|(_, place)| place.nodes().contains(node)).count();
+        self.victims(|_| true).into_iter().filter(|node| hits(node) > 1).collect()
+    }
+
+    /// Whether two nodes are spared.
+    pub(super) fn is_contained(&self) -> bool {
+        self.victims(|_| true).len() == 1 && !self.any(|accident| accident.hits_all)
+    }
+}
+
+impl fmt::Display for Trial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let strikes: Vec<_> =
+            self.strikes.iter().map(|(accident, place)| format!("{}@{}", accident.name, place.name())).collect();
+        write!(f, "{}{}", if self.is_grown { GROWN } else { "" }, strikes.join("+"))
+    }
+}
+
+impl FromStr for Trial {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let strike = |text: &str| {
+            let (accident, place) = text.split_once('@')?;
+            let accident = ACCIDENTS.iter().find(|known| known.name == accident)?;
+            Some((accident, Place::ALL.into_iter().find(|known| known.name() == place)?))
+        };
+        let strikes = name.strip_prefix(GROWN).unwrap_or(name).split('+').map(strike).collect::<Option<_>>();
+        let strikes = strikes.ok_or_else(|| format!("{name} is not a trial; --list shows the names"))?;
+        Ok(Self { strikes, is_grown: name.starts_with(GROWN), engine: None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_trial_has_its_own_name_and_is_repeated_by_it() {
+        let names: Vec<String> = [singles(), pairs()].concat().iter().map(Trial::to_string).collect();
+        assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
+        for name in names.iter().map(String::as_str).chain(SAMPLE.iter().copied()) {
+            assert_eq!(name.parse::<Trial>().unwrap().to_string(), name);
+        }
+        assert_eq!(pairs().len(), ACCIDENTS.len().pow(2));
+        assert!("full@nobody".parse::<Trial>().is_err());
+    }
+}

@@ -1,0 +1,34 @@
+//! What all trials of a run share.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use super::shim;
+
+pub(super) struct Rig {
+    /// The binary under test.
+    pub(super) program: PathBuf,
+    pub(super) shim: PathBuf,
+    /// Whether the binary knows `node.identity_file`. The nodes then set it, as those of the Debian package do.
+    pub(super) has_identity_file: bool,
+    /// How long a trial waits for something that must happen.
+    pub(super) guard: Duration,
+    /// Runs the clients and proxies. Each trial has a thread of its own, which may block.
+    pub(super) runtime: Handle,
+    pub(super) directory: PathBuf,
+}
+
+impl Rig {
+    pub(super) fn new(program: &Path, directory: &Path, guard: Duration) -> io::Result<Self> {
+        // The shim compares paths with those in /proc, which are canonical.
+        let (program, directory) = (std::path::absolute(program)?, directory.canonicalize()?);
+        let shim = shim::build(&directory, &program)?;
+        let keys = Command::new(&program).args(["config", "reference"]).env_clear().output()?;
+        let has_identity_file = String::from_utf8_lossy(&keys.stdout).contains("`identity_file`");
+        Ok(Self { program, shim, has_identity_file, guard, runtime: Handle::current(), directory })
+    }
+}
