@@ -16,6 +16,10 @@ pub enum FailureKind {
     Rejoining,
     /// The node was removed from its cluster.
     Removed,
+    /// The cluster has replaced the node's data directory with another one.
+    Superseded,
+    /// The node has stopped because it runs from a copy of a running member's data directory.
+    Duplicate,
     /// The node requires TLS, and the client has no CA.
     TlsRequired,
     /// The node requires a client certificate.
@@ -26,13 +30,15 @@ pub enum FailureKind {
     Other,
 }
 
-const NAMES: [(FailureKind, &str); 9] = [
+const NAMES: [(FailureKind, &str); 11] = [
     (FailureKind::DiskFull, "disk_full"),
     (FailureKind::Damaged, "damaged"),
     (FailureKind::Diverged, "diverged"),
     (FailureKind::NotAdmitted, "not_admitted"),
     (FailureKind::Rejoining, "rejoining"),
     (FailureKind::Removed, "removed"),
+    (FailureKind::Superseded, "superseded"),
+    (FailureKind::Duplicate, "duplicate"),
     (FailureKind::TlsRequired, "tls_required"),
     (FailureKind::ClientCertificateRequired, "client_certificate_required"),
     (FailureKind::CertificateRejected, "certificate_rejected"),

@@ -59,7 +59,7 @@ pub use part_names::PartNames;
 pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;
-pub use report::{AppReport, NodeEvent, NodeReport};
+pub use report::{AppReport, DuplicateReport, NodeEvent, NodeReport};
 pub use requests::{Delete, Put, Range, Txn, Watch};
 pub use responses::{
     CompareAndSwapResponse, CountResponse, DeleteRangeResponse, DeleteResponse, Digest, GetResponse,

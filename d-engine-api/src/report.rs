@@ -49,6 +49,8 @@ pub struct NodeReport {
     pub backup: Option<BackupReport>,
     /// The kind of the failure in [`status`](Self::status), if there is one.
     pub failure_kind: Option<FailureKind>,
+    /// The running copies of members that the node has refused.
+    pub duplicates: Vec<DuplicateReport>,
 }
 
 impl NodeReport {
@@ -82,6 +84,31 @@ pub struct AppReport {
     pub version: u32,
     /// The node's wall-clock time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+}
+
+/// Two processes that run as the same member, from copies of one data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct DuplicateReport {
+    /// The member's id.
+    pub node: u64,
+    /// The address of the process that keeps the identity.
+    pub address: String,
+    /// The address of the process that was refused.
+    pub refused_address: String,
+}
+
+impl std::fmt::Display for DuplicateReport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "two processes run as node {} from copies of one data directory. The one at {} keeps the identity; stop the \
+             duplicate at {}, and do not use its data directory again",
+            self.node,
+            self.address.escape_debug(),
+            self.refused_address.escape_debug()
+        )
+    }
 }
 
 /// A notable event, such as a new leader, a membership change, a snapshot transfer, or the start or end of a problem.

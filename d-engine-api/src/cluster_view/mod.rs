@@ -3,6 +3,7 @@
 //! `status`, `top`, `/cluster.json` and the page `/ui` show this view, so that they agree.
 
 mod events;
+mod identity;
 #[cfg(feature = "json")]
 mod json;
 mod load;

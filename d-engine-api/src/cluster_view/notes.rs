@@ -17,7 +17,7 @@ const REPAIR_NOTES_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterNote {
-    /// `consistency`, `scrub`, `repair`, `backup` or `priority`.
+    /// `identity`, `consistency`, `scrub`, `repair`, `backup` or `priority`.
     pub topic: &'static str,
     /// Whether an operator needs to act.
     pub level: NoteLevel,
@@ -39,15 +39,17 @@ pub enum NoteLevel {
 }
 
 impl ClusterNote {
-    fn new(topic: &'static str, level: NoteLevel, nodes: &[u64], text: String) -> Self {
+    pub(super) fn new(topic: &'static str, level: NoteLevel, nodes: &[u64], text: String) -> Self {
         Self { topic, level, nodes: nodes.to_vec(), text }
     }
 }
 
 impl ClusterView {
-    /// Describes the last consistency check and scrub, the latest repairs, the backup, and unequal leader priorities.
+    /// Describes duplicate and superseded members, the last consistency check and scrub, the latest repairs, the backup, and unequal
+    /// leader priorities.
     pub fn notes(&self) -> Vec<ClusterNote> {
-        let mut notes = Vec::from_iter(self.check_note());
+        let mut notes = self.identity_notes();
+        notes.extend(self.check_note());
         notes.extend(self.scrub_notes());
         notes.extend(self.repair_notes());
         notes.extend(self.backup_notes());

@@ -1,4 +1,5 @@
-//! `status`: shows the leader, each node's lag and the fault tolerance. It fails if the cluster cannot accept writes.
+//! `status`: shows the leader, each node's lag and the fault tolerance. It fails if the cluster cannot accept writes, or if a member
+//! is superseded or runs twice.
 
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,9 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
             print_error(summary.unwrap_or_else(|why| why));
         }
         return Err(Failure::new(why).next(format!("d-engine status --endpoints {address}")));
+    }
+    if let Some(note) = view.identity_notes().first().filter(|_| summary.is_ok()) {
+        return Err(Failure::new(readable(note.text.as_bytes())).next("d-engine doctor"));
     }
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),

@@ -34,6 +34,9 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
             };
             finding.expected("every replica is checked, and all are equal").advice(advice).next("d-engine verify")
         }
+        "identity" => finding
+            .expected("each member runs once, from the data directory that the membership records")
+            .advice("never start a copy of a member's data directory; give a new node an empty one and its own ID"),
         "scrub" => finding.expected("all stored data can be read").advice("check the disk of that node"),
         "repair" => {
             finding.advice("the data is intact again; unless you know the cause, check that node's disk and memory")

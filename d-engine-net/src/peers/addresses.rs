@@ -30,6 +30,11 @@ impl Addresses {
         self.configured = peers;
     }
 
+    /// The data directory that this node's membership has for `node`, if it is known.
+    pub(super) fn incarnation_of(&self, node: u64) -> Option<u128> {
+        self.configured.get(&node).map(|wanted| wanted.incarnation).filter(|incarnation| *incarnation != 0)
+    }
+
     /// Remembers the address in a peer's Hello, and says whether anything about it is new.
     pub(super) fn announce(&mut self, hello: &Hello) -> bool {
         let Hello { node, incarnation, is_advertised, .. } = *hello;

@@ -6,6 +6,7 @@ mod addresses;
 pub(crate) mod inbound;
 mod outbound;
 mod snapshot;
+mod withdrawal;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,8 +16,9 @@ use d_engine_raft::Message;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-use crate::api::{PartNames, SnapshotAnswer, SnapshotOffer};
+use crate::api::{DuplicateReport, PartNames, SnapshotAnswer, SnapshotOffer};
 use crate::metrics::Reporter;
 use crate::sync::{Rejections, lock};
 use crate::tls::{NodeTls, Security};
@@ -26,9 +28,10 @@ use crate::wire::convert::hello_to_wire;
 use crate::wire::names::Names;
 use crate::wire::{Hello, v1};
 use addresses::Addresses;
-use inbound::Claims;
-use outbound::{Link, Wanted};
+use inbound::{Alarms, Claims};
+use outbound::{Link, SocketWriter, Wanted};
 pub use snapshot::offer_snapshot;
+use withdrawal::Withdrawal;
 
 /// What happens on the connections to and from peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +99,14 @@ pub(crate) struct PeersInner {
     on_progress: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     /// See [`Peers::set_part_names`].
     part_names: OnceLock<PartNames>,
+    /// See [`Peers::set_leadership`].
+    leads: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// A random id that tells this process from others with the same data directory.
+    process: u64,
+    started: Instant,
     pub(crate) claims: Claims,
+    alarms: Alarms,
+    withdrawal: Withdrawal,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) names: &'static Names,
     /// `None`: connections are not encrypted.
@@ -141,7 +151,13 @@ impl Peers {
             sink,
             on_progress: OnceLock::new(),
             part_names: OnceLock::new(),
+            leads: OnceLock::new(),
+            // Without an id, this process is treated like a version that sends none.
+            process: getrandom::u64().unwrap_or(0),
+            started: Instant::now(),
             claims: Claims::default(),
+            alarms: Alarms::default(),
+            withdrawal: Withdrawal::default(),
             stop: stopped,
             names,
             tls: tls.clone(),
@@ -176,6 +192,34 @@ impl Peers {
     /// Call this before the first connection. Only the first call has an effect.
     pub fn set_part_names(&self, names: PartNames) {
         self.shared.part_names.get_or_init(|| names);
+    }
+
+    /// Sets the test for whether this node is the leader, whose members are current. A leader refuses superseded data directories.
+    ///
+    /// `leads` must not block. Only the first call of this method has an effect.
+    #[doc(hidden)]
+    pub fn set_leadership(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
+        self.shared.leads.get_or_init(|| Box::new(leads));
+    }
+
+    /// Closes all connections between peers and refuses new ones with the reason `why`, until it is called with `None`.
+    #[doc(hidden)]
+    pub fn withdraw(&self, why: Option<&str>) {
+        if self.shared.withdrawal.request(why) {
+            self.shared.follow_withdrawal();
+        }
+    }
+
+    /// Returns a peer's reason for refusing this process as the copy of a running member. The process has then withdrawn for good.
+    #[doc(hidden)]
+    pub fn refused_as_duplicate(&self) -> Option<String> {
+        self.shared.withdrawal.duplicate()
+    }
+
+    /// Returns the running copies of other members that this node has refused.
+    #[doc(hidden)]
+    pub fn duplicates(&self) -> Vec<DuplicateReport> {
+        self.shared.alarms.current()
     }
 
     /// [`set_members`](Peers::set_members) with one address for each, as `host:port`.
@@ -245,6 +289,14 @@ impl Peers {
         lock(&self.shared.links).clear();
         let mut tasks = std::mem::take(&mut *lock(&self.shared.tasks));
         while tasks.join_next().await.is_some() {}
+        self.shared.withdrawal.close_connections();
+    }
+
+    /// Like [`shutdown`](Peers::shutdown), but does not wait.
+    #[doc(hidden)]
+    pub fn abort(&self) {
+        self.stop.send_replace(true);
+        self.shared.withdrawal.close_connections();
     }
 
     pub(crate) fn shared(&self) -> &Arc<PeersInner> {
@@ -268,6 +320,9 @@ impl PeersInner {
         while tasks.try_join_next().is_some() {}
         let mut wanted = lock(&self.addresses).to_dial();
         wanted.remove(&this_node);
+        if self.withdrawal.reason().is_some() {
+            wanted.clear();
+        }
         links.retain(|node, link| {
             let stays = wanted.contains_key(node);
             if !stays {
@@ -292,7 +347,33 @@ impl PeersInner {
     /// Encodes the first Hello of a connection with node `to`.
     pub(crate) fn first_hello(&self, local: &Hello, to: u64) -> v1::Hello {
         let PartNames { backend, state_machine, .. } = self.part_names.get().cloned().unwrap_or_default();
-        v1::Hello { backend, state_machine, ..hello_to_wire(local, to) }
+        v1::Hello { backend, state_machine, process: self.process, ..hello_to_wire(local, to) }
+    }
+
+    fn leads(&self) -> bool {
+        self.leads.get().is_some_and(|leads| leads())
+    }
+
+    fn pong(&self, ping: v1::Ping) -> v1::Pong {
+        let uptime_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        v1::Pong { number: ping.number, uptime_ms }
+    }
+
+    /// Handles a peer's refusal of the connection `socket`, and returns its reason.
+    fn refused(self: &Arc<Self>, refusal: v1::Refusal, socket: &Arc<SocketWriter>) -> String {
+        if refusal.is_duplicate {
+            self.withdrawal.note_duplicate(&refusal.why, Arc::clone(socket));
+            self.follow_withdrawal();
+        }
+        refusal.why
+    }
+
+    /// Closes all connections if this node has withdrawn, and otherwise dials its peers again.
+    fn follow_withdrawal(self: &Arc<Self>) {
+        if self.withdrawal.reason().is_some() {
+            self.claims.oust_all();
+        }
+        self.dial();
     }
 
     /// Returns why the names in a peer's first Hello keep it out of the cluster of node `here`.
@@ -322,9 +403,9 @@ impl PeersInner {
     }
 
     /// A peer has connected to this node, so it runs: dial it without waiting any longer.
-    pub(crate) fn heard_from(&self, node: u64) {
-        if let Some(link) = lock(&self.links).get(&node) {
-            link.dial_now();
+    pub(crate) fn heard_from(&self, hello: &Hello) {
+        if let Some(link) = lock(&self.links).get(&hello.node) {
+            link.dial_now(hello.incarnation);
         }
     }
 

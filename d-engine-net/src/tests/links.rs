@@ -222,6 +222,99 @@ async fn a_second_data_directory_with_the_same_id_is_refused_while_the_first_is_
     one.server.stop().await;
 }
 
+#[tokio::test]
+async fn the_data_directory_in_the_membership_takes_the_id_from_a_superseded_one() {
+    let mut one = Node::start(facts(1)).await;
+    let mut old = Node::start(Hello { incarnation: 77, ..facts(2) }).await;
+    let mut address = PeerAddress { incarnation: facts(2).incarnation, ..PeerAddress::new(2, &old.server.address) };
+    let members_address = dead_address();
+    address.addresses.push(members_address.clone());
+    one.server.peers.set_members(vec![address]);
+    one.connected().await;
+    old.knows(1, &one);
+    old.connected().await;
+
+    let mut member = Node::start_at(&members_address, facts(2)).await;
+    member.knows(1, &one);
+    member.connected().await;
+    let why = old.unreachable().await;
+    assert!(why.contains("which is superseded"), "{why}");
+    one.connected().await;
+    assert_eq!(one.server.peers.reached_at(2), Some(members_address));
+    for node in [one, member, old] {
+        node.server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_refuses_a_superseded_directory_but_not_an_empty_one() {
+    let one = Node::start(facts(1)).await;
+    one.server.peers.set_leadership(|| true);
+    one.server.peers.set_members(vec![PeerAddress { incarnation: 5, ..PeerAddress::new(2, dead_address()) }]);
+    let (mut old, mut empty) = (Node::start(facts(2)).await, Node::start(Hello { cluster: 0, ..facts(2) }).await);
+    old.knows(1, &one);
+    let why = old.unreachable().await;
+    assert!(why.contains("which is superseded"), "{why}");
+    empty.knows(1, &one);
+    empty.connected().await;
+    for node in [one, old, empty] {
+        node.server.stop().await;
+    }
+}
+
+/// Waits until `node` has been refused as a duplicate.
+async fn refused_as_duplicate(node: &Node) {
+    let refused = async {
+        while node.server.peers.refused_as_duplicate().is_none() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(HANG_GUARD, refused).await.expect("the duplicate is refused in time");
+}
+
+#[tokio::test]
+async fn the_older_of_two_processes_with_one_directory_keeps_the_id_whichever_connects_first() {
+    for is_older_first in [true, false] {
+        let (mut one, mut older) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+        // Uptimes are compared with the error of a message's delay.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let mut younger = Node::start(facts(2)).await;
+        let (first, second) = if is_older_first { (&mut older, &younger) } else { (&mut younger, &older) };
+        first.knows(1, &one);
+        first.connected().await;
+        second.knows(1, &one);
+        refused_as_duplicate(&younger).await;
+        assert_eq!(one.server.peers.duplicates()[0].node, 2);
+        if !is_older_first {
+            older.connected().await;
+        }
+        younger.server.peers.send([(1, probe(1))]);
+        older.server.peers.send([(1, probe(2))]);
+        assert_eq!(one.message().await.1.term, 2);
+        assert_eq!(older.server.peers.refused_as_duplicate(), None);
+        for node in [one, older, younger] {
+            node.server.stop().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_restart_takes_over_a_half_open_connection_and_a_late_hello_of_the_dead_process_raises_no_alarm() {
+    let (one, mut restarted) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+    let dead = || vec![Frame::Hello(v1::Hello { process: 7, ..hello_to_wire(&facts(2), 1) })];
+    let mut half_open = Raw::open(&one.server.address, dead()).await;
+    half_open.greeted().await;
+    restarted.knows(1, &one);
+    assert_eq!(restarted.next().await, PeerEvent::Connected { to: 1 }, "the first attempt succeeds");
+
+    let mut late = Raw::open(&one.server.address, dead()).await;
+    assert!(matches!(read_greeting(&mut late.0).await.unwrap(), Some(Frame::Ping(_))));
+    assert!(read_greeting(&mut late.0).await.unwrap_err().is_end());
+    assert_eq!((one.server.peers.duplicates(), restarted.server.peers.refused_as_duplicate()), (vec![], None));
+    one.server.stop().await;
+    restarted.server.stop().await;
+}
+
 /// A connection that sends any bytes.
 struct Raw(TcpStream);
 
@@ -248,7 +341,7 @@ impl Raw {
 
     /// The cause of its refusal; no frame follows.
     async fn refusal(mut self) -> String {
-        let Some(Frame::Refusal(v1::Refusal { why })) = read_greeting(&mut self.0).await.unwrap() else {
+        let Some(Frame::Refusal(v1::Refusal { why, .. })) = read_greeting(&mut self.0).await.unwrap() else {
             panic!("not refused");
         };
         assert!(read_greeting(&mut self.0).await.unwrap_err().is_end());

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn refusal(why: &str) -> Frame {
-        Frame::Refusal(v1::Refusal { why: why.to_owned() })
+        Frame::Refusal(v1::Refusal { why: why.to_owned(), ..Default::default() })
     }
 
     #[tokio::test]

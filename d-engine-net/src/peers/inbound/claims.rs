@@ -1,83 +1,159 @@
-//! Tracks the data directory behind each connected node id, to detect two nodes with the same id.
+//! Decides which connection speaks for a node id.
+//!
+//! Between two data directories, the one in the membership wins. Between two processes with one data directory, [`rivals`] decides.
+//!
+//! [`rivals`]: super::rivals
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use super::rivals::Pong;
 use super::{PeersInner, Refused};
 use crate::sync::lock;
 use crate::wire::Hello;
 
-/// Node ids with a connection, at most. The node dials each of them, and a cluster has a few members.
+/// The maximum number of node ids with a connection. The node dials each of them, and a cluster has only a few members.
 const NODES_MAX: usize = 256;
 
 /// The accepted connections, by node id.
 #[derive(Default)]
 pub(crate) struct Claims {
-    of_node: Mutex<HashMap<u64, (u128, Arc<Superseded>)>>,
+    of_node: Mutex<HashMap<u64, Arc<Holder>>>,
 }
 
-/// Whether a newer connection of the same data directory has replaced this one.
-#[derive(Default)]
-struct Superseded {
-    flag: AtomicBool,
-    changed: Notify,
+/// The connection that speaks for a node id.
+pub(super) struct Holder {
+    incarnation: u128,
+    /// The peer's process id, or 0 if its version sends none.
+    process: u64,
+    pub(super) address: String,
+    /// The number of the latest ping that the connection has to send.
+    pub(super) ping: watch::Sender<u64>,
+    pub(super) pong: watch::Sender<Option<Pong>>,
+    is_ousted: AtomicBool,
+    ousted: Notify,
+    /// What to tell the peer once it is ousted.
+    refusal: Mutex<Option<Refused>>,
 }
 
-/// One connection's right to speak for a node id, until a newer connection of the same data directory takes it over.
+/// One connection's right to speak for a node id, until another connection takes it over.
 pub(super) struct Claim {
     node: u64,
-    superseded: Arc<Superseded>,
+    pub(super) holder: Arc<Holder>,
     peers: Arc<PeersInner>,
 }
 
+pub(super) enum Claimed {
+    Won(Claim),
+    /// Another process with the same data directory holds the id, but it may have died without closing its connection.
+    Contested(Arc<Holder>),
+}
+
 impl Claims {
-    pub(super) fn claim(peers: &Arc<PeersInner>, hello: &Hello) -> Result<Claim, Refused> {
-        let superseded = Arc::new(Superseded::default());
-        let entry = (hello.incarnation, Arc::clone(&superseded));
-        let mut of_node = lock(&peers.claims.of_node);
-        if of_node.len() >= NODES_MAX && !of_node.contains_key(&hello.node) {
-            return Err(Refused::because(format!("too many nodes are connected; the maximum is {NODES_MAX}")));
+    /// Claims the id in `hello`. `beaten` is a holder that has lost a contest with this process, and the refusal for it.
+    pub(super) fn claim(
+        peers: &Arc<PeersInner>,
+        hello: &Hello,
+        process: u64,
+        beaten: Option<(Arc<Holder>, Option<Refused>)>,
+    ) -> Result<Claimed, Refused> {
+        let (node, incarnation) = (hello.node, hello.incarnation);
+        let member = lock(&peers.addresses).incarnation_of(node);
+        // Any other node's membership may be out of date, so that this peer is the member's successor. An empty directory may become
+        // the successor.
+        if let Some(member) = member.filter(|member| *member != incarnation && hello.cluster != 0 && peers.leads()) {
+            return Err(superseded(node, incarnation, member));
         }
-        match of_node.entry(hello.node) {
-            Entry::Occupied(mut held) if held.get().0 == hello.incarnation => {
-                let (_, older) = held.insert(entry);
-                older.flag.store(true, Ordering::Release);
-                older.changed.notify_one();
+        let mut of_node = lock(&peers.claims.of_node);
+        // Checked under the lock, so that a withdrawal either refuses this connection or ousts it.
+        if let Some(why) = peers.withdrawal.reason() {
+            return Err(Refused::because(why));
+        }
+        match of_node.get(&node) {
+            None if of_node.len() >= NODES_MAX => {
+                return Err(Refused::because(format!("too many nodes are connected; the maximum is {NODES_MAX}")));
             }
-            Entry::Occupied(held) => {
-                let (node, there, here) = (hello.node, held.get().0, hello.incarnation);
+            None => {}
+            Some(held) if held.incarnation != incarnation && member == Some(incarnation) => {
+                held.oust(Some(superseded(node, held.incarnation, incarnation)));
+            }
+            Some(held) if held.incarnation != incarnation => {
                 return Err(Refused::because(format!(
-                    "two nodes claim the id {node} (data directory IDs {there:032x} and {here:032x}); assign a unique \
-                     id to each node"
+                    "two nodes claim the id {node} (data directory IDs {:032x} and {incarnation:032x}); assign a unique \
+                     id to each node",
+                    held.incarnation
                 )));
             }
-            Entry::Vacant(free) => {
-                free.insert(entry);
-            }
+            Some(held) if held.process == process || held.process == 0 || process == 0 => held.oust(None),
+            Some(held) => match beaten {
+                Some((beaten, refusal)) if Arc::ptr_eq(&beaten, held) => held.oust(refusal),
+                _ => return Ok(Claimed::Contested(Arc::clone(held))),
+            },
         }
-        Ok(Claim { node: hello.node, superseded, peers: Arc::clone(peers) })
+        let holder = Arc::new(Holder::new(hello, process));
+        of_node.insert(node, Arc::clone(&holder));
+        Ok(Claimed::Won(Claim { node, holder, peers: Arc::clone(peers) }))
+    }
+
+    /// Ends every accepted connection.
+    pub(crate) fn oust_all(&self) {
+        lock(&self.of_node).values().for_each(|holder| holder.oust(None));
+    }
+}
+
+fn superseded(node: u64, incarnation: u128, member: u128) -> Refused {
+    Refused::because(format!(
+        "node {node} has the data directory {incarnation:032x}, which is superseded: the member's data directory is \
+         {member:032x}"
+    ))
+}
+
+impl Holder {
+    fn new(hello: &Hello, process: u64) -> Self {
+        Self {
+            incarnation: hello.incarnation,
+            process,
+            address: hello.address.clone(),
+            ping: watch::Sender::new(0),
+            pong: watch::Sender::new(None),
+            is_ousted: AtomicBool::new(false),
+            ousted: Notify::new(),
+            refusal: Mutex::default(),
+        }
+    }
+
+    fn oust(&self, refusal: Option<Refused>) {
+        *lock(&self.refusal) = refusal;
+        self.is_ousted.store(true, Ordering::Release);
+        self.ousted.notify_one();
     }
 }
 
 impl Claim {
-    /// Completes when a newer connection has taken it over.
-    pub(super) async fn superseded(&self) {
-        self.superseded.changed.notified().await;
+    /// Completes when another connection has taken the claim over.
+    pub(super) async fn ousted(&self) {
+        self.holder.ousted.notified().await;
     }
 
     pub(super) fn holds(&self) -> bool {
-        !self.superseded.flag.load(Ordering::Acquire)
+        !self.holder.is_ousted.load(Ordering::Acquire)
+    }
+
+    /// Gives up the claim, and returns the refusal for the peer if it was ousted with one.
+    pub(super) fn release(self) -> Option<Refused> {
+        lock(&self.holder.refusal).take()
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
+        // Ends the wait of a rival's contest.
+        self.holder.pong.send_replace(Some(Pong::Closed));
         let mut of_node = lock(&self.peers.claims.of_node);
-        if of_node.get(&self.node).is_some_and(|(_, current)| Arc::ptr_eq(current, &self.superseded)) {
+        if of_node.get(&self.node).is_some_and(|current| Arc::ptr_eq(current, &self.holder)) {
             of_node.remove(&self.node);
             drop(of_node);
             self.peers.left_by(self.node);

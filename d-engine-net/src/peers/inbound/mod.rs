@@ -4,6 +4,7 @@
 
 mod claims;
 mod reader;
+mod rivals;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::PeersInner;
+use crate::api::DuplicateReport;
 use crate::sync::{Phase, Stop, lock};
 use crate::tls::Encrypted;
 use crate::traffic::Counted;
@@ -23,9 +25,11 @@ use crate::wire::frame::{
 };
 use crate::wire::v1::peer_frame::Frame;
 use crate::wire::{Hello, v1};
-use claims::Claim;
 pub(crate) use claims::Claims;
+use claims::{Claim, Claimed};
 use reader::Reader;
+pub(crate) use rivals::Alarms;
+use rivals::{ALARM_LINGER, Winner};
 
 /// Time for a peer's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,11 +38,15 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct Refused {
     why: String,
+    /// Set if another running process has the peer's data directory.
+    duplicate: Option<DuplicateReport>,
+    /// The peer is the younger of the two, and must not connect again.
+    must_stop: bool,
 }
 
 impl Refused {
     fn because(why: impl Into<String>) -> Self {
-        Self { why: why.into() }
+        Self { why: why.into(), duplicate: None, must_stop: false }
     }
 }
 
@@ -67,7 +75,7 @@ pub(crate) async fn serve_encrypted(stream: Encrypted, peers: Arc<PeersInner>, s
 /// Refuses a plain connection of a peer with its cause.
 pub(crate) async fn refuse(socket: TcpStream, why: &str) {
     let mut bytes = PREAMBLE.to_vec();
-    put_frame(&mut bytes, Frame::Refusal(v1::Refusal { why: why.to_owned() }));
+    put_frame(&mut bytes, Frame::Refusal(v1::Refusal { why: why.to_owned(), ..Default::default() }));
     let (reader, writer) = socket.into_split();
     send_last(reader, writer, &bytes).await;
 }
@@ -78,18 +86,20 @@ where
     W: AsyncWrite + Unpin,
 {
     let mut inbound = Inbound { hello: peers.hello.clone(), peers, stop };
+    // What precedes the next frame.
     let mut bytes = PREAMBLE.to_vec();
-    match inbound.greet(&mut reader).await {
+    let accepted = match inbound.greet(&mut reader).await {
+        Ok(wire) => inbound.accept(&wire, &mut reader, &mut writer, &mut bytes).await,
+        Err(refused) => Err(refused),
+    };
+    match accepted {
         Ok((answer, remote, claim)) => {
             put_frame(&mut bytes, Frame::Hello(answer));
             if writer.write_all(&bytes).await.is_ok() && writer.flush().await.is_ok() {
                 inbound.receive(reader, writer, remote, claim).await;
             }
         }
-        Err(Some(refused)) => {
-            put_frame(&mut bytes, inbound.refusal(refused));
-            send_last(reader, writer, &bytes).await;
-        }
+        Err(Some(refused)) => inbound.refuse(refused, reader, writer, bytes).await,
         Err(None) => {}
     }
 }
@@ -101,11 +111,8 @@ struct Inbound {
 }
 
 impl Inbound {
-    /// Reads the peer's Hello and answers with this node's. `Err(None)`: the connection ended before.
-    async fn greet(
-        &mut self,
-        reader: &mut (impl AsyncRead + Unpin),
-    ) -> Result<(v1::Hello, Hello, Claim), Option<Refused>> {
+    /// Reads the peer's Hello. `Err(None)` means that the connection has ended.
+    async fn greet(&mut self, reader: &mut (impl AsyncRead + Unpin)) -> Result<v1::Hello, Option<Refused>> {
         let refused = |why: &str| Some(Refused::because(why));
         let first = async {
             read_preamble(reader).await?;
@@ -115,17 +122,43 @@ impl Inbound {
             () = self.stop.reached(Phase::Stopping) => return Err(refused("this node is shutting down")),
             first = timeout(HELLO_TIMEOUT, first) => first,
         };
-        let wire = match first {
-            Ok(Ok(Some(Frame::Hello(hello)))) => hello,
-            Ok(Ok(_)) => return Err(refused("the first frame from the peer is not a Hello message")),
-            Ok(Err(error @ ReadError::Malformed(_))) => return Err(Some(Refused::because(error.to_string()))),
-            Ok(Err(ReadError::Broken(_))) => return Err(None),
-            Err(_) => return Err(refused("a peer connected but did not send a Hello message")),
-        };
-        self.accept(&wire).map_err(Some)
+        match first {
+            Ok(Ok(Some(Frame::Hello(hello)))) => Ok(hello),
+            Ok(Ok(_)) => Err(refused("the first frame from the peer is not a Hello message")),
+            Ok(Err(error @ ReadError::Malformed(_))) => Err(Some(Refused::because(error.to_string()))),
+            Ok(Err(ReadError::Broken(_))) => Err(None),
+            Err(_) => Err(refused("a peer connected but did not send a Hello message")),
+        }
     }
 
-    fn accept(&mut self, wire: &v1::Hello) -> Result<(v1::Hello, Hello, Claim), Refused> {
+    /// Claims the peer's id, and returns this node's Hello and the peer's. Sends and clears `unsent` if it has to ping the peer.
+    async fn accept(
+        &mut self,
+        wire: &v1::Hello,
+        reader: &mut (impl AsyncRead + Unpin),
+        writer: &mut (impl AsyncWrite + Unpin),
+        unsent: &mut Vec<u8>,
+    ) -> Result<(v1::Hello, Hello, Claim), Option<Refused>> {
+        let (local, hello) = self.check(wire)?;
+        let mut beaten = None;
+        let claim = loop {
+            let holder = match Claims::claim(&self.peers, &hello, wire.process, beaten)? {
+                Claimed::Won(claim) => break claim,
+                Claimed::Contested(holder) => holder,
+            };
+            writer.write_all(&std::mem::take(unsent)).await.map_err(|_| None)?;
+            beaten = match rivals::contest(&holder, &hello, reader, writer).await {
+                Winner::Newcomer(refusal) => Some((holder, refusal)),
+                Winner::Holder(refusal) => return Err(refusal),
+            };
+        };
+        self.peers.greeted_by(&hello);
+        self.peers.heard_from(&hello);
+        Ok((self.peers.first_hello(&local, hello.node), hello, claim))
+    }
+
+    /// Checks that the two nodes belong together, and returns this node's Hello and the peer's.
+    fn check(&mut self, wire: &v1::Hello) -> Result<(Hello, Hello), Refused> {
         let hello = hello_from_wire(wire)?;
         let local = self.hello.borrow_and_update().clone();
         if let Some(why) = hello.objection(&local).or_else(|| self.peers.objection_to_names(local.node, wire)) {
@@ -135,28 +168,48 @@ impl Inbound {
             let (node, to, here) = (hello.node, wire.to, local.node);
             return Err(Refused::because(format!("node {node} tried to connect to node {to} but reached node {here}")));
         }
-        let claim = Claims::claim(&self.peers, &hello)?;
-        self.peers.greeted_by(&hello);
-        self.peers.heard_from(hello.node);
-        Ok((self.peers.first_hello(&local, hello.node), hello, claim))
+        Ok((local, hello))
     }
 
-    fn refusal(&self, Refused { why }: Refused) -> Frame {
-        self.peers.rejections.warn(&why);
-        Frame::Refusal(v1::Refusal { why })
+    /// Sends `bytes` and the refusal. The alarm for a duplicate lasts for as long as that process keeps the connection open.
+    async fn refuse(
+        mut self,
+        Refused { why, duplicate, must_stop }: Refused,
+        mut reader: impl AsyncRead + Unpin,
+        mut writer: impl AsyncWrite + Unpin,
+        mut bytes: Vec<u8>,
+    ) {
+        put_frame(&mut bytes, Frame::Refusal(v1::Refusal { why: why.clone(), is_duplicate: must_stop }));
+        let Some(duplicate) = duplicate else {
+            self.peers.rejections.warn(&why);
+            return send_last(reader, writer, &bytes).await;
+        };
+        let mut closed = std::pin::pin!(async {
+            writer.write_all(&bytes).await?;
+            writer.flush().await?;
+            tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
+        });
+        loop {
+            self.peers.alarms.raise(&duplicate);
+            tokio::select! {
+                _ = &mut closed => return,
+                () = self.stop.reached(Phase::Stopping) => return,
+                () = tokio::time::sleep(ALARM_LINGER / 3) => {}
+            }
+        }
     }
 
     /// Hands messages to the node until the connection ends or is refused.
     async fn receive(
         mut self,
         reader: impl AsyncRead + Unpin,
-        answers: impl AsyncWrite + Unpin,
+        mut answers: impl AsyncWrite + Unpin,
         remote: Hello,
         claim: Claim,
     ) {
         let mut frames = FrameReader::new(Counted::new(reader, self.peers.traffic.peer(remote.node)));
         let remote = Mutex::new(remote);
-        let mut reader = Reader::new(&self.peers, &remote, self.hello.clone());
+        let mut reader = Reader::new(&self.peers, &claim.holder, &remote, self.hello.clone());
         let stop = self.stop.clone();
         // Frames that are read afterwards are dropped.
         let is_over = || self.peers.is_stopped() || stop.is_stopping() || !claim.holds();
@@ -164,13 +217,13 @@ impl Inbound {
             refused = reader.run(&mut frames, is_over) => refused,
             () = self.stop.reached(Phase::Stopping) => None,
             () = self.peers.stopped() => None,
-            () = claim.superseded() => None,
+            () = claim.ousted() => None,
+            () = rivals::send_pings(&claim.holder, &mut answers) => None,
             refused = disagreement(&mut self.hello, &remote) => Some(refused),
         };
-        let Some(refused) = refused else { return };
-        let mut bytes = Vec::new();
-        put_frame(&mut bytes, self.refusal(refused));
-        send_last(frames.into_inner(), answers, &bytes).await;
+        if let Some(refused) = claim.release().or(refused) {
+            self.refuse(refused, frames.into_inner(), answers, Vec::new()).await;
+        }
     }
 }
 

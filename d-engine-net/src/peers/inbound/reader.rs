@@ -7,6 +7,8 @@ use tokio::io::AsyncRead;
 use tokio::sync::watch;
 
 use super::Refused;
+use super::claims::Holder;
+use super::rivals::Pong;
 use crate::peers::{PeerEvent, PeersInner};
 use crate::sync::lock;
 use crate::wire::convert::{hello_from_wire, message_from_wire};
@@ -19,6 +21,7 @@ const TOGETHER_MAX: usize = 1024;
 
 pub(super) struct Reader<'a> {
     peers: &'a Arc<PeersInner>,
+    holder: &'a Holder,
     /// The peer's Hello; node and incarnation never change.
     remote: &'a Mutex<Hello>,
     /// This node's Hello.
@@ -30,12 +33,17 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// `remote` is compatible with the present value of `hello`.
-    pub(super) fn new(peers: &'a Arc<PeersInner>, remote: &'a Mutex<Hello>, hello: watch::Receiver<Hello>) -> Self {
+    pub(super) fn new(
+        peers: &'a Arc<PeersInner>,
+        holder: &'a Holder,
+        remote: &'a Mutex<Hello>,
+        hello: watch::Receiver<Hello>,
+    ) -> Self {
         let (from, incarnation) = {
             let remote = lock(remote);
             (remote.node, remote.incarnation)
         };
-        Self { peers, remote, hello, from, incarnation, messages: Vec::new() }
+        Self { peers, holder, remote, hello, from, incarnation, messages: Vec::new() }
     }
 
     /// Hands messages on until the connection ends, `is_over` returns true, or the peer must be refused.
@@ -93,7 +101,12 @@ impl<'a> Reader<'a> {
                 self.pass_on();
                 self.greet_again(hello_from_wire(&wire)?)
             }
-            Some(Frame::Refusal(_)) | None => {
+            Some(Frame::Pong(pong)) => {
+                self.pass_on();
+                self.holder.pong.send_replace(Some(Pong::received(pong)));
+                Ok(())
+            }
+            Some(Frame::Refusal(_) | Frame::Ping(_)) | None => {
                 if !is_another_there {
                     self.pass_on();
                 }

@@ -49,7 +49,7 @@ impl Drop for Connected {
 /// data directory is taken if no other answers, so that it learns why it does not belong.
 pub(super) async fn open(
     link: &Arc<Link>,
-    peers: &PeersInner,
+    peers: &Arc<PeersInner>,
     wanted: &Wanted,
 ) -> Result<(Connection, Reached), String> {
     let mut dialling = Dialling::new(peers.names, wanted.addresses.iter().cloned());
@@ -79,9 +79,9 @@ impl Connection {
     }
 
     /// Writes what the senders' threads leave in the queue. Completes when the connection ends, with the cause.
-    pub(super) async fn run(self) -> String {
+    pub(super) async fn run(self, peers: &Arc<PeersInner>) -> String {
         let Self { answers, socket, mut hello, link } = self;
-        let mut ended = pin!(end_of(answers));
+        let mut ended = pin!(end_of(answers, &socket, &link.0, peers));
         loop {
             let progress = lock(&link.0.writer).as_mut().map_or(Progress::Broken, |writer| writer.write(&link.0.queue));
             match progress {
@@ -131,7 +131,7 @@ impl NotGreeted {
 }
 
 /// Encrypts the connection if this node does so, and greets the node at the other end.
-async fn secure_and_greet(to: u64, peers: &PeersInner, given: &str, socket: TcpStream) -> Result<Greeted, String> {
+async fn secure_and_greet(to: u64, peers: &Arc<PeersInner>, given: &str, socket: TcpStream) -> Result<Greeted, String> {
     let at = socket.peer_addr();
     let greeted = match &peers.tls {
         None => greet(to, peers, socket::plain(prepared(socket)?)).await,
@@ -156,23 +156,37 @@ fn prepared(socket: TcpStream) -> Result<TcpStream, String> {
 
 async fn greet(
     to: u64,
-    peers: &PeersInner,
+    peers: &Arc<PeersInner>,
     (mut answers, socket): (Reader, socket::Writer),
 ) -> Result<Greeted, NotGreeted> {
-    let mut hello = peers.hello.clone();
+    let (mut hello, socket) = (peers.hello.clone(), Arc::new(socket));
     let local = hello.borrow_and_update().clone();
     let greeting = async {
         let mut bytes = PREAMBLE.to_vec();
         put_frame(&mut bytes, Frame::Hello(peers.first_hello(&local, to)));
         socket.write_all(&bytes).await.map_err(ReadError::from)?;
         read_preamble(&mut answers).await?;
-        read_greeting(&mut answers).await
+        loop {
+            match read_greeting(&mut answers).await? {
+                Some(Frame::Ping(ping)) => {
+                    bytes.clear();
+                    put_frame(&mut bytes, Frame::Pong(peers.pong(ping)));
+                    socket.write_all(&bytes).await?;
+                }
+                answer => return Ok::<_, ReadError>(answer),
+            }
+        }
     };
     let late = |_| NotGreeted::Broken("timed out waiting for the peer's Hello message".to_owned());
     let answer = timeout(ANSWER_TIMEOUT, greeting).await.map_err(late)?;
     let answer = answer.map_err(|error| NotGreeted::Broken(cause(&error)))?;
-    let incarnation = check_answer(answer, to, &local).map_err(NotGreeted::Refused)?;
-    Ok(Greeted { answers, socket: Arc::new(socket), hello, local: local.incarnation, incarnation })
+    let incarnation = match answer {
+        Some(Frame::Hello(wire)) => check_answer(&wire, to, &local),
+        Some(Frame::Refusal(refusal)) => Err(peers.refused(refusal, &socket)),
+        _ => Err("the peer did not reply with a Hello message".to_owned()),
+    };
+    let incarnation = incarnation.map_err(NotGreeted::Refused)?;
+    Ok(Greeted { answers, socket, hello, local: local.incarnation, incarnation })
 }
 
 /// How far a [`Writer`] came.
@@ -195,6 +209,8 @@ pub(super) struct Writer {
     hello: watch::Receiver<Hello>,
     /// Of the latest Hello on this connection.
     incarnation: u128,
+    /// The response to the peer's latest ping, until it is written.
+    pong: Option<v1::Pong>,
     /// The frame that is being written.
     frame: Vec<u8>,
     /// Bytes of it that are written.
@@ -205,7 +221,7 @@ pub(super) struct Writer {
 impl Writer {
     fn new(socket: &Arc<socket::Writer>, link: &Link, hello: watch::Receiver<Hello>, incarnation: u128) -> Self {
         let (socket, traffic) = (Arc::clone(socket), Arc::clone(&link.traffic));
-        Self { socket, to: link.to, hello, incarnation, frame: Vec::new(), written: 0, traffic }
+        Self { socket, to: link.to, hello, incarnation, pong: None, frame: Vec::new(), written: 0, traffic }
     }
 
     /// Writes the queue as far as the socket has room; never waits.
@@ -239,6 +255,9 @@ impl Writer {
         self.frame.clear();
         self.frame.shrink_to(2 * FRAME_LEN_TARGET);
         self.written = 0;
+        if let Some(pong) = self.pong.take() {
+            put_frame(&mut self.frame, Frame::Pong(pong));
+        }
         // Taken before the look at the Hello: a message that was sent after a change of the Hello never precedes it.
         let messages = lock(queue).take(self.incarnation);
         if self.hello.has_changed().unwrap_or(false) {
@@ -253,11 +272,17 @@ impl Writer {
     }
 }
 
-/// Reads until the peer refuses or the connection ends, and gives the cause.
-async fn end_of(mut answers: Reader) -> String {
+/// Responds to pings until the peer refuses the connection or it ends, and returns the cause.
+async fn end_of(mut answers: Reader, socket: &Arc<socket::Writer>, link: &Link, peers: &Arc<PeersInner>) -> String {
     loop {
         match read_greeting(&mut answers).await {
-            Ok(Some(Frame::Refusal(v1::Refusal { why }))) => return why,
+            Ok(Some(Frame::Refusal(refusal))) => return peers.refused(refusal, socket),
+            Ok(Some(Frame::Ping(ping))) => {
+                if let Some(writer) = &mut *lock(&link.writer) {
+                    writer.pong = Some(peers.pong(ping));
+                }
+                link.filled.notify_one();
+            }
             Ok(_) => {}
             Err(error) => return cause(&error),
         }
@@ -268,17 +293,11 @@ fn cause(error: &ReadError) -> String {
     if error.is_end() { "the peer closed the connection".to_owned() } else { error.to_string() }
 }
 
-/// Checks the answer to a Hello, and gives the peer's data directory.
-fn check_answer(answer: Option<Frame>, to: u64, local: &Hello) -> Result<u128, String> {
-    match answer {
-        Some(Frame::Hello(wire)) => {
-            let remote = hello_from_wire(&wire)?;
-            if remote.node != to {
-                return Err(format!("expected node {to} at this address, but found node {}", remote.node));
-            }
-            remote.objection(local).map_or(Ok(remote.incarnation), Err)
-        }
-        Some(Frame::Refusal(v1::Refusal { why })) => Err(why),
-        Some(Frame::Messages(_)) | None => Err("the peer did not reply with a Hello message".to_owned()),
+/// Checks the peer's Hello, and returns its data directory.
+fn check_answer(wire: &v1::Hello, to: u64, local: &Hello) -> Result<u128, String> {
+    let remote = hello_from_wire(wire)?;
+    if remote.node != to {
+        return Err(format!("expected node {to} at this address, but found node {}", remote.node));
     }
+    remote.objection(local).map_or(Ok(remote.incarnation), Err)
 }

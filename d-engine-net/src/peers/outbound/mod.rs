@@ -17,6 +17,7 @@ use crate::sync::lock;
 use crate::traffic::PeerTraffic;
 use connection::{Progress, Writer};
 use queue::{MESSAGES_LEN_MAX, Queue, message_len};
+pub(super) use socket::Writer as SocketWriter;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// While the queue is empty.
@@ -163,7 +164,12 @@ impl Link {
         self.wanted.send_replace(None);
     }
 
-    pub(crate) fn dial_now(&self) {
+    /// Ends the pause before the next attempt, because a peer with this data directory is running. If that peer is the member, also
+    /// ends a connection to any other data directory.
+    pub(crate) fn dial_now(&self, incarnation: u128) {
+        if lock(&self.reached).as_ref().is_some_and(|reached| reached.incarnation != incarnation) {
+            self.wanted.send_if_modified(|wanted| wanted.as_ref().is_some_and(|it| it.incarnation == incarnation));
+        }
         self.dial_now.notify_one();
     }
 
@@ -195,7 +201,7 @@ impl Link {
                     let why = tokio::select! {
                         () = peers.stopped() => return,
                         () = outdated(&mut wanted, &reached) => "the peer's address changed".to_owned(),
-                        why = connection.run() => why,
+                        why = connection.run(&peers) => why,
                     };
                     *lock(&self.reached) = None;
                     last = Some(reached);
@@ -208,6 +214,9 @@ impl Link {
                 }
                 Err(why) => why,
             };
+            if wanted.borrow().is_none() && peers.withdrawal.reason().is_some() {
+                return;
+            }
             self.report(&peers, &target, why, &mut logged);
             self.back_off(&peers, &mut wanted, failures).await;
             failures += 1;

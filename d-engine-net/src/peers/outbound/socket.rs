@@ -17,7 +17,7 @@ pub(super) enum Reader {
 }
 
 /// Written to by any thread, without waiting.
-pub(super) enum Writer {
+pub(crate) enum Writer {
     Plain(OwnedWriteHalf),
     Tls(Arc<TlsSocket>),
 }

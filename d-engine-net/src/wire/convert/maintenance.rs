@@ -1,8 +1,8 @@
-//! Conversions for the reports on consistency checks, scrubs, repairs and the backup.
+//! Conversions for the reports on consistency checks, scrubs, repairs, duplicates and the backup.
 
 use bytes::Bytes;
 
-use crate::api::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
+use crate::api::{BackupReport, CheckReport, CheckVerdict, DigestReport, DuplicateReport, RepairReport, ScrubReport};
 use crate::wire::{filled, v1};
 
 pub(super) fn digest_to_wire(digest: DigestReport) -> v1::DigestReport {
@@ -27,6 +27,16 @@ pub(super) fn check_from_wire(check: v1::CheckReport) -> CheckReport {
     // A verdict of a later version must not pass for `Equal`.
     let verdict = CheckVerdict::from_name(&verdict).unwrap_or(CheckVerdict::Incomplete);
     filled!(CheckReport { index, at_ms, verdict, differing, unchecked })
+}
+
+pub(super) fn duplicate_to_wire(duplicate: DuplicateReport) -> v1::DuplicateReport {
+    let DuplicateReport { node, address, refused_address, .. } = duplicate;
+    v1::DuplicateReport { node, address, refused_address }
+}
+
+pub(super) fn duplicate_from_wire(duplicate: v1::DuplicateReport) -> DuplicateReport {
+    let v1::DuplicateReport { node, address, refused_address } = duplicate;
+    filled!(DuplicateReport { node, address, refused_address })
 }
 
 pub(super) fn scrub_to_wire(scrub: ScrubReport) -> v1::ScrubReport {
@@ -72,6 +82,11 @@ mod tests {
         let text = || Some("why".to_owned());
         let full = filled!(NodeReport {
             leader_priority: Some(0),
+            duplicates: vec![filled!(DuplicateReport {
+                node: 3,
+                address: "a:1".into(),
+                refused_address: "b:1".into()
+            })],
             digest: Some(filled!(DigestReport { index: 1, scheme: 2, sha256: Some([3; 32]), answers_crc: Some(0) })),
             check: Some(filled!(CheckReport { index: 1, verdict: CheckVerdict::Diverged, differing: vec![2] })),
             scrub: Some(filled!(ScrubReport { at_ms: 4, bytes: 5, damage: text() })),

@@ -49,6 +49,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         repairs: report.repairs.into_iter().map(maintenance::repair_to_wire).collect(),
         backup: report.backup.map(maintenance::backup_to_wire),
         failure_kind: report.failure_kind.map(|kind| kind.name().to_owned()).unwrap_or_default(),
+        duplicates: report.duplicates.into_iter().map(maintenance::duplicate_to_wire).collect(),
     }
 }
 
@@ -72,6 +73,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         scrub: report.scrub.take().map(maintenance::scrub_from_wire),
         repairs: report.repairs.drain(..).map(maintenance::repair_from_wire).collect(),
         backup: report.backup.take().map(maintenance::backup_from_wire),
+        duplicates: report.duplicates.drain(..).map(maintenance::duplicate_from_wire).collect(),
         failure_kind: match &*report.failure_kind {
             "" => report.failure.as_deref().map(d_engine_api::FailureKind::of_text),
             name => Some(d_engine_api::FailureKind::named(name)),

@@ -3495,6 +3495,20 @@ pub struct NodeStatus {
     /// The kind of `failure`, such as `disk_full`, `damaged` or `diverged`; empty for releases that report only the text.
     #[prost(string, tag = "39")]
     pub failure_kind: ::prost::alloc::string::String,
+    /// The running copies of members that the node has refused.
+    #[prost(message, repeated, tag = "44")]
+    pub duplicates: ::prost::alloc::vec::Vec<DuplicateReport>,
+}
+/// Two processes that run as the same member, from copies of one data directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DuplicateReport {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The address of the process that keeps the identity.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub refused_address: ::prost::alloc::string::String,
 }
 /// What one replica measured for a consistency check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5456,7 +5470,7 @@ pub mod lease_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Frame", tags = "1, 2, 3")]
+    #[prost(oneof = "peer_frame::Frame", tags = "1, 2, 3, 4, 5")]
     pub frame: ::core::option::Option<peer_frame::Frame>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -5469,6 +5483,10 @@ pub mod peer_frame {
         Refusal(super::Refusal),
         #[prost(message, tag = "3")]
         Messages(super::MessageBatch),
+        #[prost(message, tag = "4")]
+        Ping(super::Ping),
+        #[prost(message, tag = "5")]
+        Pong(super::Pong),
     }
 }
 /// Who speaks, and the facts that both sides must agree on.
@@ -5516,6 +5534,9 @@ pub struct Hello {
     /// The name of the sender's state machine, which must match; empty: unknown. Only in a connection's first Hello.
     #[prost(string, tag = "14")]
     pub state_machine: ::prost::alloc::string::String,
+    /// A random id of the sender's process, which responds to pings; 0: not said. Only in a connection's first Hello.
+    #[prost(fixed64, tag = "15")]
+    pub process: u64,
 }
 /// Why a Hello was not accepted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5523,6 +5544,26 @@ pub struct Refusal {
     /// In plain words, with both values.
     #[prost(string, tag = "1")]
     pub why: ::prost::alloc::string::String,
+    /// An older process with the same data directory is running, so the receiver must not connect to any peer again. It keeps this
+    /// connection open while it runs.
+    #[prost(bool, tag = "2")]
+    pub is_duplicate: bool,
+}
+/// Asks the dialling node whether it is running, when two processes claim one data directory. It may precede the answer to the Hello.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ping {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+/// The response to a Ping.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Pong {
+    /// The number of the Ping.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The time since the sender started.
+    #[prost(uint64, tag = "2")]
+    pub uptime_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MessageBatch {

@@ -31,7 +31,12 @@ const SPACE = "\u00a0";
 const rounded = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const exact = new Intl.NumberFormat("en");
 /** The headline for a problem, by the topic of its note. @type {Record<string, string>} */
-const PROBLEMS = { consistency: "The replicas differ", scrub: "A node has damaged data", backup: "The backup is behind" };
+const PROBLEMS = {
+  identity: "A process is not the member that it claims to be",
+  consistency: "The replicas differ",
+  scrub: "A node has damaged data",
+  backup: "The backup is behind",
+};
 
 /** Whether a cluster has been founded. @param {Cluster} cluster */
 function isFormed(cluster) {
