@@ -42,7 +42,8 @@ pub enum Operation {
         node: u64,
         /// The new member's address, as `host:port`.
         address: String,
-        /// Whether the leader promotes the new member to voter once it has caught up.
+        /// Whether the leader promotes the new member to voter once it has caught up. It also does so if the old member has the same
+        /// id and was waiting for its promotion.
         promote: bool,
     },
     /// Changes a member's address.

@@ -75,6 +75,7 @@ impl Applier {
                 self.apply_chunk(first, rest[0].index - 1, entries, events)?;
                 first = rest[0].index;
             }
+            self.promotions.apply(&rest[0]);
             if let Some(checks) = &mut self.checks {
                 checks.reached(&rest[0], &rest[1..], &*self.machine);
             }

@@ -29,6 +29,7 @@ use crate::damage::{Damage, FailedApply};
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
 use crate::util::queue::Sleep;
+use crate::view::promotions::Promotions;
 use checks::Checks;
 use chunk::Unfinished;
 pub(crate) use job::{ApplyJob, ApplyQueue};
@@ -63,6 +64,7 @@ pub(crate) struct Applier {
     snapshots: Snapshots,
     reclaim: Reclaim,
     checks: Option<Checks>,
+    promotions: Arc<Promotions>,
     clock: Ticks,
     /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
@@ -102,6 +104,7 @@ impl Applier {
             reclaim: Reclaim::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
             snapshots,
             checks: None,
+            promotions: Arc::default(),
             clock,
             pace: Pace::new(),
             unfinished: None,
@@ -114,6 +117,12 @@ impl Applier {
     /// Makes this replica participate in consistency checks.
     pub(crate) fn with_checks(mut self, checks: Checks) -> Self {
         self.checks = Some(checks);
+        self
+    }
+
+    /// Makes this replica record the learners that are meant to vote in `promotions`.
+    pub(crate) fn with_promotions(mut self, promotions: Arc<Promotions>) -> Self {
+        self.promotions = promotions;
         self
     }
 
@@ -303,6 +312,8 @@ impl Applier {
             }
         };
         if ok {
+            // The skipped entries may have cancelled them. The leader appends the current ones again.
+            self.promotions.retain(|_| false);
             self.applied.store(last_included.index, Ordering::Release);
             self.writes.pass(last_included.index);
             self.release_reads();

@@ -99,6 +99,9 @@ async fn run(setup: Setup) -> Started {
     };
     let events = Arc::new(EventLoop::new(bounds).with_journal(journal));
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
+    if !is_volatile {
+        view.promotions.open(&config.node.data_dir);
+    }
     let work = Arc::new(Work::default());
     let is_networked = listener.is_some();
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
@@ -149,6 +152,7 @@ async fn run(setup: Setup) -> Started {
         policy,
         Ticks::new(node.id(), Arc::clone(&clock), view.leadership()),
     )
+    .with_promotions(Arc::clone(&view.promotions))
     .with_checks(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {

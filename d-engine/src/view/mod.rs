@@ -5,11 +5,12 @@ pub(crate) mod holds;
 mod lease_word;
 pub(crate) mod log;
 mod maintenance;
+pub(crate) mod promotions;
 mod stall;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use d_engine_api::metrics::Total;
 use d_engine_api::{Hello, TransferProgress};
@@ -22,6 +23,7 @@ use holds::Holds;
 use lease_word::LeaseWord;
 use log::SharedLog;
 pub(crate) use maintenance::Maintenance;
+use promotions::Promotions;
 pub(crate) use stall::Stall;
 
 /// The current term and leader, as seen by one node.
@@ -46,6 +48,7 @@ pub(crate) struct View {
     pub(crate) lease: LeaseWord,
     pub(crate) log: SharedLog,
     pub(crate) holds: Holds,
+    pub(crate) promotions: Arc<Promotions>,
     hello: watch::Sender<Hello>,
     /// How often another leader than before has become known.
     pub(crate) leader_changes: Total,
@@ -66,6 +69,7 @@ impl View {
             lease: LeaseWord::default(),
             log: SharedLog::new(&status),
             holds: Holds::new(&status),
+            promotions: Arc::default(),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),

@@ -20,7 +20,7 @@ const LOOK: Duration = Duration::from_millis(50);
 
 impl NodeCore {
     /// Carries out an operation; passes it on, once, if another node leads.
-    pub(crate) async fn operate(self: &Arc<Self>, operation: Operation, forward: Forward) -> Result<Operated> {
+    pub(crate) async fn operate(self: &Arc<Self>, mut operation: Operation, forward: Forward) -> Result<Operated> {
         if operation == Operation::MakeSnapshot {
             return self.snapshot().await.map(|at| Operated::new(at.index));
         }
@@ -38,7 +38,7 @@ impl NodeCore {
                 }
                 None if forward == Forward::ToLeader && self.view.failure().is_none() => {}
                 None if self.view.failure().is_some() => return Err(self.ended()),
-                _ => match self.operate_here(&operation, deadline).await {
+                _ => match self.operate_here(&mut operation, deadline).await {
                     Ok(Attempt::Done(done)) => {
                         self.promote_later(&operation, term, done);
                         return Ok(done);
@@ -56,7 +56,7 @@ impl NodeCore {
         }
     }
 
-    async fn operate_here(&self, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
+    async fn operate_here(&self, operation: &mut Operation, deadline: Instant) -> Result<Attempt<Operated>> {
         let status = self.view.status();
         // Only a leader knows which members answer. One that has failed says so below.
         if status.leader != Some(status.node) && status.failure.is_none() {
@@ -65,7 +65,7 @@ impl NodeCore {
         match operation.clone() {
             Operation::AddLearner { node, address, .. } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
-                self.change(Change::AddLearner { node, incarnation, address }, deadline).await
+                self.add(operation, Change::AddLearner { node, incarnation, address }, incarnation, deadline).await
             }
             Operation::Promote { node } => self.change(Change::Promote { node }, deadline).await,
             Operation::Remove { node } => {
@@ -78,7 +78,7 @@ impl NodeCore {
                 if !replace.is_done_in(&status.membership) {
                     check_quorum_without(old, &status, |peer| self.is_active(peer))?;
                 }
-                self.change(replace, deadline).await
+                self.add(operation, replace, incarnation, deadline).await
             }
             Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
             Operation::Transfer { to } => self.transfer(to, deadline).await,
@@ -87,6 +87,20 @@ impl NodeCore {
                 let why = "this node does not support the requested operation".to_owned();
                 Err(Reason::Unsupported { why }.into())
             }
+        }
+    }
+
+    /// Makes the `change` for an operation that adds the data directory `incarnation` as a learner.
+    async fn add(
+        &self,
+        operation: &mut Operation,
+        change: Change,
+        incarnation: u128,
+        deadline: Instant,
+    ) -> Result<Attempt<Operated>> {
+        match self.prepare_promotion(operation, incarnation, deadline).await? {
+            Attempt::Done(()) => self.change(change, deadline).await,
+            Attempt::NotLeader => Ok(Attempt::NotLeader),
         }
     }
 

@@ -118,6 +118,7 @@ pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
             }
         }
         node.follow_addresses(&status).await;
+        node.resume_promotions().await;
     }
 }
 

@@ -1,17 +1,20 @@
 //! Promotes a new learner once it has caught up, even if the leader changes first.
 //!
-//! The log does not record that a learner is meant to vote. Every node that has seen the request succeed therefore remembers it: the
-//! leader, the node that forwarded it, and the learner itself if it asked to join.
+//! The leader records in the log that a learner is meant to vote ([`Promotions`](crate::view::promotions::Promotions)). Released
+//! versions do not, so the node that forwarded the request, and a learner that asked to join, also ask for the promotion.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::{ClientError, Operated, Operation};
-use d_engine_raft::{Change, NodeId};
+use d_engine_api::{ClientError, Operated, Operation, Result};
+use d_engine_raft::{Change, NodeId, Status};
+use tokio::time::{Instant, timeout_at};
 
-use crate::node_core::NodeCore;
+use crate::event_loop::Refusal;
 use crate::node_core::requests::admin::{is_not_caught_up, is_passing};
+use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
+use crate::view::promotions::{Learner, Record};
 
 /// The interval between two checks of the learner's progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,9 +30,77 @@ struct Promotion {
     term: u64,
     /// The learner's data directory when this node first saw that membership.
     incarnation: Option<u128>,
+    /// The index at which this task last recorded the promotion, which may not be applied yet.
+    recorded_at: Option<u64>,
 }
 
 impl NodeCore {
+    /// On the leader, records whether the node that `operation` is about to add is meant to vote. A learner that was meant to vote
+    /// passes that on to its next incarnation, in which case this sets `promote` in `operation`.
+    pub(crate) async fn prepare_promotion(
+        &self,
+        operation: &mut Operation,
+        incarnation: u128,
+        deadline: Instant,
+    ) -> Result<Attempt<()>> {
+        let (Operation::AddLearner { node, promote, .. } | Operation::Replace { node, promote, .. }) = operation else {
+            return Ok(Attempt::Done(()));
+        };
+        let (learner, promotions) = (Learner { node: *node, incarnation }, &self.view.promotions);
+        match self.view.status().membership.member(*node) {
+            // A record would take effect even if the change were refused.
+            Some(member) if member.incarnation == incarnation => return Ok(Attempt::Done(())),
+            Some(member) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
+                // A new leader may not have applied the record yet.
+                self.confirm_read(false).await?;
+                *promote = promotions.recorded_at(Learner { incarnation: member.incarnation, ..learner }).is_some();
+            }
+            _ => {}
+        }
+        if !*promote && promotions.recorded_at(learner).is_none() {
+            return Ok(Attempt::Done(()));
+        }
+        // The change follows the record in the log, so it cannot commit without it.
+        Ok(match self.record_promotion(learner, *promote, deadline).await? {
+            Attempt::Done(_) => Attempt::Done(()),
+            Attempt::NotLeader => Attempt::NotLeader,
+        })
+    }
+
+    /// Appends a record to the leader's log, and returns its index.
+    async fn record_promotion(&self, learner: Learner, will_vote: bool, deadline: Instant) -> Result<Attempt<u64>> {
+        let reply = timeout_at(deadline, self.serving()?.mark(learner.encode(will_vote))?).await;
+        outcome_of_write(reply.unwrap_or(Err(Refusal::TimedOut)).map(|at| at.index))
+    }
+
+    /// Forgets the recorded promotions that are done or obsolete. The leader starts to follow the others.
+    pub(super) async fn resume_promotions(self: &Arc<Self>) {
+        if self.view.promotions.records().is_empty() {
+            return;
+        }
+        let (status, promotions) = (self.view.status(), Arc::clone(&self.view.promotions));
+        for Record { learner, .. } in promotions.records() {
+            let (node, index) = (learner.node, status.membership_index);
+            if status.leader == Some(status.node)
+                && is_listed(learner, &status)
+                && self.in_cluster(|cluster| {
+                    cluster.promotions.iter().all(|(followed, _)| *followed != node)
+                        && cluster.promotions.insert((node, index))
+                })
+            {
+                let incarnation = Some(learner.incarnation);
+                let promotion = Promotion { node, index, term: status.term, incarnation, recorded_at: None };
+                self.spawn(promotion.run(Arc::downgrade(self)));
+            }
+        }
+        let is_pending = move |record: &Record| {
+            let is_decided = (record.index..=status.commit).contains(&status.membership_index);
+            !is_decided || is_listed(record.learner, &status)
+        };
+        // An error means that the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(move || promotions.retain(is_pending)).await;
+    }
+
     /// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion. `term` is this
     /// node's term before it made the request.
     pub(crate) fn promote_later(self: &Arc<Self>, operation: &Operation, term: u64, done: Operated) {
@@ -37,9 +108,16 @@ impl NodeCore {
             *operation
             && self.in_cluster(|cluster| cluster.promotions.insert((node, done.index)))
         {
-            self.spawn(Promotion { node, index: done.index, term, incarnation: None }.run(Arc::downgrade(self)));
+            let promotion = Promotion { node, index: done.index, term, incarnation: None, recorded_at: None };
+            self.spawn(promotion.run(Arc::downgrade(self)));
         }
     }
+}
+
+/// Whether the newest membership has this data directory as a learner.
+fn is_listed(learner: Learner, status: &Status) -> bool {
+    let member = status.membership.member(learner.node);
+    member.is_some_and(|member| member.incarnation == learner.incarnation && !status.membership.is_voter(member.node))
 }
 
 impl Promotion {
@@ -72,6 +150,7 @@ impl Promotion {
         }
         let (result, pause) = match status.leader {
             Some(leader) if leader == status.node => {
+                self.keep_recorded(core, Learner { node, incarnation: member.incarnation }).await;
                 if !status.peers.iter().any(|peer| peer.node == node && peer.replicating) {
                     return Some(CHECK_INTERVAL);
                 }
@@ -95,6 +174,17 @@ impl Promotion {
                 None
             }
             _ => Some(pause),
+        }
+    }
+
+    /// Keeps a record in the part of the log that follows the newest snapshot, so that a replica that installs the snapshot gets it.
+    async fn keep_recorded(&mut self, core: &NodeCore, learner: Learner) {
+        let recorded_at = core.view.promotions.recorded_at(learner).max(self.recorded_at);
+        let snapshot = core.snapshots.newest().map_or(0, |record| record.at().index);
+        if recorded_at.is_none_or(|index| index <= snapshot)
+            && let Ok(Attempt::Done(index)) = core.record_promotion(learner, true, core.deadline()).await
+        {
+            self.recorded_at = Some(index);
         }
     }
 }

@@ -1,0 +1,170 @@
+//! The learners that are meant to vote, which every replica remembers.
+//!
+//! A membership entry has no room for this, so the leader appends a no-op with a payload before it, which released versions skip.
+//! Each replica copies it to the file `PROMOTIONS`, because the log may be purged. A snapshot does not carry it, so the leader appends
+//! it again after each snapshot.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock};
+
+use bytes::Bytes;
+use d_engine_core::{Entry, Reader, Result};
+use d_engine_raft::NodeId;
+
+use crate::util::fs::{io_error, replace, sync_dir};
+use crate::util::sync::lock;
+
+const FILE: &str = "PROMOTIONS";
+const FILE_VERSION: &str = "d-engine promotions 1";
+/// The version and tag of the payload. The entries of a consistency check have other tags.
+const PREFIX: [u8; 2] = [1, 16];
+/// The oldest record is dropped beyond this number. Only refused changes can accumulate.
+const RECORDS_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Promotions {
+    /// Unset on a volatile node.
+    dir: OnceLock<PathBuf>,
+    records: Mutex<Vec<Record>>,
+    /// What the file holds. Locked while it is written.
+    stored: Mutex<Vec<Record>>,
+}
+
+/// A data directory that is, or is about to become, a learner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Learner {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: u128,
+}
+
+/// The entry at `index` says that `learner` is meant to vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) learner: Learner,
+    pub(crate) index: u64,
+}
+
+impl Promotions {
+    /// Reads the records of `dir`, and stores later ones there. An unreadable file loses only this replica's copy. Blocks.
+    pub(crate) fn open(&self, dir: &Path) {
+        let path = self.dir.get_or_init(|| dir.to_path_buf()).join(FILE);
+        let records = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return,
+            text => text.ok().and_then(|text| parse(&text)),
+        };
+        let Some(records) = records else {
+            return tracing::warn!(path = %path.display(), "ignoring an unreadable list of pending promotions");
+        };
+        lock(&self.stored).clone_from(&records);
+        *lock(&self.records) = records;
+    }
+
+    pub(crate) fn records(&self) -> Vec<Record> {
+        lock(&self.records).clone()
+    }
+
+    /// Returns the index of the entry that says that `learner` is meant to vote, if there is one.
+    pub(crate) fn recorded_at(&self, learner: Learner) -> Option<u64> {
+        lock(&self.records).iter().find(|record| record.learner == learner).map(|record| record.index)
+    }
+
+    /// Applies a committed no-op entry, unless its payload is of another kind. Blocks.
+    pub(crate) fn apply(&self, entry: &Entry) {
+        let Some(Ok((learner, will_vote))) = entry.data.strip_prefix(&PREFIX).map(Learner::decode) else { return };
+        let mut records = lock(&self.records);
+        records.retain(|record| record.learner != learner);
+        records.extend(will_vote.then_some(Record { learner, index: entry.index }));
+        if records.len() > RECORDS_MAX {
+            records.remove(0);
+        }
+        drop(records);
+        self.store();
+    }
+
+    /// Drops the records that `keep` rejects. Blocks.
+    pub(crate) fn retain(&self, keep: impl Fn(&Record) -> bool) {
+        lock(&self.records).retain(keep);
+        self.store();
+    }
+
+    /// Brings the file up to date. After a failure, the other replicas still have their copies, and the next call retries.
+    fn store(&self) {
+        let mut stored = lock(&self.stored);
+        let records = self.records();
+        let Some(dir) = self.dir.get().filter(|_| *stored != records) else { return };
+        let path = dir.join(FILE);
+        let written = match &records[..] {
+            [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
+            records => replace(&path, &format(records)),
+        };
+        match written {
+            Ok(()) => *stored = records,
+            Err(error) => tracing::warn!(%error, "cannot store the list of pending promotions"),
+        }
+    }
+}
+
+impl Learner {
+    /// `version u8 = 1 | tag u8 = 16 | node u64 | incarnation u128 | will_vote u8`. Numbers are little-endian.
+    pub(crate) fn encode(self, will_vote: bool) -> Bytes {
+        [&PREFIX[..], &self.node.to_le_bytes(), &self.incarnation.to_le_bytes(), &[u8::from(will_vote)]].concat().into()
+    }
+
+    fn decode(payload: &[u8]) -> Result<(Self, bool)> {
+        let mut reader = Reader::new(payload, "pending promotion");
+        let decoded = (Self { node: reader.u64()?, incarnation: reader.u128()? }, reader.u8()? != 0);
+        reader.finish().map(|()| decoded)
+    }
+}
+
+fn format(records: &[Record]) -> String {
+    let mut text = format!("{FILE_VERSION}\n");
+    for Record { learner: Learner { node, incarnation }, index } in records {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{node} {incarnation:032x} {index}");
+    }
+    text
+}
+
+fn parse(text: &str) -> Option<Vec<Record>> {
+    let record = |line: &str| {
+        let [node, incarnation, index] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let learner = Learner { node: node.parse().ok()?, incarnation: u128::from_str_radix(incarnation, 16).ok()? };
+        Some(Record { learner, index: index.parse().ok()? })
+    };
+    text.strip_prefix(FILE_VERSION)?.strip_prefix('\n')?.lines().map(record).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::EntryKind;
+
+    use super::*;
+
+    #[test]
+    fn records_of_version_1_outlive_the_process_until_they_are_cancelled() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let promotions = Promotions::default();
+            promotions.open(dir.path());
+            promotions
+        };
+        let learner = Learner { node: 3, incarnation: 0xab };
+        let golden = [&[1, 16, 3][..], &[0; 7], &[0xab], &[0; 15], &[1]].concat();
+        assert_eq!(learner.encode(true), golden);
+        for (index, payload) in [(7, &golden[..]), (8, &golden[..20]), (9, &[1, 1])] {
+            open().apply(&Entry::new(index, 1, EntryKind::Noop, payload));
+        }
+        let file = dir.path().join(FILE);
+        let text = "d-engine promotions 1\n3 000000000000000000000000000000ab 7\n";
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+        assert_eq!(open().recorded_at(learner), Some(7));
+        open().apply(&Entry::new(10, 1, EntryKind::Noop, learner.encode(false)));
+        assert!(!file.exists());
+        fs::write(&file, text.replace('7', "?")).unwrap();
+        assert_eq!(open().records(), []);
+    }
+}
