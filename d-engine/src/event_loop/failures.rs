@@ -41,6 +41,12 @@ impl EventLoop {
         self.report(Input::StorageFailed { why });
     }
 
+    /// Stops the node because an older process runs from a copy of its data directory.
+    pub(crate) fn report_duplicate(&self, why: String) {
+        self.failures.fatal.get_or_init(|| FailureKind::Duplicate);
+        self.report(Input::StorageFailed { why });
+    }
+
     /// Reports that writes are blocked until disk space, file descriptors or memory become available.
     pub(crate) fn report_shortage(&self, error: &Error) {
         self.failures.is_disk_full.store(kind_of(error) == FailureKind::DiskFull, Ordering::Release);

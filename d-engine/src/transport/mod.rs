@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::metrics::Reporter;
 use d_engine_api::{
-    ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, Reply, Result, SnapshotAnswer,
-    SnapshotOffer, WatchStream,
+    ClientError, DuplicateReport, NodeReport, NodeService, NodeStatus, Operated, Operation, Reply, Result,
+    SnapshotAnswer, SnapshotOffer, WatchStream,
 };
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
@@ -46,6 +46,19 @@ pub(crate) trait Transport: Send + Sync {
     /// Whether all peers run in this process, and therefore have this node's feature level.
     fn is_in_process(&self) -> bool {
         false
+    }
+
+    /// Closes all connections between peers and refuses new ones with the reason `why`, until it is called with `None`.
+    fn withdraw(&self, _why: Option<&str>) {}
+
+    /// A peer's reason for refusing this process as the copy of a running member.
+    fn refused_as_duplicate(&self) -> Option<String> {
+        None
+    }
+
+    /// The running copies of other members that this node has refused.
+    fn duplicates(&self) -> Vec<DuplicateReport> {
+        Vec::new()
     }
 
     /// Where a member answers at the moment, if that is known.
@@ -107,6 +120,11 @@ pub(crate) trait Transport: Send + Sync {
     /// The status of the node at an address.
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
         self.ask_report(node, address).await.map(|report| report.status)
+    }
+
+    /// The status of the node at an address, if a quorum confirms that it is the leader.
+    async fn confirmed_status(&self, _node: NodeId, _address: &str) -> Option<NodeStatus> {
+        None
     }
 
     /// Begins a watch on one of `members` after the other, until one takes it; gives what each has answered.

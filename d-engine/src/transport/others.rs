@@ -137,7 +137,7 @@ impl Others {
 }
 
 /// Whether the membership may mean this node by `address`. Host names are not resolved.
-fn is_own_address(config: &NodeConfig, address: &str) -> bool {
+pub(crate) fn is_own_address(config: &NodeConfig, address: &str) -> bool {
     let is_listed = config.cluster.peers.iter().any(|(node, listed)| *node == config.node.id && listed == address);
     let listen = config.node.listen.as_ref().and_then(|listen| listen.parse::<std::net::SocketAddr>().ok());
     let may_lead_here = listen.filter(|_| config.node.advertise.is_none()).is_some_and(|listen| {

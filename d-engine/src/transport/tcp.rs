@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::metrics::Reporter;
 use d_engine_api::{
-    ClientError, NodeReport, NodeService, NodeStatus, Operated, Operation, PartNames, ReadMode, Reply, Result,
-    SnapshotAnswer, SnapshotOffer, WatchStream,
+    ClientError, DuplicateReport, NodeReport, NodeService, NodeStatus, Operated, Operation, PartNames, ReadMode, Reply,
+    Result, SnapshotAnswer, SnapshotOffer, WatchStream,
 };
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
@@ -70,8 +70,10 @@ impl Tcp {
             None => Peers::start(view.hello(), sink),
         };
         peers.set_part_names(names);
+        let (node, own_view) = (view.node(), Arc::clone(view));
+        peers.set_leadership(move || own_view.leader() == Some(node));
         Self {
-            node: view.node(),
+            node,
             view: Arc::clone(view),
             peers: Arc::new(peers),
             tls,
@@ -150,6 +152,18 @@ impl Transport for Tcp {
         self.peers.set_members(others.map(peer).collect());
     }
 
+    fn withdraw(&self, why: Option<&str>) {
+        self.peers.withdraw(why);
+    }
+
+    fn refused_as_duplicate(&self) -> Option<String> {
+        self.peers.refused_as_duplicate()
+    }
+
+    fn duplicates(&self) -> Vec<DuplicateReport> {
+        self.peers.duplicates()
+    }
+
     fn reached_at(&self, node: NodeId) -> Option<String> {
         self.peers.reached_at(node)
     }
@@ -213,6 +227,10 @@ impl Transport for Tcp {
         })
     }
 
+    async fn confirmed_status(&self, _node: NodeId, address: &str) -> Option<NodeStatus> {
+        self.connection(address).confirmed_status(Instant::now() + STATUS_TIMEOUT).await.ok()
+    }
+
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {
         let options = ClientOptions::default().timeout(timeout).without_session();
         let addresses = members.into_iter().map(|member| member.address);
@@ -249,6 +267,8 @@ impl Transport for Tcp {
 
     fn abort(&self) {
         self.stop.send_replace(true);
+        // A dropped node must not respond to pings, or its successor in this process would be refused as a duplicate.
+        self.peers.abort();
         if let Some(server) = lock(&self.server).take() {
             server.abort();
         }

@@ -16,6 +16,7 @@ mod credentials;
 mod custom_commands;
 mod cut_off;
 mod failing_storage;
+mod identity;
 mod large_states;
 mod leader_priority;
 mod leader_tasks;

@@ -39,6 +39,7 @@ impl NodeCore {
         report.events = self.view.events.list();
         report.leader_priority = Some(self.config.raft.leader_priority);
         self.add_maintenance(&mut report);
+        report.duplicates = self.transport.duplicates();
         // Otherwise the next leader could hand leadership straight back to this node.
         if !self.events.takes_calls() {
             report.status.failure.get_or_insert_with(|| format!("node {} is shutting down", self.id()));

@@ -21,11 +21,13 @@ const LOOKS_MIN: u32 = 2;
 pub(crate) struct ClusterState {
     /// The cluster goes on without this node.
     removed: Option<String>,
+    /// The cluster has replaced this node's data directory.
+    superseded: Option<String>,
     /// Why this node is not added yet.
     not_added: Option<(FailureKind, String)>,
     /// Why this node has not replaced its former incarnation yet.
     pub(crate) not_rejoined: Option<String>,
-    /// This node replaces its former incarnation, whose kind it keeps.
+    /// This node is replacing its former incarnation, whose kind it keeps.
     pub(crate) is_replacing: bool,
     pub(crate) addresses: Addresses,
     pub(crate) priorities: super::priority::Priorities,
@@ -37,22 +39,45 @@ pub(crate) struct ClusterState {
     pub(crate) promotions: BTreeSet<(NodeId, u64)>,
 }
 
+impl ClusterState {
+    /// Why the cluster goes on without this node, if it does.
+    fn exclusion(&self) -> Option<(FailureKind, String)> {
+        let removed = || self.removed.clone().map(|why| (FailureKind::Removed, why));
+        self.superseded.clone().map(|why| (FailureKind::Superseded, why)).or_else(removed)
+    }
+}
+
 impl NodeCore {
     pub(crate) fn in_cluster<T>(&self, use_it: impl FnOnce(&mut ClusterState) -> T) -> T {
         use_it(&mut lock(&self.cluster))
     }
 
-    /// Why this node was removed from its cluster, if it was. Asked by every call: usually one load.
+    /// Why this node was removed from its cluster or superseded, if it was. Every request calls this, so it is usually one load.
     pub(crate) fn removed(&self) -> Option<String> {
         let is_removed = self.is_removed.load(Ordering::Relaxed);
-        if is_removed { self.in_cluster(|cluster| cluster.removed.clone()) } else { None }
+        if is_removed { self.in_cluster(|cluster| cluster.exclusion()).map(|(_, why)| why) } else { None }
     }
 
     fn set_removed(&self, why: Option<String>) {
-        let is_removed = why.is_some();
-        self.in_cluster(|cluster| cluster.removed = why);
-        self.is_removed.store(is_removed, Ordering::SeqCst);
-        if is_removed {
+        self.set_exclusion(why, |cluster| &mut cluster.removed);
+    }
+
+    pub(super) fn set_superseded(&self, why: Option<String>) {
+        self.transport.withdraw(why.as_deref());
+        self.set_exclusion(why, |cluster| &mut cluster.superseded);
+    }
+
+    /// Sets or clears one of the reasons to refuse all requests, and logs it if it is new.
+    fn set_exclusion(&self, why: Option<String>, reason: fn(&mut ClusterState) -> &mut Option<String>) {
+        let before = self.in_cluster(|cluster| {
+            let before = std::mem::replace(reason(cluster), why.clone());
+            self.is_removed.store(cluster.exclusion().is_some(), Ordering::SeqCst);
+            before
+        });
+        if let Some(why) = why {
+            if before.as_ref() != Some(&why) {
+                tracing::error!(node = self.id(), %why, "this node has stopped serving requests");
+            }
             self.end_watches();
         }
     }
@@ -60,9 +85,8 @@ impl NodeCore {
     /// Why this node does not serve although consensus has not failed.
     pub(crate) fn trouble(&self) -> Option<(FailureKind, String)> {
         self.in_cluster(|cluster| {
-            let removed = cluster.removed.clone().map(|why| (FailureKind::Removed, why));
             let not_rejoined = cluster.not_rejoined.clone().map(|why| (FailureKind::Rejoining, why));
-            removed.or(not_rejoined).or_else(|| cluster.not_added.clone())
+            cluster.exclusion().or(not_rejoined).or_else(|| cluster.not_added.clone())
         })
     }
 
@@ -73,20 +97,15 @@ impl NodeCore {
             let address = self.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
             let Ok(theirs) = self.transport.ask_status(member.node, &address).await else { continue };
             if let Some(why) = removed_by(&theirs, status) {
-                // Found again by every look, and logged once.
-                if self.removed().as_ref() != Some(&why) {
-                    tracing::error!(node = status.node, %why, "this node has stopped serving requests");
-                }
                 return self.set_removed(Some(why));
             }
         }
     }
 }
 
-/// Whether `theirs`, the status of a leader of this node's cluster, no longer has this node as a member.
+/// Whether `theirs`, the status of a leader of this node's cluster, no longer has a member with this node's id.
 fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
-    let is_member =
-        |member: &d_engine_api::MemberStatus| member.node == own.node && member.incarnation == own.identity.incarnation;
+    let is_member = |member: &d_engine_api::MemberStatus| member.node == own.node;
     let leads = theirs.is_leader() && theirs.cluster == own.identity.cluster;
     (leads && !theirs.members.iter().any(is_member)).then(|| {
         format!(
@@ -97,12 +116,16 @@ fn removed_by(theirs: &NodeStatus, own: &Status) -> Option<String> {
     })
 }
 
-/// Logs new problems, follows the members' addresses, and notices when this node has been removed.
+/// Logs new problems, follows the members' addresses and promotions, and notices when this node is removed or is a duplicate.
 pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
     let (mut looks_without_leader, mut problems) = (0, Problems::default());
     loop {
         tokio::time::sleep(every).await;
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        if let Some(why) = node.transport.refused_as_duplicate().filter(|_| !node.view.has_failed()) {
+            tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
+            node.events.report_duplicate(why);
+        }
         problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
         let status = node.view.status();
         if status.failure.is_some() {

@@ -15,6 +15,8 @@ mod rejoin;
 pub(super) mod revision_bump;
 mod sampling;
 mod scrub;
+mod silence;
+mod superseded;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -46,8 +48,10 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     let Startup { stores, is_networked, has_restarted, rejoin } = startup;
     let (weak, config) = (|| Arc::downgrade(node), &node.config);
     let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
+    node.in_cluster(|cluster| cluster.is_replacing = matches!(rejoin, Some((_, Some(_)))));
 
     node.spawn(cluster_watch::watch_membership(weak(), election_timeout));
+    node.spawn(superseded::watch(weak(), election_timeout));
     node.spawn(availability::monitor(weak()));
     node.spawn(priority::watch(weak()));
     node.spawn(quota::watch_own(weak()));

@@ -9,26 +9,25 @@ use std::time::Duration;
 use d_engine_api::Operation;
 use d_engine_core::Error;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use super::silence::Silence;
 use crate::damage::{Journal, Marker, Method, reached};
 use crate::node_core::NodeCore;
 use crate::transport::others::Others;
-
-/// For how many minimum election timeouts the former incarnation must have been silent.
-const SILENT_TIMEOUTS: u32 = 10;
 
 struct Rejoin {
     others: Others,
     /// `None` until the node knows that it has had an earlier incarnation.
     marker: Option<Marker>,
-    since: Instant,
+    silence: Silence,
 }
 
 /// Rejoins the cluster. Without a `marker`, this node may also turn out to be a new member.
 pub(super) async fn rejoin(node: Weak<NodeCore>, mut others: Others, marker: Option<Marker>) {
     others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
-    Rejoin { others, marker, since: Instant::now() }.run(node).await;
+    let Some(silence) = node.upgrade().map(|node| Silence::new(&node.config)) else { return };
+    Rejoin { others, marker, silence }.run(node).await;
 }
 
 impl NodeCore {
@@ -61,7 +60,7 @@ impl Rejoin {
             });
             node.in_cluster(|cluster| cluster.not_rejoined = why);
             if step == Ok(true) {
-                return;
+                return node.in_cluster(|cluster| cluster.is_replacing = false);
             }
             let pause = Duration::from_millis(node.config.raft.election_timeout_min_ms / 2);
             drop(node);
@@ -96,7 +95,7 @@ impl Rejoin {
             leader => leader?,
         };
         if member.incarnation == incarnation {
-            // A new leader does not know that the learner is meant to vote.
+            // A leader of a released version forgets that the learner is meant to vote.
             if self.marker.as_ref().is_some_and(|marker| marker.was_voter)
                 && node.has_state()
                 && let Err(error) = leader.operate(Operation::Promote { node: id }).await
@@ -106,10 +105,11 @@ impl Rejoin {
             return Ok(false);
         }
         node.in_cluster(|cluster| cluster.is_replacing = true);
-        let silent_for = member.silent_for_ms.map_or_else(|| self.since.elapsed(), Duration::from_millis);
-        let needed = Duration::from_millis(node.config.raft.election_timeout_min_ms).saturating_mul(SILENT_TIMEOUTS);
-        if silent_for < needed {
-            return Err(format!("its former incarnation must first be silent for {} ms", needed.as_millis()));
+        if !self.silence.is_long_enough(member) {
+            return Err(format!(
+                "its former incarnation must first be silent for {} ms",
+                self.silence.needed.as_millis()
+            ));
         }
         let mut marker = self.marker.clone().unwrap_or_else(|| Marker::emptied(self.others.addresses()));
         marker.was_voter |= !member.is_learner();

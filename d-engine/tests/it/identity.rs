@@ -1,0 +1,241 @@
+//! Superseded, cloned and repeatedly emptied members, over real sockets.
+#![cfg(all(feature = "server", feature = "embedded"))]
+
+use std::fs;
+use std::path::Path;
+
+use d_engine::cluster::FailureKind;
+use d_engine::{Node, NodeConfig, Operation, StartupError};
+
+use crate::support::{OverTcp, WITHIN, builder, eventually, make_leader, purge_beyond, shut_down, until};
+
+/// Three founders with one acknowledged write, and a spare address.
+struct Three {
+    places: OverTcp,
+    is_automatic: bool,
+}
+
+impl Three {
+    async fn start(is_automatic: bool) -> (Self, Vec<Node>) {
+        let three = Self { places: OverTcp::new(4), is_automatic };
+        let mut nodes = Vec::new();
+        for id in 1..=3 {
+            nodes.push(start(three.config(id)).await);
+        }
+        eventually(|| nodes[0].put("acknowledged", "yes")).await;
+        has_the_write(&nodes[2]).await;
+        make_leader(&nodes[0], 1).await;
+        (three, nodes)
+    }
+
+    fn config(&self, id: u64) -> NodeConfig {
+        let peers = (1..=3).map(|id| (id, self.places.address(id)));
+        let mut config = self.places.config(id).peers(peers).automatic_repair(self.is_automatic);
+        config.snapshot.max_entries_behind = 0;
+        config.heartbeat_interval_ms(30).election_timeout_ms(200, 400)
+    }
+
+    /// Node `id` with the spare address and directory.
+    fn elsewhere(&self, id: u64) -> NodeConfig {
+        let mut config = self.places.config(4).advertise(self.places.address(4)).automatic_repair(self.is_automatic);
+        config.node.id = id;
+        config.heartbeat_interval_ms(30).election_timeout_ms(200, 400)
+    }
+
+    fn replace(&self, id: u64, place: u64) -> Operation {
+        Operation::Replace { old: id, node: id, address: self.places.address(place).to_owned(), promote: true }
+    }
+
+    /// Moves the directory of node 3 to the spare place, and lets an empty one replace it.
+    async fn supersede_third(&self, nodes: &mut Vec<Node>) {
+        shut_down(nodes.pop()).await;
+        fs::rename(self.places.directory(3), self.places.directory(4)).unwrap();
+        nodes.push(start(self.config(3)).await);
+        if !self.is_automatic {
+            operate(&nodes[0], self.replace(3, 3)).await;
+        }
+        until_it_votes(&nodes[2]).await;
+    }
+
+    /// Restarts node 3 on the directory in the spare place.
+    async fn return_volume(&self, nodes: &mut Vec<Node>) {
+        shut_down(nodes.pop()).await;
+        fs::remove_dir_all(self.places.directory(3)).unwrap();
+        fs::rename(self.places.directory(4), self.places.directory(3)).unwrap();
+        nodes.push(start(self.config(3)).await);
+    }
+}
+
+async fn start(config: NodeConfig) -> Node {
+    let attempts = async {
+        loop {
+            match builder(config.clone()).start().await {
+                Err(StartupError::RepairPending { .. }) => {}
+                started => return started.unwrap(),
+            }
+        }
+    };
+    tokio::time::timeout(WITHIN, attempts).await.expect("the node starts in time")
+}
+
+/// Retries an operation, which is refused while another change is in progress or a voter seems silent.
+async fn operate(via: &Node, operation: Operation) {
+    let accepted = async {
+        while via.operate(operation.clone()).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(WITHIN, accepted).await.expect("the operation is accepted in time");
+}
+
+async fn has_the_write(node: &Node) {
+    assert_eq!(eventually(|| node.get("acknowledged")).await.value.unwrap(), "yes");
+}
+
+/// Whether the membership of `at` has the data directory of `node` as a member of this kind.
+fn lists(at: &Node, node: &Node, kind: &str) -> bool {
+    let own = (node.id(), node.status().incarnation, kind);
+    at.status().members.iter().any(|member| (member.node, member.incarnation, &*member.kind) == own)
+}
+
+async fn until_it_votes(node: &Node) {
+    has_the_write(node).await;
+    until("the node votes", || lists(node, node, "voter")).await;
+}
+
+async fn until_failure(node: &Node, kind: FailureKind) -> String {
+    until("the node names its failure", || node.report().failure_kind == Some(kind)).await;
+    node.status().failure.unwrap()
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        match entry.path().is_dir() {
+            true => copy(&entry.path(), &to.join(entry.file_name())),
+            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returned_volume_is_set_aside_and_rejoins() {
+    let (three, mut nodes) = Three::start(true).await;
+    three.supersede_third(&mut nodes).await;
+    three.return_volume(&mut nodes).await;
+    until("the node asks for a repair", || nodes[2].needs_repair()).await;
+    assert!(nodes[2].failed().await.to_string().contains("is superseded"));
+    // A failed node reports its failure when it is shut down.
+    let _ = nodes.pop().unwrap().shutdown().await;
+    nodes.push(start(three.config(3)).await);
+    until_it_votes(&nodes[2]).await;
+    assert!(three.places.directory(3).join("damaged").exists());
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_repair_a_returned_volume_stops_serving_until_the_command_that_it_names_is_run() {
+    let (three, mut nodes) = Three::start(false).await;
+    three.supersede_third(&mut nodes).await;
+    three.return_volume(&mut nodes).await;
+    let why = until_failure(&nodes[2], FailureKind::Superseded).await;
+    assert!(why.contains(&format!("d-engine member replace 3 3 {}", three.places.address(3))), "{why}");
+    assert!(nodes[2].get("acknowledged").await.unwrap_err().to_string().contains("is superseded"));
+    operate(&nodes[0], three.replace(3, 3)).await;
+    until_it_votes(&nodes[2]).await;
+    assert!(!three.places.directory(3).join("damaged").exists());
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_superseded_directory_elsewhere_neither_locks_out_nor_evicts_the_member() {
+    let (three, mut nodes) = Three::start(true).await;
+    three.supersede_third(&mut nodes).await;
+    let member = nodes[2].status().incarnation;
+    shut_down(nodes.pop()).await;
+    let old = start(three.elsewhere(3)).await;
+    until_failure(&old, FailureKind::Superseded).await;
+    nodes.push(start(three.config(3)).await);
+    make_leader(&nodes[0], 3).await;
+    has_the_write(&nodes[2]).await;
+    assert!(nodes[2].status().incarnation == member && lists(&nodes[0], &nodes[2], "voter"));
+    assert!(!old.needs_repair());
+    shut_down(nodes.into_iter().chain([old])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_running_member_stops_and_raises_an_alarm_while_it_runs() {
+    let (three, mut nodes) = Three::start(true).await;
+    shut_down(nodes.pop()).await;
+    copy(&three.places.directory(3), &three.places.directory(4));
+    nodes.push(start(three.config(3)).await);
+    has_the_write(&nodes[2]).await;
+    let alarms = || nodes.iter().flat_map(|node| node.report().duplicates).collect::<Vec<_>>();
+    assert_eq!(alarms(), [], "a restart raises no alarm");
+
+    let clone = start(three.elsewhere(3)).await;
+    let why = until_failure(&clone, FailureKind::Duplicate).await;
+    assert!(why.contains("two processes run as node 3"), "{why}");
+    let alarm = alarms().pop().expect("a member reports the copy");
+    assert_eq!((alarm.node, &*alarm.refused_address), (3, three.places.address(4)));
+    has_the_write(&nodes[2]).await;
+    assert!(!clone.needs_repair());
+    assert!(clone.shutdown().await.is_err());
+    until("the alarm ends", || alarms().is_empty()).await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_is_emptied_while_it_rejoins_votes_again_after_all_nodes_have_restarted() {
+    let (three, mut nodes) = Three::start(true).await;
+    shut_down(nodes.pop()).await;
+    // The snapshot cannot arrive at this rate, so the new incarnation stays a learner.
+    for id in [1, 2] {
+        shut_down([nodes.remove(0)]).await;
+        let mut slow = three.config(id);
+        slow.snapshot.transfer_bytes_per_s = 10_000;
+        nodes.push(start(slow).await);
+    }
+    for key in 0..20 {
+        eventually(|| nodes[0].put(format!("{key}"), vec![key; 100_000])).await;
+    }
+    let purge = async |nodes: &[Node]| {
+        for node in &nodes[..2] {
+            purge_beyond(node, node.status().last).await;
+        }
+    };
+    purge(&nodes).await;
+    fs::remove_dir_all(three.places.directory(3)).unwrap();
+    nodes.push(start(three.config(3)).await);
+    until("the node is a learner", || nodes[..2].iter().all(|at| lists(at, &nodes[2], "learner"))).await;
+    shut_down(nodes.pop()).await;
+    fs::remove_dir_all(three.places.directory(3)).unwrap();
+    purge(&nodes).await;
+    shut_down(nodes).await;
+
+    let nodes = [start(three.config(1)).await, start(three.config(2)).await, start(three.config(3)).await];
+    until_it_votes(&nodes[2]).await;
+    until("the promotion is forgotten", || (1..=3).all(|id| !three.places.directory(id).join("PROMOTIONS").exists()))
+        .await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_voter_that_was_added_back_as_a_learner_stays_one_when_it_is_emptied() {
+    let (three, mut nodes) = Three::start(true).await;
+    three.supersede_third(&mut nodes).await;
+    operate(&nodes[0], Operation::Remove { node: 3 }).await;
+    let address = three.places.address(3).to_owned();
+    operate(&nodes[0], Operation::AddLearner { node: 3, address, promote: false }).await;
+    shut_down(nodes.pop()).await;
+    fs::remove_dir_all(three.places.directory(3)).unwrap();
+    nodes.push(start(three.config(3)).await);
+    has_the_write(&nodes[2]).await;
+    until("the repair is complete", || three.places.directory(3).join("REPAIRS").exists()).await;
+    assert!(lists(&nodes[2], &nodes[2], "learner"));
+    until("no promotion is pending", || (1..=3).all(|id| !three.places.directory(id).join("PROMOTIONS").exists()))
+        .await;
+    has_the_write(&nodes[2]).await;
+    assert!(lists(&nodes[2], &nodes[2], "learner"));
+    shut_down(nodes).await;
+}
