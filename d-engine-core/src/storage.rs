@@ -167,6 +167,20 @@ pub trait LogStore: Send + Sync + 'static {
     async fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
         crate::scrub::read_entries(self, scrubber).await
     }
+
+    /// Returns true if opening has discarded a tail that may have been flushed, because it looked damaged rather than torn. The
+    /// node then stays out of elections until other nodes have made up for the loss. Must be served from memory.
+    ///
+    /// Record the doubt durably before you discard anything, and keep it until [`clear_doubt`](LogStore::clear_doubt). A store
+    /// that reports all such damage as `Corrupt` needs neither method. A wrapper around another store must forward both.
+    fn is_in_doubt(&self) -> bool {
+        false
+    }
+
+    /// Removes the record of [`is_in_doubt`](LogStore::is_in_doubt).
+    async fn clear_doubt(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// A summary of a log: the term at each index, and the membership entries.

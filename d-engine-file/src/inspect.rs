@@ -15,6 +15,7 @@ use crate::format::segment::{Position, SegmentHeader, sequence_of};
 use crate::log::index::LogIndex;
 use crate::log::replay::{Replay, Scan, check_follows, read_header, replay};
 use crate::log::state::{self, LogState};
+use crate::log::tail::Tail;
 use crate::log::verify;
 use crate::log::wal::WalDir;
 use crate::meta_store::FileMetaStore;
@@ -75,7 +76,7 @@ pub struct SegmentView {
     pub end: Option<u64>,
     /// The offset up to which it is proven to be durable; `None` like the end.
     pub synced: Option<u64>,
-    /// Whether a write follows that a crash has interrupted; opening cuts it.
+    /// Whether a torn or damaged write follows, which opening discards.
     pub torn: bool,
 }
 
@@ -161,7 +162,7 @@ impl Inspection {
             .and_then(|(file, payload)| LogState::decode(&payload).map_err(|error| file.name(error)));
         match read {
             Ok(state) => {
-                let LogState { uuid, first_segment, purged, synced } = state;
+                let LogState { uuid, first_segment, purged, synced, .. } = state;
                 self.state = Some(StateView { uuid, first_segment, purged, synced: (synced.segment, synced.offset) });
                 Some(state)
             }
@@ -300,7 +301,7 @@ fn read_segment(
             view.synced = view.end;
         }),
         None => scan.last_segment(&mut index, file, synced).and_then(|last| {
-            view.torn = last.torn && view.part == SegmentPart::Active;
+            view.torn = last.tail != Tail::Clean && view.part == SegmentPart::Active;
             view.synced = Some(last.proven);
             view.end = Some(last.unproven.last().map_or(last.proven, |batch| batch.end));
             apply(&mut index, last.unproven)

@@ -26,6 +26,8 @@
 //! Compressed data is a seeded checksum (u32) and an LZ4 block after it. Data is compressed only if that makes it
 //! shorter.
 
+pub(crate) mod parts;
+
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;

@@ -17,6 +17,7 @@
 //! 80  length        u64, of this file
 //! 88  salt          u64, not 0, drawn anew for each segment (0 in version 1)
 //! 96  seal length   u64, of the batch right behind this page that seals the segment before; 0: there is none
+//! 104 zero-filled   u64, 1 if the file held only zeros before; 0 if it was recycled, or if that is unknown
 //! ```
 //!
 //! This page's checksum is seeded with the log's uuid and the segment's sequence, and the batch checksums also with the
@@ -33,7 +34,7 @@ pub(crate) const FIRST_BATCH: u64 = PAGE;
 pub(crate) const WAL_VERSION: u16 = 2;
 
 const MAGIC: [u8; 8] = *b"d-engWAL";
-const HEADER_LEN: usize = 104;
+const HEADER_LEN: usize = 112;
 
 /// A place in the log on disk. Ordered as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -89,6 +90,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) salt: u64,
     /// Length of the batch behind this page that seals the segment before; 0 if none does.
     pub(crate) seal_length: u64,
+    /// Bytes that were never written are known to be zeros.
+    pub(crate) is_zero_filled: bool,
 }
 
 impl SegmentHeader {
@@ -114,7 +117,7 @@ impl SegmentHeader {
         let LogId { term, index } = self.previous;
         let fields =
             [self.sequence, group, base, term, index, self.previous_end, self.length, self.salt, self.seal_length];
-        for field in fields {
+        for field in fields.into_iter().chain([u64::from(self.is_zero_filled)]) {
             page.extend_from_slice(&field.to_le_bytes());
         }
         debug_assert_eq!(page.len(), HEADER_LEN);
@@ -165,6 +168,7 @@ impl SegmentHeader {
             length: reader.u64()?,
             salt: reader.u64()?,
             seal_length: reader.u64()?,
+            is_zero_filled: reader.u64()? == 1,
         };
         if group != 0 {
             return Err(Error::unsupported(format!(
@@ -238,6 +242,7 @@ mod tests {
 
     fn header() -> SegmentHeader {
         SegmentHeader {
+            is_zero_filled: true,
             uuid: 7,
             sequence: 3,
             previous: LogId::new(2, 9),

@@ -151,7 +151,9 @@ impl Background {
     }
 
     /// Takes back a file from [`Background::take`] that did not become a segment.
-    pub(crate) fn give_back(&self, prepared: Prepared) {
+    pub(crate) fn give_back(&self, mut prepared: Prepared) {
+        // It may hold the seal of the failed attempt.
+        prepared.is_zero_filled = false;
         lock(&self.requests.state).ready = Some(Ok(prepared));
     }
 

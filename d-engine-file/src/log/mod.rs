@@ -14,6 +14,7 @@ pub(crate) mod replay;
 mod scrub;
 mod segments;
 pub(crate) mod state;
+pub(crate) mod tail;
 pub(crate) mod verify;
 pub(crate) mod wal;
 
@@ -317,5 +318,14 @@ impl LogStore for FileLogStore {
     /// Verifies every batch on disk. If all entries are still readable and few, this moves them and sets the damaged segment aside.
     async fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
         self.scrub_files(scrubber)
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.files.state().is_in_doubt
+    }
+
+    async fn clear_doubt(&self) -> Result<(), Error> {
+        let _writer = self.lock_writer()?;
+        self.files.save_state(|state| state.is_in_doubt = false)
     }
 }

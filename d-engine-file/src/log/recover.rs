@@ -16,6 +16,7 @@ use crate::log::files::LogFiles;
 use crate::log::index::LogIndex;
 use crate::log::replay::{LastSegment, check_follows, replay};
 use crate::log::state::{self, LogState};
+use crate::log::tail::Tail;
 use crate::log::wal::{Prepared, STEP, WalDir};
 use crate::slot_file::SlotFile;
 
@@ -31,8 +32,8 @@ pub(crate) struct Opened {
 
 /// Opens the log whose state file is at `state_path`.
 pub(crate) fn open_log(wal: WalDir, state_path: &Path, options: &FileStorageOptions) -> Result<Opened> {
-    let (file, payload) = SlotFile::open(wal.disk.as_ref(), state_path, state::TAG)?;
-    let state = LogState::decode(&payload).map_err(|error| file.name(error))?;
+    let (mut file, payload) = SlotFile::open(wal.disk.as_ref(), state_path, state::TAG)?;
+    let mut state = LogState::decode(&payload).map_err(|error| file.name(error))?;
     let listing = |e| Error::io(format!("listing {}", wal.path().display()), e);
     let names = wal.disk.list(wal.path()).map_err(listing)?;
     let mut sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
@@ -41,6 +42,12 @@ pub(crate) fn open_log(wal: WalDir, state_path: &Path, options: &FileStorageOpti
     let replayed = replay(&wal, &state, &sequences[leftovers..], options.tail_cache_bytes)?;
 
     file.settle(&payload)?;
+    let tail = replayed.last.as_ref().map_or(Tail::Clean, |last| last.tail);
+    if tail == Tail::Damaged && !state.is_in_doubt {
+        // The next segment hides the damaged bytes from every later open.
+        state.is_in_doubt = true;
+        file.save(&state.encode())?;
+    }
     for sequence in &sequences[..leftovers] {
         wal.remove(*sequence)?;
     }
@@ -49,12 +56,34 @@ pub(crate) fn open_log(wal: WalDir, state_path: &Path, options: &FileStorageOpti
     let mut index = replayed.index;
     let active = match replayed.last {
         None => first_segment(&wal, &state, &mut index, options)?,
-        Some(last) if last.unproven.is_empty() && !last.torn => Active::new(&last.header, last.file, last.proven),
-        Some(last) => fresh_segment(&wal, last, &mut index, &mut spares)?,
+        Some(last) if last.unproven.is_empty() && tail == Tail::Clean => {
+            Active::new(&last.header, last.file, last.proven)
+        }
+        Some(last) => {
+            log_discarded_tail(&wal, &last);
+            fresh_segment(&wal, last, &mut index, &mut spares)?
+        }
     };
     let files = LogFiles::new(wal, state, file, active.position());
     files.save_state(|_| {})?;
     Ok(Opened { files, index, active, spares })
+}
+
+fn log_discarded_tail(wal: &WalDir, last: &LastSegment) {
+    let segment = wal.segment_path(last.header.sequence);
+    let (segment, offset) = (segment.display(), last.unproven.last().map_or(last.proven, |batch| batch.end));
+    match last.tail {
+        Tail::Clean => {}
+        Tail::Torn => {
+            tracing::warn!(%segment, offset, "discarding the tail of the log: a crash interrupted the last write")
+        }
+        Tail::Damaged => tracing::error!(
+            %segment,
+            offset,
+            "discarding the tail of the log: the last batch is damaged, and may have been acknowledged. Its entries are lost \
+             unless another member has them"
+        ),
+    }
 }
 
 fn first_segment(wal: &WalDir, state: &LogState, index: &mut LogIndex, options: &FileStorageOptions) -> Result<Active> {
@@ -68,6 +97,7 @@ fn first_segment(wal: &WalDir, state: &LogState, index: &mut LogIndex, options: 
         length: prepared.length,
         salt: new_salt(),
         seal_length: 0,
+        is_zero_filled: true,
     };
     wal.begin_segment(&prepared, &header, &[])?;
     wal.name(&prepared, header.sequence)?;
@@ -88,6 +118,7 @@ fn fresh_segment(wal: &WalDir, last: LastSegment, index: &mut LogIndex, spares: 
         length: 0,
         salt: new_salt(),
         seal_length: batch::seal_batch_len(&seal),
+        is_zero_filled: true,
     };
     let needed: u64 = last.unproven.iter().map(|batch| batch.change.encoded_len()).sum();
     let needed = page_up(header.first_batch() + needed);

@@ -3,8 +3,8 @@
 //! If a segment is sealed by its successor, only its first page and its membership entries are read. Any other data
 //! before a proven synced position must be intact, or the log does not open. Proof is the synced position in
 //! `log_state` or in any valid batch header, or the existence of a later segment, which is created only after its
-//! predecessor is synced. Unreadable data after the last proven position is a write torn by a crash, and was never
-//! acknowledged.
+//! predecessor is synced. Unreadable data after the last proven position is discarded, and `tail` decides whether
+//! it may have been acknowledged.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::format::segment::{FIRST_BATCH, PAGE, Position, Seed, SegmentHeader, o
 use crate::log::index::LogIndex;
 use crate::log::reader;
 use crate::log::state::LogState;
+use crate::log::tail::{self, Tail};
 use crate::log::wal::WalDir;
 use crate::vfs::VfsFile;
 
@@ -38,8 +39,8 @@ pub(crate) struct LastSegment {
     pub(crate) proven: u64,
     /// The batches after `proven`. They are intact, but may never have reached the disk.
     pub(crate) unproven: Vec<Batch>,
-    /// Whether a valid batch header of this segment follows the last intact batch.
-    pub(crate) torn: bool,
+    /// What follows the last intact batch.
+    pub(crate) tail: Tail,
 }
 
 /// Replays the segments in `sequences`, which is sorted and excludes those before the log's first segment.
@@ -291,10 +292,10 @@ impl Scan<'_> {
                 Err(flaw) => break flaw,
             }
         };
-        let mut torn = false;
+        let mut has_header = false;
         let mut last_seen = 0;
         for header in self.headers_behind(&bytes, end) {
-            torn = true;
+            has_header = true;
             prove(header.place.synced);
             last_seen = last_seen.max(header.first_index);
         }
@@ -310,7 +311,8 @@ impl Scan<'_> {
             let why = format!("the log was synced up to offset {proof}, but that offset is not the end of a batch");
             return Err(self.corrupt(proof, &why, index.next_index(), last_seen));
         }
-        Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, torn })
+        let tail = tail::classify(&bytes, self.header, end, has_header);
+        Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, tail })
     }
 
     /// Reads the batch that follows offset `end`: either at `end`, or on the next page if there was an fsync in

@@ -47,12 +47,13 @@ impl FileLogStore {
             length: 0,
             salt: new_salt(),
             seal_length: seal.as_ref().map_or(0, |seal| batch::seal_batch_len(seal)),
+            is_zero_filled: false,
         };
         let needed = page_up(page_up(header.first_batch()) + length);
         let mut prepared = self.background.take(needed)?;
         // The prepared file may be too short for a large batch, because the first segments of a log are small.
         self.files.wal.allocate_prepared(&mut prepared, needed)?;
-        header.length = prepared.length;
+        (header.length, header.is_zero_filled) = (prepared.length, prepared.is_zero_filled);
         self.files.sync(old.file.as_ref(), old.position())?;
         let place = Place { position: FIRST_BATCH, previous_end: FIRST_BATCH, synced: old.position() };
         // This fsync acknowledges the last page, even if the new segment is then refused.
@@ -116,6 +117,7 @@ impl FileLogStore {
             length: prepared.length,
             salt: new_salt(),
             seal_length: 0,
+            is_zero_filled: prepared.is_zero_filled,
         };
         let prepared = self.begin_segment(prepared, &header, &[])?;
         let before = self.files.state();

@@ -1,7 +1,9 @@
 //! The `log_state` file: the log's identity, its start and its synced position.
 //!
 //! Payload of the slot file, little-endian: uuid u128, group u64 (0), first segment u64, purge boundary (term u64,
-//! index u64), synced position (segment u64, offset u64), reserved u64 (0).
+//! index u64), synced position (segment u64, offset u64), flags u64 (1: the log is in doubt).
+//!
+//! Versions that know no flags refuse to open a log that has one set.
 
 use bytes::Bytes;
 use d_engine_core::{Error, LogId, Reader, Result};
@@ -22,18 +24,19 @@ pub(crate) struct LogState {
     /// Everything before this position is durable. Offset 0 of the first segment means that the segment may not exist
     /// yet.
     pub(crate) synced: Position,
+    /// A damaged tail was discarded, and may have held acknowledged entries.
+    pub(crate) is_in_doubt: bool,
 }
 
 impl LogState {
     /// The state of a log that has no segment yet.
     pub(crate) fn new(uuid: u128) -> Self {
-        Self { uuid, first_segment: 1, purged: LogId::default(), synced: Position::new(1, 0) }
+        Self { uuid, first_segment: 1, purged: LogId::default(), synced: Position::new(1, 0), is_in_doubt: false }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.uuid.to_le_bytes().to_vec();
         let group = 0;
-        let reserved = 0;
         for field in [
             group,
             self.first_segment,
@@ -41,7 +44,7 @@ impl LogState {
             self.purged.index,
             self.synced.segment,
             self.synced.offset,
-            reserved,
+            u64::from(self.is_in_doubt),
         ] {
             out.extend_from_slice(&u64::to_le_bytes(field));
         }
@@ -52,15 +55,17 @@ impl LogState {
         let mut reader = Reader::new(payload, "log state");
         let uuid = reader.u128()?;
         let group = reader.u64()?;
-        let state = Self {
+        let mut state = Self {
             uuid,
             first_segment: reader.u64()?,
             purged: LogId::new(reader.u64()?, reader.u64()?),
             synced: Position::new(reader.u64()?, reader.u64()?),
+            is_in_doubt: false,
         };
-        let reserved = reader.u64()?;
+        let flags = reader.u64()?;
+        state.is_in_doubt = flags == 1;
         reader.finish()?;
-        if group != 0 || reserved != 0 {
+        if group != 0 || flags > 1 {
             return Err(Error::unsupported("unknown fields in the log state (written by a newer version of d-engine)"));
         }
         Ok(state)

@@ -26,6 +26,7 @@ pub(crate) struct WalDir {
 pub(crate) struct Prepared {
     pub(crate) file: Arc<dyn VfsFile>,
     pub(crate) length: u64,
+    pub(crate) is_zero_filled: bool,
     path: PathBuf,
 }
 
@@ -61,7 +62,7 @@ impl WalDir {
     pub(crate) fn begin_prepared(&self) -> Result<Prepared> {
         let path = self.path.join(PREPARED);
         let file = self.disk.create(&path).map_err(|e| Error::refused(format!("creating {}", path.display()), e))?;
-        Ok(Prepared { file, length: 0, path })
+        Ok(Prepared { file, length: 0, is_zero_filled: true, path })
     }
 
     /// Durably extends the file with zeros to `length`. The zeros are written, not allocated, because each unwritten
@@ -142,7 +143,7 @@ impl WalDir {
         self.disk
             .rename(&from, &path)
             .map_err(|e| Error::refused(format!("renaming {} to {} for reuse", from.display(), path.display()), e))?;
-        Ok(Prepared { file: Arc::clone(file), length, path })
+        Ok(Prepared { file: Arc::clone(file), length, is_zero_filled: false, path })
     }
 
     /// Renames a damaged segment that the state file no longer refers to, so that it is kept.
@@ -166,7 +167,7 @@ impl WalDir {
                 let opening = |e| Error::io(format!("opening {}", path.display()), e);
                 let file = self.disk.open(&path).map_err(opening)?;
                 let length = whole_pages(file.as_ref()).map_err(opening)?;
-                spares.push(Prepared { file, length, path });
+                spares.push(Prepared { file, length, is_zero_filled: false, path });
             } else {
                 self.disk.remove(&path).map_err(|e| Error::io(format!("removing {}", path.display()), e))?;
             }

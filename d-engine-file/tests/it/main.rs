@@ -6,6 +6,7 @@ mod bad_directories;
 mod common;
 mod crash_images;
 mod damage;
+mod doubt;
 mod every_byte;
 mod faults;
 mod golden;
