@@ -42,6 +42,8 @@ pub enum Action {
     },
     /// Deliver the response to a request.
     Answer(Answer),
+    /// Remove the log's record that it is [in doubt](Input::LogInDoubt). Nothing waits for this.
+    ClearDoubt,
 }
 
 /// A disk write. Its steps are, in order: save the hard state, purge, truncate, append. All writes form one sequence.

@@ -74,6 +74,8 @@ pub enum Command {
     Snapshot(SnapshotTask),
     /// Deliver the response to a request.
     Answer(Answer),
+    /// Remove the log's record that it is [in doubt](Input::LogInDoubt). Nothing waits for this.
+    ClearDoubt,
 }
 
 /// A sans-IO node. Times come from a monotonic clock whose origin the runtime chooses.
@@ -268,6 +270,7 @@ impl Driver {
             Action::Snapshot(task) => self.commands.push_back(Command::Snapshot(task)),
             Action::Apply { up_to } => self.apply(up_to),
             Action::Answer(answer) => self.commands.push_back(Command::Answer(answer)),
+            Action::ClearDoubt => self.commands.push_back(Command::ClearDoubt),
         }
     }
 

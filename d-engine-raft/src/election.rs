@@ -55,8 +55,11 @@ impl Raft {
 
     /// Whether this node is a voter in its latest configuration, or in an earlier one while the latest may be
     /// uncommitted (§4.2.2). A voter that has appended its own removal may hold the only log that the remaining voters
-    /// accept.
+    /// accept. A node whose log is in doubt never campaigns.
     pub(crate) fn may_campaign(&self) -> bool {
+        if self.doubt.is_some() {
+            return false;
+        }
         let commit = if self.config.breaks(Mutant::RemovedNeverCampaigns) { u64::MAX } else { self.commit };
         self.log.possible_memberships(commit).any(|(_, membership)| {
             let member = membership.member(self.config.node);
@@ -157,9 +160,14 @@ impl Raft {
         let vote_is_free = self.voted_for.is_none() && self.leader.is_none() || self.voted_for == Some(from);
         let granted = !self.is_protecting_leader()
             && self.full.is_none()
-            && (last >= self.log.last() || self.config.breaks(Mutant::VoteWithoutLogCheck))
+            && self.is_up_to_date(last)
             && (next_term > self.term || next_term == self.term && vote_is_free);
         self.send(from, Body::PreVoteReply { round, granted });
+    }
+
+    /// Whether a candidate whose log ends at `last` has every committed entry that this node has acknowledged (§3.6.1).
+    fn is_up_to_date(&self, last: LogId) -> bool {
+        last >= self.log.last() && self.covers_lost_entries(last) || self.config.breaks(Mutant::VoteWithoutLogCheck)
     }
 
     pub(crate) fn on_pre_vote_reply(&mut self, from: NodeId, round: u64, granted: bool) {
@@ -176,7 +184,7 @@ impl Raft {
             return self.send(from, Body::VoteReply { granted: false });
         }
         let vote_is_free = self.voted_for.is_none() || self.voted_for == Some(from);
-        let is_up_to_date = request.last >= self.log.last() || self.config.breaks(Mutant::VoteWithoutLogCheck);
+        let is_up_to_date = self.is_up_to_date(request.last);
         let is_passive = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Unformed(_));
         if !(is_passive && vote_is_free && self.leader.is_none() && is_up_to_date) {
             return self.send(from, Body::VoteReply { granted: false });

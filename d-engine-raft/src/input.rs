@@ -154,4 +154,7 @@ pub enum Input {
     },
     /// The deadline from [`Raft::poll_timeout`](crate::Raft::poll_timeout) has passed.
     Timeout,
+    /// The log discarded a damaged tail, which may have held acknowledged entries. This must be the first input after
+    /// every start, until [`Action::ClearDoubt`](crate::Action::ClearDoubt) is performed.
+    LogInDoubt,
 }

@@ -11,6 +11,7 @@ mod action;
 mod change;
 mod config;
 mod disk_health;
+mod doubt;
 mod driver;
 mod election;
 #[cfg(feature = "simulator")]
@@ -46,12 +47,12 @@ pub use config::{Config, ConfigError, FEATURE_LEVEL};
 pub use driver::{Command, Driver, Event};
 pub use input::Input;
 pub use membership::{has_quorum, quorum_value};
-pub use message::{Append, AppendOutcome, AppendReply, Body, Message, VoteRequest};
+pub use message::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest};
 pub use mutants::Mutant;
 pub use raft::Raft;
 pub use rejection::Rejection;
 pub use start::{Boot, Restored, Resume, StartError};
-pub use status::{BadMessages, PeerStatus, Role, Status};
+pub use status::{BadMessages, DoubtStatus, PeerStatus, Role, Status};
 
 /// Node id, chosen by the operator; unique in its cluster.
 pub type NodeId = u64;

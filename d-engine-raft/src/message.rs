@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use d_engine_core::{Entry, LogId};
 
+use crate::NodeId;
+
 /// A message between replicas. The connection identifies the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
@@ -99,6 +101,26 @@ pub enum Body {
         /// The state machine's responses.
         responses: Vec<Bytes>,
     },
+    /// A node whose log is in doubt asks where the receiver's log ends. A leader also forgets the sender's match index.
+    LastEntryRequest {
+        /// A random number chosen at startup, echoed in the response.
+        nonce: u64,
+    },
+    /// The response to [`Body::LastEntryRequest`]. Its term is durable.
+    LastEntry(LastEntry),
+}
+
+/// A report of where a log ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LastEntry {
+    /// Echoed from the request.
+    pub nonce: u64,
+    /// The sender's last entry.
+    pub last: LogId,
+    /// Whether the sender is the leader.
+    pub is_leader: bool,
+    /// The nodes that may hold committed entries that the sender lacks.
+    pub witnesses: Vec<NodeId>,
 }
 
 /// Arguments of RequestVote.

@@ -146,6 +146,12 @@ pub enum Mutant {
     ResponseAnswersLaterRequests,
     /// A read index request replaces the confirmation round although its sender and the leader are not a quorum.
     RequestConfirmsWithoutQuorum,
+    /// A node that has discarded a damaged tail votes as if it had never held those entries.
+    DamagedTailIsTorn,
+    /// Any message from a leader ends the doubt about a log.
+    ContactEndsDoubt,
+    /// The doubt about a log ends once every voter has reported, even if one has a longer log.
+    AnyReportsEndDoubt,
 }
 
 impl Mutant {
@@ -220,6 +226,9 @@ impl Mutant {
         Self::RequestsIgnoreDiskTime,
         Self::PartialMessageIsSilence,
         Self::PartialMessageConfirmsReads,
+        Self::DamagedTailIsTorn,
+        Self::ContactEndsDoubt,
+        Self::AnyReportsEndDoubt,
     ];
 }
 

@@ -18,7 +18,8 @@ pub(crate) enum Flow {
 pub(crate) struct Progress {
     /// The incarnation of the follower's data directory.
     pub(crate) incarnation: u128,
-    /// The highest index known to be durably replicated on the follower. It never decreases within a term.
+    /// The highest index known to be durably replicated on the follower. Within a term, it decreases only if the follower
+    /// reports that its log is in doubt.
     pub(crate) matched: u64,
     /// Next index to send.
     pub(crate) next: u64,
@@ -43,6 +44,8 @@ pub(crate) struct Progress {
     pub(crate) acknowledged_at: Option<Duration>,
     /// Since when the follower has lacked committed entries without acknowledging any, as of the latest heartbeat.
     pub(crate) behind_since: Option<Duration>,
+    /// Identifies the run in which the follower last reported that its log is in doubt.
+    pub(crate) doubt_nonce: Option<u64>,
     /// While probing: the lowest index at which the logs are known to differ, and the number of rejected probes.
     differs_from: Option<u64>,
     refusals: u32,
@@ -73,6 +76,7 @@ impl Progress {
             max_entries: u64::MAX,
             acknowledged_at: None,
             behind_since: None,
+            doubt_nonce: None,
             differs_from: None,
             refusals: 0,
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use d_engine_core::{Entry, EntryKind, HardState, Identity, Membership};
 
 use crate::config::MAX_APPLYING_ENTRIES;
+use crate::doubt::Doubt;
 use crate::election::Ballot;
 use crate::formation::Formation;
 use crate::leader::Leader;
@@ -78,6 +79,8 @@ pub struct Raft {
     pub(crate) full: Option<String>,
     /// This node has failed because entries that it acknowledged are missing from its log.
     pub(crate) has_lost_entries: bool,
+    /// Set while the log may lack entries that this node acknowledged before it started.
+    pub(crate) doubt: Option<Box<Doubt>>,
     /// Random id for a cluster that this node may found.
     pub(crate) new_cluster: u128,
 }
@@ -141,6 +144,7 @@ impl Raft {
             sessions: 0,
             full: None,
             has_lost_entries: false,
+            doubt: None,
             new_cluster: boot.cluster,
             config,
         };
@@ -209,7 +213,9 @@ impl Raft {
             Input::Unreachable { to } => self.on_unreachable(to),
             Input::Receiving { from } => self.on_receiving(from),
             Input::Timeout => self.on_timeout(),
+            Input::LogInDoubt => self.on_log_in_doubt(),
         }
+        self.maybe_end_doubt();
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -243,7 +249,8 @@ impl Raft {
             RoleState::Leader(leader) => leader.reads.rounds.due_at().into_iter().chain([leader.heartbeat_at]).min(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 let election = (self.may_campaign() || self.leader.is_some()).then_some(self.election_at);
-                [election, self.forwarded.timeout()].into_iter().flatten().min()
+                let ask = self.doubt.as_ref().map(|doubt| doubt.ask_at);
+                [election, self.forwarded.timeout(), ask].into_iter().flatten().min()
             }
         }
     }
@@ -255,6 +262,7 @@ impl Raft {
             RoleState::Leader(_) => self.on_leader_timeout(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 self.resend_forwarded_reads();
+                self.ask_for_last_entries();
                 if self.now < self.election_at {
                     return;
                 }
@@ -303,6 +311,8 @@ impl Raft {
             Body::RequestVote(request) if self.is_protecting_leader() && !request.transfer => {
                 return self.send(from, Body::VoteReply { granted: false });
             }
+            // A removed node must not depose the leader.
+            Body::LastEntryRequest { .. } if term > self.term && self.is_protecting_leader() => return,
             _ if term > self.term => self.adopt_term(term),
             _ => {}
         }
@@ -312,6 +322,8 @@ impl Raft {
             Body::Append(append) => self.on_append(from, term, append),
             Body::ReadIndex { nonce, counter } => self.on_read_index(from, nonce, counter, counts && term == self.term),
             Body::TimeoutNow { session } => self.on_timeout_now(from, term, session),
+            Body::LastEntryRequest { nonce } => self.on_last_entry_request(from, incarnation, nonce),
+            Body::LastEntry(report) => self.on_last_entry(from, incarnation, term, report),
             // The requester's configuration decides which responses count (§4.1).
             _ if !counts && !self.config.breaks(crate::Mutant::CountStrangerIncarnation) => {
                 self.bad_message(Bad::Stranger);

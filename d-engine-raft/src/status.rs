@@ -69,6 +69,16 @@ pub struct Status {
     pub bad_messages: BadMessages,
     /// The founders that have not yet reported that they are empty, while this node is unformed.
     pub waiting_for: Vec<NodeId>,
+    /// Set while the log is [in doubt](crate::Input::LogInDoubt).
+    pub doubt: Option<DoubtStatus>,
+}
+
+/// The progress of a node whose log is in doubt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DoubtStatus {
+    /// The nodes that have not reported their last entry. A leader can end the doubt without them.
+    pub waiting_for: Vec<NodeId>,
 }
 
 /// Counts of dropped messages since startup, by reason. Some are normal, such as stale responses and messages from
@@ -172,6 +182,7 @@ impl Raft {
             disk_busy_since: self.writes.busy_since(),
             bad_messages: self.bad_messages,
             waiting_for: self.waiting_for(),
+            doubt: self.doubt_status(),
         }
     }
 

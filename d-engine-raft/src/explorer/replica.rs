@@ -289,7 +289,7 @@ impl Reaction {
                     self.replica.raft.handle(NOW, Input::Applied { index: up_to });
                 }
                 Action::Answer(Answer::Rejected { .. } | Answer::Accepted { .. }) => {}
-                Action::Answer(_) | Action::Snapshot(_) => {
+                Action::Answer(_) | Action::Snapshot(_) | Action::ClearDoubt => {
                     let detail = format!("node {} wants {action:?}, which nobody asked for", self.replica.node());
                     return Err(Breach::new("Nothing Comes From Nothing", detail));
                 }

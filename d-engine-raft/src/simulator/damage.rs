@@ -8,7 +8,7 @@ use d_engine_core::{Entry, LogId};
 
 use super::clients::KEYS;
 use super::faults::Fault;
-use super::node::Node;
+use super::node::{Machine, Node};
 use super::repair::{Damage, Stage};
 use super::schedule::Scheduled;
 use super::snapshots::Snapshot;
@@ -36,6 +36,22 @@ impl World {
         self.damage_state(node, Damage::Diverged).map_err(|breach| self.violation(breach))
     }
 
+    /// Damages a stopped node's log from index `from` on. Its next start discards those entries, and is in doubt.
+    ///
+    /// # Panics
+    /// The node is running.
+    pub fn damage_tail(&mut self, id: NodeId, from: u64) {
+        self.trace.note(id, What::TailDamaged, &[from]);
+        let node = &mut self.nodes[id as usize - 1];
+        assert!(node.driver.is_none(), "only a stopped node can discard its tail");
+        self.checks.configurations.bury(node.incarnation().unwrap_or_default(), node.disk.durable.clone());
+        node.disk.discard_tail(from);
+        // The state machine had not made those entries durable.
+        if node.machine.applied >= from {
+            node.machine = Machine::replay(&self.checks.chosen()[..from as usize - 1]);
+        }
+    }
+
     /// Damages or scrubs a node, and schedules the next time.
     pub(super) fn decay(&mut self) -> Result<(), Breach> {
         let Some(interval) = self.extremes.damage_interval else { return Ok(()) };
@@ -55,7 +71,8 @@ impl World {
         match self.rng.u8(..8) {
             0 => self.stop_for_repair(victim, Damage::Lost),
             1 => self.damage_state(victim, Damage::State),
-            2 | 3 => self.damage_state(victim, Damage::Diverged),
+            2 => self.damage_state(victim, Damage::Diverged),
+            3 => self.crash_with_damaged_tail(victim),
             _ => {
                 let log = &self.node(victim).disk.durable;
                 let (first, last) = (log.purged().index + 1, log.last_index());
@@ -67,6 +84,20 @@ impl World {
                 Ok(())
             }
         }
+    }
+
+    /// A node whose durable state is ahead of its log does not start, so only later entries are damaged.
+    fn crash_with_damaged_tail(&mut self, id: NodeId) -> Result<(), Breach> {
+        let synced = self.node(id).machine.synced;
+        self.crash_for_a_while(id)?;
+        let Node { disk, shelf, .. } = self.node(id);
+        let snapshots = shelf.newest.iter().chain(&shelf.marked).map(|snapshot| snapshot.at.index);
+        let (first, last) = (snapshots.fold(synced.max(1), u64::max) + 1, disk.durable.last_index());
+        if first <= last {
+            let from = self.rng.u64(first..=last);
+            self.damage_tail(id, from);
+        }
+        Ok(())
     }
 
     /// Stops the node immediately. A real node may serve a wrong state until a check detects it, but no law could allow
@@ -111,8 +142,10 @@ impl Node {
         self.damaged_entry().filter(|id| entries.iter().any(|entry| entry.id() == *id)).map(|id| id.index)
     }
 
-    /// Whether this data directory may have to be discarded.
+    /// Whether this data directory may have to be discarded, or cannot vote for every up-to-date candidate.
     pub(super) fn is_damaged(&self) -> bool {
-        self.damaged_entry().is_some() || !matches!(self.repair, None | Some(Stage::Rejoining { .. }))
+        self.disk.is_in_doubt
+            || self.damaged_entry().is_some()
+            || !matches!(self.repair, None | Some(Stage::Rejoining { .. }))
     }
 }

@@ -119,6 +119,8 @@ pub(super) struct Disk {
     /// A write failed: nothing more is written until the node restarts.
     failed: bool,
     last_seq: u64,
+    /// A damaged tail was discarded, and the node has not cleared the doubt yet.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Disk {
@@ -148,6 +150,13 @@ impl Disk {
     pub(super) fn drop_entries(&mut self) {
         self.durable.truncate(self.durable.purged.index + 1);
         self.visible = self.durable.clone();
+    }
+
+    /// Discards the entries from index `from` on before the node starts, as a log store does with a damaged tail.
+    pub(super) fn discard_tail(&mut self, from: u64) {
+        self.durable.truncate(from);
+        self.visible = self.durable.clone();
+        self.is_in_doubt = true;
     }
 
     /// Queues a write that is already visible. It becomes durable later.

@@ -18,8 +18,8 @@ use crate::{Driver, NodeId};
 pub(super) struct Configurations {
     /// The committed configurations, by index.
     chosen: Vec<(u64, Arc<Membership>)>,
-    /// The logs of wiped data directories, by incarnation. Their earlier acknowledgements still count.
-    graves: BTreeMap<u128, Log>,
+    /// The logs that were wiped or lost their tail, by incarnation. Their earlier acknowledgements still count.
+    graves: BTreeMap<u128, Vec<Log>>,
 }
 
 impl Configurations {
@@ -64,7 +64,7 @@ impl Configurations {
     }
 
     pub(super) fn bury(&mut self, incarnation: u128, log: Log) {
-        self.graves.insert(incarnation, log);
+        self.graves.entry(incarnation).or_default().push(log);
     }
 }
 
@@ -126,9 +126,10 @@ impl Checks {
         membership: &Membership,
         nodes: &[Node],
     ) -> Result<(), Breach> {
-        let holds = |node: NodeId, incarnation: u128| match nodes.get(node as usize - 1) {
-            Some(node) if node.incarnation() == Some(incarnation) => node.secures(id),
-            _ => self.configurations.graves.get(&incarnation).is_some_and(|log| log.holds(id)),
+        let holds = |node: NodeId, incarnation: u128| {
+            let there = nodes.get(node as usize - 1).filter(|node| node.incarnation() == Some(incarnation));
+            let mut lost = self.configurations.graves.get(&incarnation).into_iter().flatten();
+            there.is_some_and(|node| node.secures(id)) || lost.any(|log| log.holds(id))
         };
         for (voters, holders) in halves(membership, holds) {
             if holders * 2 <= voters {

@@ -11,7 +11,7 @@ use super::repair::Stage;
 use super::schedule::Scheduled;
 use super::trace::What;
 use super::world::World;
-use crate::{Boot, Config, Driver, Mutant, NodeId, Restored};
+use crate::{Boot, Config, Driver, Input, Mutant, NodeId, Restored};
 
 impl World {
     /// Starts a node with what its disk holds.
@@ -54,9 +54,12 @@ impl World {
             node.config = earlier;
             driver = Driver::new(node.config.clone(), restored, boot, now);
         }
-        let driver =
+        let mut driver =
             driver.map_err(|error| Breach::new("An Honest Disk Is Accepted", format!("node {id}: {error}")))?;
         self.checks.keeps_index(node, &driver)?;
+        if node.disk.is_in_doubt {
+            driver.handle(now, Input::LogInDoubt);
+        }
         node.driver = Some(driver);
         node.timer_at = u64::MAX;
         self.checks.started(id, &node.disk.hard_state);

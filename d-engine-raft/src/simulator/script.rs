@@ -165,6 +165,7 @@ impl World {
             let Some(driver) = &node.driver else { return false };
             let glance = glance(driver);
             node.is_idle()
+                && !node.disk.is_in_doubt
                 && (glance.role == Role::Leader) == (node.id == leader)
                 && node.disk.durable.last() == last
                 && applied(node) == last.index

@@ -52,6 +52,8 @@ pub(super) enum What {
     Full,
     Freed,
     Damaged,
+    TailDamaged,
+    DoubtEnded,
     PurgesDamage,
     Repair,
     Holds,
@@ -86,6 +88,8 @@ pub(super) enum Says {
     TimeoutNow,
     Welcome,
     Results,
+    LastEntryRequest,
+    LastEntry,
 }
 
 const NUMBERS: usize = 8;
@@ -235,6 +239,8 @@ fn tag(what: What) -> u64 {
         What::PurgesDamage => 38,
         What::Repair => 39,
         What::Holds => 40,
+        What::TailDamaged => 41,
+        What::DoubtEnded => 42,
         What::ChangeAsked(asks) => 500 + asks as u64,
     }
 }
@@ -305,6 +311,11 @@ fn numbers_of(peer: NodeId, message: &Message) -> (Says, [u64; NUMBERS]) {
         }
         Body::Welcome { .. } => Says::Welcome,
         Body::ResultsRequest { .. } | Body::Results { .. } => Says::Results,
+        Body::LastEntryRequest { .. } => Says::LastEntryRequest,
+        Body::LastEntry(report) => {
+            fill(&[report.last.term, report.last.index, u64::from(report.is_leader)]);
+            Says::LastEntry
+        }
         Body::ReadIndexReply { counter, index, .. } => {
             fill(&[*counter, u64::from(index.is_some()), index.unwrap_or(0)]);
             Says::ReadIndexReply
@@ -354,6 +365,8 @@ impl fmt::Display for Line {
             }
             What::Wiped => write!(f, "WIPED"),
             What::Damaged => write!(f, "FAULT: entry {}.{} is damaged", n[0], n[1]),
+            What::TailDamaged => write!(f, "FAULT: the log from entry {} on is damaged and discarded", n[0]),
+            What::DoubtEnded => write!(f, "its log is no longer in doubt"),
             What::PurgesDamage => write!(f, "asks to purge damaged entry {}", n[0]),
             What::Repair if n[1] == 0 => write!(f, "REPAIR: {}", REPAIR_STEPS[n[0] as usize]),
             What::Repair => write!(f, "REPAIR: {} {}", REPAIR_STEPS[n[0] as usize], n[1]),
@@ -454,6 +467,8 @@ fn fmt_message(f: &mut fmt::Formatter<'_>, says: Says, n: &[u64; NUMBERS]) -> fm
         Says::TimeoutNow => write!(f, "TimeoutNow in stream {}", n[2]),
         Says::Welcome => write!(f, "Welcome"),
         Says::Results => write!(f, "Results"),
+        Says::LastEntryRequest => write!(f, "LastEntryRequest"),
+        Says::LastEntry => write!(f, "LastEntry {}.{}{}", n[2], n[3], if n[4] == 1 { ", leading" } else { "" }),
         Says::ReadIndexReply if n[3] == 0 => write!(f, "ReadIndexReply {}: not leading", n[2]),
         Says::ReadIndexReply => write!(f, "ReadIndexReply {}: {}", n[2], n[4]),
     }

@@ -379,6 +379,11 @@ impl World {
                 self.schedule(after, Scheduled::ReadLog { node: id, life, ticket, first, last, max_bytes });
                 Ok(())
             }
+            Command::ClearDoubt => {
+                self.trace.note(id, What::DoubtEnded, &[]);
+                self.node_mut(id).disk.is_in_doubt = false;
+                Ok(())
+            }
             Command::Apply { first, last, entries } => self.order(id, first, last, entries),
             Command::Answer(Answer::Accepted { id: request, at }) => {
                 self.trace.note(id, What::Accepted, &[request, at.term, at.index]);

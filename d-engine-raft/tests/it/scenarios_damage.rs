@@ -1,5 +1,9 @@
-//! Damaged entries and wrong states.
+//! Damaged entries, damaged tails and wrong states.
 
+use d_engine_raft::simulator::World;
+use d_engine_raft::{Body, Change, Mutant, NodeId};
+
+use crate::directed::a_director_notices;
 use crate::world::*;
 
 #[test]
@@ -39,5 +43,98 @@ fn a_node_with_a_wrong_state_and_no_peer_stays_down_and_then_recovers() {
         assert!(!world.durable_log(leader).is_empty(), "seed {seed}: nothing is set aside without a leader");
         world.settle().unwrap();
         assert_eq!(world.members().len(), 3, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_with_a_damaged_tail_elects_nobody_who_may_lack_it() {
+    a_director_notices(Mutant::DamagedTailIsTorn);
+}
+
+#[test]
+fn a_leader_that_dies_before_it_has_sent_the_tail_ends_no_doubt() {
+    a_director_notices(Mutant::ContactEndsDoubt);
+}
+
+#[test]
+fn after_all_reports_only_the_longest_log_wins() {
+    a_director_notices(Mutant::AnyReportsEndDoubt);
+}
+
+/// Restarts a node without its last entry.
+fn restart_damaged(world: &mut World, node: NodeId) {
+    world.crash(node, None).unwrap();
+    world.damage_tail(node, world.durable_log(node).len() as u64);
+    world.restart(node).unwrap();
+}
+
+fn is_in_doubt(world: &World, node: NodeId) -> bool {
+    world.status(node).unwrap().doubt.is_some()
+}
+
+#[test]
+fn a_leader_sends_a_damaged_tail_again_and_keeps_its_term() {
+    for seed in 0..10 {
+        let (mut world, leader) = formed(seed, 3);
+        let [damaged, gone] = others(&world, leader)[..] else { panic!("the cluster has three nodes") };
+        world.lose_for_good(gone).unwrap();
+        write(&mut world, MINUTE).unwrap();
+        let term = world.status(leader).unwrap().term;
+        restart_damaged(&mut world, damaged);
+        assert!(is_in_doubt(&world, damaged), "seed {seed}");
+        world.settle().unwrap();
+        assert_eq!((world.leader(), world.status(leader).unwrap().term), (Some(leader), term), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_damaged_tail_is_replaced_although_the_peers_drop_the_requests_for_their_last_entry() {
+    for seed in 0..10 {
+        let (mut world, leader) = formed(seed, 3);
+        let damaged = others(&world, leader)[0];
+        write(&mut world, MINUTE).unwrap();
+        world.run_for(millis(500)).unwrap();
+        world.set_filter(|_, _, message| !matches!(message.body, Body::LastEntryRequest { .. }));
+        restart_damaged(&mut world, damaged);
+        world.demand("Convergence", MINUTE, |world| !is_in_doubt(world, damaged)).unwrap();
+        world.settle().unwrap();
+    }
+}
+
+#[test]
+fn voters_that_are_all_in_doubt_elect_a_leader_once_all_have_reported() {
+    for (seed, nodes) in (0..12).zip([1, 2, 3, 5].into_iter().cycle()) {
+        let (mut world, _) = formed(seed, nodes);
+        let next = world.committed().len() as u64 + 1;
+        for node in 1..=nodes {
+            world.crash(node, None).unwrap();
+            world.damage_tail(node, next);
+        }
+        (2..=nodes).for_each(|node| world.restart(node).unwrap());
+        world.run_for(FAILOVER * 2).unwrap();
+        assert_eq!(world.leader(), None, "seed {seed}");
+        for node in 2..=nodes {
+            assert_eq!(world.status(node).unwrap().doubt.unwrap().waiting_for, [1], "seed {seed}");
+        }
+        world.settle().unwrap();
+    }
+}
+
+#[test]
+fn a_voter_that_has_lost_a_promotion_waits_for_the_promoted_node() {
+    for seed in 0..10 {
+        let (mut world, first) = formed(seed, 1);
+        let second = add_learner(&mut world);
+        world.run_for(millis(500)).unwrap();
+        let promotion = world.committed().len() as u64 + 1;
+        change(&mut world, &Change::Promote { node: second });
+        write(&mut world, MINUTE).unwrap();
+        world.crash(first, None).unwrap();
+        world.crash(second, None).unwrap();
+        world.damage_tail(first, promotion);
+        world.restart(first).unwrap();
+        world.run_for(FAILOVER * 2).unwrap();
+        assert_eq!(world.leader(), None, "seed {seed}");
+        world.settle().unwrap();
     }
 }

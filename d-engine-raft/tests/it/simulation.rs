@@ -223,6 +223,9 @@ const RARE: &[Mutant] = &[
     Mutant::RequestsIgnoreDiskTime,
     Mutant::PartialMessageIsSilence,
     Mutant::PartialMessageConfirmsReads,
+    Mutant::DamagedTailIsTorn,
+    Mutant::ContactEndsDoubt,
+    Mutant::AnyReportsEndDoubt,
 ];
 
 #[test]

@@ -1,7 +1,7 @@
 //! Conversions for the Hello handshake and Raft messages.
 
 use d_engine_core::Entry;
-use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, Message, VoteRequest};
+use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest};
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire, log_id_from_wire, log_id_to_wire};
 use crate::wire::v1::raft_message as wire;
@@ -75,6 +75,10 @@ fn body_to_wire(body: Body) -> Option<wire::Body> {
         Body::Results { first, responses } => {
             wire::Body::Results(wire::Results { first: Some(log_id_to_wire(first)), responses })
         }
+        Body::LastEntryRequest { nonce } => wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce }),
+        Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses }) => {
+            wire::Body::LastEntry(wire::LastEntry { nonce, last: Some(log_id_to_wire(last)), is_leader, witnesses })
+        }
         // A kind that this crate does not know is sent as a message without a body, which receivers drop.
         _ => return None,
     })
@@ -136,6 +140,10 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
         wire::Body::ResultsRequest(wire::ResultsRequest { first, last }) => Body::ResultsRequest { first, last },
         wire::Body::Results(wire::Results { first, responses }) => {
             Body::Results { first: log_id_from_wire(first.unwrap_or_default()), responses }
+        }
+        wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce }) => Body::LastEntryRequest { nonce },
+        wire::Body::LastEntry(wire::LastEntry { nonce, last, is_leader, witnesses }) => {
+            Body::LastEntry(LastEntry { nonce, last: log_id_from_wire(last.unwrap_or_default()), is_leader, witnesses })
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
@@ -227,6 +235,11 @@ mod tests {
             Just(Body::FormationEmpty),
             entry().prop_map(Body::Formation),
             Just(Body::FormationRefused),
+            any::<u64>().prop_map(|nonce| Body::LastEntryRequest { nonce }),
+            any::<([u64; 3], bool, Vec<u64>)>().prop_map(|([nonce, term, index], is_leader, witnesses)| {
+                let last = d_engine_core::LogId::new(term, index);
+                Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses })
+            }),
             any::<[u64; 2]>().prop_map(|[first, last]| Body::ResultsRequest { first, last }),
             (log_id(), vec(vec(any::<u8>(), 0..9).prop_map(Bytes::from), 0..4))
                 .prop_map(|(first, responses)| Body::Results { first, responses }),

@@ -5585,7 +5585,7 @@ pub struct RaftMessage {
     pub group: u64,
     #[prost(
         oneof = "raft_message::Body",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
@@ -5740,6 +5740,26 @@ pub mod raft_message {
         #[prost(bytes = "bytes", repeated, tag = "2")]
         pub responses: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     }
+    /// A node that has discarded a damaged tail asks where the receiver's log ends.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct LastEntryRequest {
+        /// A random number chosen at startup, echoed in the response.
+        #[prost(uint64, tag = "1")]
+        pub nonce: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct LastEntry {
+        #[prost(uint64, tag = "1")]
+        pub nonce: u64,
+        /// The sender's last entry.
+        #[prost(message, optional, tag = "2")]
+        pub last: ::core::option::Option<super::LogId>,
+        #[prost(bool, tag = "3")]
+        pub is_leader: bool,
+        /// The nodes that may hold committed entries that the sender lacks.
+        #[prost(uint64, repeated, tag = "4")]
+        pub witnesses: ::prost::alloc::vec::Vec<u64>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "4")]
@@ -5776,6 +5796,10 @@ pub mod raft_message {
         ResultsRequest(ResultsRequest),
         #[prost(message, tag = "19")]
         Results(Results),
+        #[prost(message, tag = "20")]
+        LastEntryRequest(LastEntryRequest),
+        #[prost(message, tag = "21")]
+        LastEntry(LastEntry),
     }
 }
 /// Position of an entry in the log.

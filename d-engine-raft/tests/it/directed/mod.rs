@@ -1,6 +1,7 @@
 //! Scripted scenarios for mutants that random seeds do not detect. Both the tests and `cargo xtask mutants` run them.
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
+mod damaged_tails;
 mod reads;
 pub(crate) mod slow_disks;
 mod slow_links;
@@ -24,7 +25,25 @@ pub(crate) struct Directed {
 }
 
 /// Every mutant that random seeds do not detect.
-pub(crate) const DIRECTED: [Directed; 19] = [
+pub(crate) const DIRECTED: [Directed; 22] = [
+    Directed {
+        breaks: Mutant::DamagedTailIsTorn,
+        name: "a_node_with_a_damaged_tail_elects_nobody_who_may_lack_it",
+        nodes: 3,
+        run: damaged_tails::the_other_holder_is_down,
+    },
+    Directed {
+        breaks: Mutant::ContactEndsDoubt,
+        name: "a_leader_that_dies_before_it_has_sent_the_tail_ends_no_doubt",
+        nodes: 3,
+        run: damaged_tails::the_leader_sends_only_heartbeats,
+    },
+    Directed {
+        breaks: Mutant::AnyReportsEndDoubt,
+        name: "after_all_reports_only_the_longest_log_wins",
+        nodes: 3,
+        run: damaged_tails::the_other_holder_reports_but_cannot_campaign,
+    },
     Directed {
         breaks: Mutant::EchoConfirmsLaterRounds,
         name: "an_echo_confirms_no_later_round",
