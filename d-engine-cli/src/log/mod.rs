@@ -1,5 +1,6 @@
-//! `log inspect` and `log check`: read-only inspection of a stopped node's log directory.
+//! `log inspect`, `log check` and `log accept-loss`, which work on a stopped node's log directory.
 
+mod accept_loss;
 mod copy;
 mod print;
 mod state;
@@ -23,6 +24,12 @@ pub(crate) enum Log {
     Inspect(Target),
     /// Verifies every log entry, the snapshots and the stored state; exits with code 1 if corruption is found
     Check(Target),
+    /// Lets a node vote again after it has discarded a damaged log tail; acknowledged writes in that tail may be lost
+    AcceptLoss {
+        /// Data directory of a stopped node, or its log directory
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
 }
 
 /// What to read, and how to print.
@@ -57,6 +64,7 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
             let next = format!("d-engine log inspect {}", target.dir.display());
             damage(&view, &target.dir).map_or(Ok(()), |damage| Err(Failure::new(damage).next(next)))
         }
+        Log::AcceptLoss { dir } => accept_loss::accept_loss(&log_dir(&dir)).await,
     }
 }
 

@@ -108,6 +108,22 @@ fn a_directory_without_its_state_files_is_shown_as_far_as_it_goes() {
 }
 
 #[test]
+fn accept_loss_ends_the_doubt_about_a_stopped_nodes_log_and_creates_nothing() {
+    let dir = stopped();
+    let accept = || run(&["log", "accept-loss", dir.path().to_str().unwrap()]);
+    let mut segment = fs::read(first_segment(dir.path())).unwrap();
+    let next_batch = segment.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(4096);
+    segment[next_batch..][..100].fill(0xa5);
+    fs::write(first_segment(dir.path()), segment).unwrap();
+    assert!(accept().ok().contains("votes again"));
+    assert!(accept().ok().contains("is not in doubt"));
+
+    let _server = Server::alone(dir.path());
+    accept().failed(1, "stop the node first");
+    look("accept-loss", tempfile::tempdir().unwrap().path(), &[]).failed(1, "does not contain a log");
+}
+
+#[test]
 fn a_running_node_and_a_directory_of_something_else_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::alone(dir.path());

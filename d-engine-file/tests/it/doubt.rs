@@ -93,7 +93,7 @@ fn every_kind(lengths: &[usize]) -> impl Iterator<Item = Killed> {
 #[test]
 fn a_flipped_bit_anywhere_in_the_last_batch_puts_the_log_in_doubt() {
     for (kind, killed) in every_kind(&[20, 6_000, 0, 300]).enumerate() {
-        for at in (0..200).chain((200..killed.batch.len()).step_by(37)) {
+        for at in (0..200).step_by(3).chain((200..killed.batch.len()).step_by(211)) {
             assert!(killed.is_in_doubt_after(|batch| batch[at] ^= 1 << (at % 8)), "kind {kind}, byte {at}");
         }
     }

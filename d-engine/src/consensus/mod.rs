@@ -287,6 +287,7 @@ impl Consensus {
                 Command::Apply { first, last, entries } => self.jobs.push(ApplyJob::Apply { first, last, entries }),
                 Command::Answer(answer) => self.pass_on(answer),
                 Command::Snapshot(task) => self.work_on_snapshot(task),
+                Command::ClearDoubt => self.parts.writer.clear_doubt(),
                 // `Command` may grow; a command that is not carried out must not pass silently.
                 other => tracing::error!(?other, "the consensus core issued a command that this node does not support"),
             }

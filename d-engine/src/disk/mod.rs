@@ -40,14 +40,17 @@ pub(crate) enum DiskJob {
     /// Writes up to this number, begun on another thread by a store that waits although it has promised not to
     /// ([`Writer`](crate::disk::writer::Writer)).
     Begun { seq: u64, writing: Writing },
+    /// Removes the log's record that it is in doubt.
+    ClearDoubt,
 }
 
 impl DiskJob {
-    /// Number of the last write.
-    pub(crate) fn seq(&self) -> u64 {
+    /// The sequence number of the last write, if the consensus core waits for this job.
+    pub(crate) fn seq(&self) -> Option<u64> {
         match self {
-            Self::Write(write) => write.seq,
-            Self::Begun { seq, .. } => *seq,
+            Self::Write(write) => Some(write.seq),
+            Self::Begun { seq, .. } => Some(*seq),
+            Self::ClearDoubt => None,
         }
     }
 }
@@ -83,10 +86,13 @@ impl Disk {
         let mut jobs = Vec::new();
         let space = self.space(queue, events);
         while queue.take_all(&mut jobs, None, Sleep::Light) {
-            let Some(last) = jobs.last().map(DiskJob::seq) else { continue };
+            if jobs.is_empty() {
+                continue;
+            }
+            let last = jobs.iter().rev().find_map(DiskJob::seq);
             self.delay.wait(|| queue.is_closed());
             match self.perform(&mut jobs, &space) {
-                Ok(()) => events.report(Input::Persisted { seq: last }),
+                Ok(()) => last.into_iter().for_each(|seq| events.report(Input::Persisted { seq })),
                 Err(error) => {
                     tracing::error!(%error, "failed to write the log or hard state; this node is no longer participating in the cluster");
                     match error {
@@ -115,6 +121,11 @@ impl Disk {
                 DiskJob::Begun { writing, .. } => {
                     self.flush(space)?;
                     self.runtime.block_on(writing)?;
+                    continue;
+                }
+                DiskJob::ClearDoubt => {
+                    space.wait_for(|| self.runtime.block_on(self.log.clear_doubt()))?;
+                    tracing::info!("the log is no longer in doubt; this node participates in elections again");
                     continue;
                 }
             };
@@ -208,7 +219,7 @@ impl Space<'_> {
     fn purge_ahead(&self) {
         let purge = |job: &DiskJob| match job {
             DiskJob::Write(write) => write.purge,
-            DiskJob::Begun { .. } => None,
+            DiskJob::Begun { .. } | DiskJob::ClearDoubt => None,
         };
         let Some(up_to) = self.queue.find(purge) else { return };
         let is_kept = self.snapshots.newest().is_some_and(|newest| newest.at().index >= up_to.index);

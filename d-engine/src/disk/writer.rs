@@ -43,7 +43,7 @@ impl Writer {
     /// # Errors
     /// That of the store; nothing is written any more.
     pub(crate) fn write(&mut self, jobs: &mut Vec<DiskJob>) -> Result<Option<u64>, Error> {
-        let Some(last) = jobs.last().map(DiskJob::seq) else { return Ok(None) };
+        let Some(last) = jobs.last().and_then(DiskJob::seq) else { return Ok(None) };
         if self.has_failed {
             jobs.clear();
             return Ok(None);
@@ -54,7 +54,7 @@ impl Writer {
             Some((log, meta)) if self.handed.is_none() && jobs.iter().all(is_simple) => {
                 let writes = jobs.drain(..).filter_map(|job| match job {
                     DiskJob::Write(write) => Some(write),
-                    DiskJob::Begun { .. } => None,
+                    DiskJob::Begun { .. } | DiskJob::ClearDoubt => None,
                 });
                 let writing = write_all(Arc::clone(log), Arc::clone(meta), writes.collect());
                 self.begin(last, begun(writing))
@@ -90,6 +90,11 @@ impl Writer {
                 Err(Error::backend(format!("the store panicked: {what}")))
             }
         }
+    }
+
+    /// Removes the log's record that it is in doubt. If the node stops first, it is only in doubt again after a restart.
+    pub(crate) fn clear_doubt(&self) {
+        let _ = self.queue.push(DiskJob::ClearDoubt);
     }
 
     /// The disk thread has reported a write.

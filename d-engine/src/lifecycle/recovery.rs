@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d_engine_api::PartNames;
 use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, StateMachine};
-use d_engine_raft::{Boot, Driver, Restored, Resume};
+use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
 use tokio::runtime::Handle;
 
 use crate::apply::snapshots::Label;
@@ -74,7 +74,13 @@ pub(crate) fn recover(
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }
-        let core = Driver::new(raft, restored, boot()?, clock.now())?;
+        let mut core = Driver::new(raft, restored, boot()?, clock.now())?;
+        if stores.log.is_in_doubt() {
+            tracing::warn!(
+                "the log is in doubt, because a damaged tail was discarded; this node stays out of elections for now"
+            );
+            core.handle(clock.now(), Input::LogInDoubt);
+        }
         Ok(Recovered { core, snapshots, applied, names, is_name_missing, repair })
     };
     recover().inspect_err(|_| {

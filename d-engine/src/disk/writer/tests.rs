@@ -56,7 +56,7 @@ impl Stage {
     }
 
     fn queued(&self) -> Vec<u64> {
-        self.queue.look(|jobs| jobs.iter().map(DiskJob::seq).collect())
+        self.queue.look(|jobs| jobs.iter().filter_map(DiskJob::seq).collect())
     }
 }
 

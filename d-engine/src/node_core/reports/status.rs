@@ -53,6 +53,7 @@ impl NodeCore {
             failure: joined([
                 status.failure.clone(),
                 status.full.as_deref().map(shortage),
+                self.doubt(&status),
                 self.trouble().map(|(_, why)| why).or_else(|| self.stall()),
             ]),
             waiting_for: status.waiting_for.clone(),
@@ -97,6 +98,7 @@ impl NodeCore {
                 status.node,
                 list(status.waiting_for)
             ),
+            None if let Some(why) = self.doubt(&status) => format!("there is no leader; {why}"),
             Some(leader) if leader == status.node => {
                 let silent =
                     status.peers.iter().filter(|peer| peer.silent_for.is_none_or(|time| time > RETRY_INTERVAL * 4));
@@ -126,6 +128,27 @@ impl NodeCore {
     /// Why this node is not making progress, if it is not.
     pub(crate) fn stall(&self) -> Option<String> {
         self.view.stall().map(|stall| format!("node {} {stall}", self.id()))
+    }
+
+    /// Why this node stays out of elections, and what would end that, if its log is in doubt.
+    fn doubt(&self, status: &Status) -> Option<String> {
+        let (node, waiting_for) = (status.node, &status.doubt.as_ref()?.waiting_for);
+        let cause = format!("node {node} has discarded a damaged log tail that may have held acknowledged writes");
+        if let Some(leader) = status.leader {
+            return Some(format!(
+                "{cause}, and stays out of elections until the leader has brought it up to date. If node {leader} runs an \
+                 older version, transfer leadership to a third node with `d-engine leader transfer`"
+            ));
+        }
+        let remedy = match waiting_for.as_slice() {
+            [] => "It waits for a member with a longer log to be elected".to_owned(),
+            silent => format!("Start the members that have not reported their last entry ({})", list(silent.to_vec())),
+        };
+        Some(format!(
+            "{cause}, and stays out of elections so that they are not lost. {remedy}. To continue without those writes, stop \
+             node {node}, run `d-engine log accept-loss {}`, and start it again",
+            self.config.node.data_dir.display()
+        ))
     }
 
     fn member_status(&self, member: &Member, status: &Status) -> MemberStatus {
@@ -159,7 +182,7 @@ fn shortage(why: &str) -> String {
     format!("writes are blocked: {why}")
 }
 
-fn joined(reasons: [Option<String>; 3]) -> Option<String> {
+fn joined(reasons: [Option<String>; 4]) -> Option<String> {
     let reasons: Vec<String> = reasons.into_iter().flatten().collect();
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }

@@ -60,9 +60,6 @@ pub(crate) struct Corruption {
     pub(crate) role: Role,
     /// What was done, to which file, and where.
     pub(crate) text: String,
-    /// Whether the bytes are in the tail of the file log that is not yet recorded as fsynced. Recovery cannot distinguish such damage from a
-    /// torn write.
-    pub(crate) is_like_a_torn_write: bool,
 }
 
 /// Flips a bit, or overwrites a sector with zeros or noise, in a random file of this role or of any. `None` if there is no such file.
@@ -78,12 +75,14 @@ pub(crate) fn corrupt(data: &Path, role: Option<Role>, rng: &mut Rng) -> io::Res
     let offset = among_used.unwrap_or_else(|| rng.usize(..bytes.len()));
     let start = offset / SECTOR_LEN * SECTOR_LEN;
     let sector = start..bytes.len().min(start + SECTOR_LEN);
+    // Replacing a whole sector of the last batch can leave the very bytes of a torn write, which is the same as a disk that ignores fsync.
+    let is_in_tail = is_in_unconfirmed_tail(data, &file, start as u64);
     let how = match rng.u8(..6) {
-        0 if bytes[offset] != 0 => {
+        0 if bytes[offset] != 0 && !is_in_tail => {
             bytes[sector.clone()].fill(0);
             "a zeroed sector"
         }
-        1 => {
+        1 if !is_in_tail => {
             rng.fill(&mut bytes[sector.clone()]);
             "a sector of noise"
         }
@@ -92,11 +91,10 @@ pub(crate) fn corrupt(data: &Path, role: Option<Role>, rng: &mut Rng) -> io::Res
             "a flipped bit"
         }
     };
-    let is_like_a_torn_write = is_in_unconfirmed_tail(data, &file, start as u64);
     overwrite(&data.join(&file), start, &bytes[sector])?;
-    let tail = if is_like_a_torn_write { " (the unconfirmed tail)" } else { "" };
+    let tail = if is_in_tail { " (the unconfirmed tail)" } else { "" };
     let text = format!("{how} at byte {offset} of {}{tail}", file.display());
-    Ok(Some(Corruption { role, text, is_like_a_torn_write }))
+    Ok(Some(Corruption { role, text }))
 }
 
 /// False while a node holds the lock of the log, and for the logs of other engines.

@@ -98,9 +98,7 @@ impl Trials<'_> {
             // Some files are read only at a start.
             cluster.nodes.processes.kill(node)?;
         }
-        // Only the leader can detect that loss, and it is still paused.
-        let must_have = if corruption.is_like_a_torn_write { 0 } else { committed };
-        start_alone(&mut small, node, before.incarnation, (before.term, must_have)).await?;
+        start_alone(&mut small, node, before.incarnation, (before.term, committed)).await?;
         small.write(3, &mut rng).await?;
         small.cluster.until_healed(node).await?;
 
