@@ -53,12 +53,12 @@ impl Killed {
         };
         // Byte 104 of a segment says whether it was zero-filled.
         while is_recycled && last_segment().1[104] == 1 {
-            (0..12).for_each(|_| append(&[7_000]));
-            now(log.purge(LogId::new(1, log.last_index() - 1))).unwrap();
             let full = last_segment().0;
             while last_segment().0 == full {
                 append(&[2_000]);
             }
+            append(&[10]);
+            now(log.purge(LogId::new(1, log.last_index() - 1))).unwrap();
         }
         append(&[10]);
         now(log.flush()).unwrap();
