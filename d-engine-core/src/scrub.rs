@@ -21,6 +21,15 @@ pub trait Scrubber: Send {
     /// Fails if the scrub is cancelled. Return the error unchanged.
     fn pace(&mut self, bytes: usize) -> Result<()>;
 
+    /// Waits long enough for a passing fault to end. A store that repairs or remembers damage calls this first, and then reads the
+    /// data again. Do not hold a lock. The default does not wait.
+    ///
+    /// # Errors
+    /// Fails if the scrub is cancelled. Return the error unchanged.
+    fn pause(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Reports damage that the store has repaired from an intact copy of the data.
     fn repaired(&mut self, damage: Error);
 }

@@ -192,7 +192,11 @@ impl KvStore for FileKvStore {
             let Some(file) = open_existing(&*checkpoint.disk, &path)? else { return Ok(()) };
             (file, path, checkpoint.holds)
         };
-        let why = match verify(&*file, scrubber) {
+        let verified = match verify(&*file, scrubber) {
+            Err(Error::Corrupt { .. } | Error::Io { .. }) => scrubber.pause().and_then(|()| verify(&*file, scrubber)),
+            verified => verified,
+        };
+        let why = match verified {
             Err(Error::Corrupt { place, .. }) => place,
             Err(Error::Io { source, .. }) => format!("the read failed: {source}"),
             verified => return verified,

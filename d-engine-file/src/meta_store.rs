@@ -65,6 +65,9 @@ impl MetaStore for FileMetaStore {
 
     /// Repairs a damaged slot from memory.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
+        if lock(&self.file).damaged_slot()?.is_some() {
+            scrubber.pause()?;
+        }
         let file = lock(&self.file);
         if let Some(why) = self.failure.get() {
             return Err(Error::Poisoned { why: why.clone() });

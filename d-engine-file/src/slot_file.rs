@@ -67,15 +67,19 @@ impl SlotFile {
 
     /// Writes the current state again unless both of its slots are intact. Returns the damage that this has repaired.
     pub(crate) fn scrub(&self) -> Result<Option<Error>> {
-        let bytes = slot::encode(self.tag, self.generation, &self.payload)?;
-        self.file.forget(0, SLOT_FILE_LEN as u64);
-        let damaged = slot::offsets(self.generation).into_iter().find(|offset| !self.holds(*offset, &bytes));
-        let Some(offset) = damaged else { return Ok(None) };
+        let Some(offset) = self.damaged_slot()? else { return Ok(None) };
         self.settle(&self.payload)?;
         Ok(Some(Error::corrupt(format!(
             "{} offset {offset}: the slot differs from what was saved",
             self.path.display()
         ))))
+    }
+
+    /// Returns the offset of a slot of the current state that is unreadable or differs from it.
+    pub(crate) fn damaged_slot(&self) -> Result<Option<u64>> {
+        let bytes = slot::encode(self.tag, self.generation, &self.payload)?;
+        self.file.forget(0, SLOT_FILE_LEN as u64);
+        Ok(slot::offsets(self.generation).into_iter().find(|offset| !self.holds(*offset, &bytes)))
     }
 
     fn holds(&self, offset: u64, slot: &[u8]) -> bool {

@@ -252,7 +252,7 @@ impl Assembled {
     fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
         Box::pin(async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
-            let mut attempts = 0;
+            let mut attempts = repair::Attempts::default();
             loop {
                 parts = repair::open(parts, &config, router.as_ref()).await?;
                 repair::check_founder(&parts, &config, router.as_ref()).await?;
@@ -269,13 +269,13 @@ impl Assembled {
                     clock: Arc::clone(&clock),
                     disk_delay: disk_delay.clone(),
                 });
-                attempts += 1;
                 let error = match started.await {
-                    Err(error) if attempts <= repair::ATTEMPTS => error,
-                    started => return started.map(|(core, shutdown)| Node::new(core, shutdown)),
+                    Ok((core, shutdown)) => return Ok(Node::new(core, shutdown)),
+                    Err(error) => error,
                 };
+                attempts.is_last = closed.is_machine_given();
                 let damage = error.to_string();
-                repair::after(error, &closed, &config, router.as_ref()).await?;
+                repair::after(error, &closed, &config, router.as_ref(), &mut attempts).await?;
                 if closed.is_machine_given() {
                     let why = "a state machine can be started only once; start the node again with a new one".into();
                     return Err(StartupError::RepairPending { damage, why });

@@ -1,5 +1,7 @@
 //! A data directory's record of its own damage: the pending repair, and the completed ones.
 
+mod confirm;
+mod dismissed;
 mod failed_apply;
 mod journal;
 
@@ -13,6 +15,7 @@ use d_engine_core::{Error, Remedy, Result};
 
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::threads::catch;
+pub(crate) use confirm::{REREAD_INTERVAL, patience, read_patiently};
 pub(crate) use failed_apply::FailedApply;
 pub(crate) use journal::{Journal, Method, Repair};
 
@@ -31,7 +34,7 @@ pub(crate) enum Damage {
     State,
     /// The state differs from the majority's, so the node's own snapshots may be wrong too.
     Diverged,
-    /// A write has failed on damaged data. Nothing is known to be lost, but only a rejoin replaces the log and the hard state.
+    /// A write has failed on damaged data, or the hard state stays unreadable. Nothing is known to be lost, but only a rejoin replaces the log and the hard state.
     Unwritable,
     /// A vote or an acknowledged entry may be lost, so this incarnation must never vote again.
     Lost,
@@ -174,7 +177,7 @@ impl Marker {
     }
 }
 
-/// Whether an error proves that stored data is unreadable.
+/// Whether an error shows that stored data was unreadable. It may be a passing fault; see [`read_patiently`].
 pub(crate) fn is_damage(error: &Error) -> bool {
     /// `EIO`, and on Linux the `EBADMSG` and `EUCLEAN` of a file system that has found a wrong checksum.
     const UNREADABLE: &[i32] = if cfg!(target_os = "linux") { &[5, 74, 117] } else { &[5] };
@@ -186,6 +189,21 @@ pub(crate) fn is_damage(error: &Error) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether an operation has failed for lack of disk space.
+pub(crate) fn is_disk_full(error: &Error) -> bool {
+    match error {
+        Error::NoSpace { .. } => true,
+        Error::Io { source, .. } => matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded),
+        _ => false,
+    }
+}
+
+/// Returns the advice for a repair that waits for disk space.
+pub(crate) fn space_advice(dir: &Path) -> String {
+    let kept = dir.join(DAMAGED);
+    format!("Free some disk space, for example by moving or deleting the folders in {}/", kept.display())
 }
 
 /// Runs `read` on the files at `path`. Some databases panic on damaged files, so a panic counts as damage.

@@ -117,6 +117,9 @@ impl LogFiles {
     }
 
     pub(crate) fn scrub_state(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        if lock(&self.state).1.damaged_slot()?.is_some() {
+            scrubber.pause()?;
+        }
         let repaired = {
             let guard = lock(&self.state);
             self.check()?;

@@ -27,9 +27,11 @@ impl FileLogStore {
         self.files.scrub_state(scrubber)?;
         let sequences: Vec<u64> = self.index().segments().map(|segment| segment.sequence).collect();
         for sequence in sequences {
-            let Some((file, end)) = self.written_part(sequence) else { continue };
-            let mut reader = SegmentReader { wal: &self.files.wal, sequence, file, end, start: 0, bytes: Bytes::new() };
-            let place = match reader.check(self.files.uuid(), scrubber) {
+            let checked = match self.check_segment(sequence, scrubber) {
+                Err(Error::Corrupt { .. }) => scrubber.pause().and_then(|()| self.check_segment(sequence, scrubber)),
+                checked => checked,
+            };
+            let place = match checked {
                 Err(Error::Corrupt { place, .. }) => place,
                 checked => {
                     checked?;
@@ -47,6 +49,12 @@ impl FileLogStore {
             scrubber.repaired(damage);
         }
         Ok(())
+    }
+
+    fn check_segment(&self, sequence: u64, scrubber: &mut dyn Scrubber) -> Result<()> {
+        let Some((file, end)) = self.written_part(sequence) else { return Ok(()) };
+        let mut reader = SegmentReader { wal: &self.files.wal, sequence, file, end, start: 0, bytes: Bytes::new() };
+        reader.check(self.files.uuid(), scrubber)
     }
 
     /// Returns a segment's file and the offset up to which its bytes never change again, or `None` if the segment was purged.

@@ -214,3 +214,41 @@ fn the_remains_lack_only_the_damaged_entry_and_never_revive_a_replaced_one() {
     assert_eq!((readable(&mut remains, 28), remains.last_index()), (all[27..].to_vec(), 28));
     assert!(image(dir.path()) == before);
 }
+
+/// Ends a fault during the pause.
+struct Passing<F>(Option<F>);
+
+impl<F: FnOnce() + Send> Scrubber for Passing<F> {
+    fn pace(&mut self, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    fn pause(&mut self) -> Result<()> {
+        self.0.take().expect("one pause")();
+        Ok(())
+    }
+
+    fn repaired(&mut self, damage: Error) {
+        panic!("repaired: {damage}");
+    }
+}
+
+#[test]
+fn a_scrub_repairs_nothing_that_is_intact_after_a_pause() {
+    let dir = scratch();
+    let engine = FileStorageEngine::open_with(dir.path().join("log"), &small()).unwrap();
+    let (log, meta) = (engine.log_store(), engine.meta_store());
+    let store = FileKvStore::open(dir.path().join("kv")).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.put("key", vec![7; 9000]);
+    store.write(batch).and_then(|()| store.flush()).unwrap();
+    fill(&log);
+    for name in ["log/hard_state", "log/wal/0000000000000001.wal", "kv/checkpoint"] {
+        let flip = || patch(&dir.path().join(name), |bytes| [40, 4100].into_iter().for_each(|at| bytes[at] ^= 1));
+        flip();
+        let mut scrubber = Passing(Some(flip));
+        meta.scrub(&mut scrubber).and_then(|()| now(log.scrub(&mut scrubber))).unwrap();
+        store.scrub(&mut scrubber).unwrap();
+        assert!(scrubber.0.is_none(), "{name}");
+    }
+}

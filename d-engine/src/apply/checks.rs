@@ -15,7 +15,7 @@ use d_engine_raft::NodeId;
 
 use super::mark::Mark;
 use super::snapshots::PAUSE_PERCENT;
-use crate::damage::Damage;
+use crate::damage::{Damage, is_damage};
 use crate::event_loop::EventLoop;
 use crate::host::memory;
 use crate::util::sync::lock;
@@ -198,15 +198,15 @@ impl Replica {
             Err(Error::Unsupported { what }) => report.error = Some(what.clone()),
             Err(error) => report.error = Some(error.to_string()),
         }
+        // Before the report, which lets the check finish.
+        match &digest {
+            Ok(_) => self.view.note_unreadable_state(None),
+            Err(error) if is_damage(error) => self.view.note_unreadable_state(Some((index, error.to_string()))),
+            Err(_) => {}
+        }
         self.view.note_digest(report);
         match digest {
             Ok(digest) => self.compare(index, |comparison| comparison.own = Some(digest)),
-            Err(error @ Error::Corrupt { .. }) => {
-                self.stop(
-                    Damage::State,
-                    format!("a consistency check cannot read the state at entry {index}: {error}"),
-                );
-            }
             Err(Error::Unsupported { .. }) => {}
             Err(error) => tracing::warn!(node = self.node, index, %error, "this replica could not compute its digest"),
         }

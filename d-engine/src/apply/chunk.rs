@@ -11,6 +11,7 @@ use super::Applier;
 use super::job::{ApplyJob, is_over};
 use super::mark::Mark;
 use super::waiters::{Decided, not_leader};
+use crate::damage::{is_damage, read_patiently};
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{Applied, EventLoop, Refusal};
 use crate::util::poll_once::{Begun, begun, poll_once};
@@ -56,7 +57,7 @@ impl Applier {
         let mut next = first;
         while next <= last {
             let read = || self.runtime.block_on(self.log.read_limited(next..=last, self.read_chunk_bytes));
-            let entries = self.retry(events, read).map_err(in_log(next, last))?;
+            let entries = self.retry(events, || self.read_log(read)).map_err(in_log(next, last))?;
             let Some(end) = entries.last().map(|entry| entry.index) else {
                 return Err(in_log(next, last)(Error::corrupt(format!("log: committed entry {next} is missing"))));
             };
@@ -110,11 +111,15 @@ impl Applier {
 
     /// The failed attempt consumed the entries, so they are read from the log again.
     fn apply_again(&self, chunk: &Chunk) -> Result<Vec<ApplyResult>, Error> {
-        let entries = self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last));
+        let entries = self.read_log(|| self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last)));
         let mut entries = entries.map_err(in_log(chunk.first, chunk.last))?;
         check_whole(chunk.first, chunk.last, &entries)?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
         self.runtime.block_on(self.machine.apply(entries))
+    }
+
+    fn read_log(&self, read: impl FnMut() -> Result<Vec<Entry>, Error>) -> Result<Vec<Entry>, Error> {
+        read_patiently(|| is_over(&self.snapshots.queue), read)
     }
 
     fn retry<T>(&self, events: &EventLoop, attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
@@ -250,6 +255,7 @@ fn check_whole(first: u64, last: u64, entries: &[Entry]) -> Result<(), Error> {
 fn in_log(first: u64, last: u64) -> impl Fn(Error) -> Error {
     move |error| match error {
         Error::Corrupt { place, indexes } => Error::Corrupt { place, indexes: indexes.or(Some(first..=last)) },
+        error if is_damage(&error) => Error::Corrupt { place: error.to_string(), indexes: Some(first..=last) },
         other => other,
     }
 }

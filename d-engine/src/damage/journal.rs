@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
 
-use super::{Damage, Marker, Stage, reached};
-use crate::util::fs::{io_error, private, sync_dir};
+use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
+use crate::util::fs::{create, io_error, private, sync_dir};
 use crate::util::sync::lock;
 
 const REPAIRS: &str = "REPAIRS";
@@ -23,8 +23,19 @@ pub(crate) struct Journal {
     dir: Option<PathBuf>,
     repairs: Mutex<Vec<Repair>>,
     /// Held while the marker changes.
-    marking: Mutex<()>,
+    marking: Mutex<Marking>,
     is_marked: AtomicBool,
+}
+
+/// The damage that the running node has found.
+#[derive(Debug, Default)]
+struct Marking {
+    /// What has stopped the node.
+    damage: Option<Damage>,
+    /// Its marker, until that is durable.
+    unwritten: Option<Marker>,
+    /// The marker on disk is that of damage with which the node keeps running.
+    is_deferred: bool,
 }
 
 /// A completed repair.
@@ -105,22 +116,60 @@ impl Journal {
         self.dir.as_deref().filter(|_| !self.is_marked()).map_or(Ok(()), Marker::remove)
     }
 
-    /// Makes the next start repair `damage`. Only the first call counts. Blocks.
+    /// Makes the next start repair `damage`. The first call counts, unless a later one reports damage that cannot pass. Blocks.
     pub(crate) fn mark(&self, damage: Damage, why: &str) {
-        let _marking = lock(&self.marking);
-        let Some(dir) = self.dir.as_deref().filter(|_| !self.is_marked()) else { return };
+        let mut marking = lock(&self.marking);
+        let counts = marking.damage.is_none_or(|earlier| earlier.may_pass() && !damage.may_pass());
+        let Some(dir) = self.dir.as_deref().filter(|_| counts) else { return };
         let mut marker = Marker::found(dir, damage, why);
         // A node that does not vote yet must go on asking, which only a rejoin does.
         if let Ok(earlier @ Some(Marker { stage: Stage::Rejoining, .. })) = Marker::read(dir) {
             marker = Marker { stage: Stage::Found(Damage::Lost), ..marker }.following(earlier);
         }
-        match marker.write(dir) {
-            Ok(()) => {
+        let is_final = !matches!(marker.stage, Stage::Found(damage) if damage.may_pass());
+        marking.damage = Some(if is_final { Damage::Lost } else { damage });
+        marking.unwritten = Some(marker);
+        if let Err(error) = self.write_marker(&mut marking) {
+            self.is_marked.store(false, Ordering::Release);
+            let advice = is_disk_full(&error).then(|| space_advice(dir));
+            tracing::error!(%error, advice, "cannot mark the data directory for repair; will retry");
+            // A restart must not forget this damage. An empty marker fits on a full disk, and demands a rejoin.
+            if !damage.may_pass() && create(&dir.join(REPAIR)).is_ok() && sync_dir(dir).is_ok() {
                 self.is_marked.store(true, Ordering::Release);
-                reached("marked");
             }
-            Err(error) => tracing::error!(%error, "cannot mark the data directory for repair"),
         }
+    }
+
+    /// Writes the marker that [`mark`](Journal::mark) could not write, if there is one. Blocks.
+    pub(crate) fn retry_mark(&self) -> Result<()> {
+        self.write_marker(&mut lock(&self.marking))
+    }
+
+    fn write_marker(&self, marking: &mut Marking) -> Result<()> {
+        let (Some(dir), Some(marker)) = (&self.dir, &marking.unwritten) else { return Ok(()) };
+        marker.write(dir)?;
+        marking.unwritten = None;
+        self.is_marked.store(true, Ordering::Release);
+        reached("marked");
+        Ok(())
+    }
+
+    /// Makes the next start rebuild a damaged state with which the node keeps running. Blocks.
+    pub(crate) fn defer_rebuild(&self, why: &str) -> Result<()> {
+        let mut marking = lock(&self.marking);
+        let Some(dir) = self.dir.as_deref() else { return Ok(()) };
+        if marking.damage.is_none() && Marker::read(dir)?.is_none() {
+            Marker::found(dir, Damage::State, why).write(dir)?;
+            marking.is_deferred = true;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`defer_rebuild`](Journal::defer_rebuild), because the state is readable again. Blocks.
+    pub(crate) fn cancel_rebuild(&self) -> Result<()> {
+        let mut marking = lock(&self.marking);
+        let is_due = std::mem::take(&mut marking.is_deferred) && marking.damage.is_none();
+        self.dir.as_deref().filter(|_| is_due).map_or(Ok(()), Marker::remove)
     }
 
     /// Whether damage was marked since the journal was opened.
@@ -150,6 +199,33 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn damage_that_cannot_pass_replaces_a_marker_that_a_start_could_drop() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(dir.path());
+        journal.defer_rebuild("first").unwrap();
+        journal.mark(Damage::State, "second");
+        journal.mark(Damage::Lost, "third");
+        journal.cancel_rebuild().unwrap();
+        assert_eq!(Marker::read(dir.path()).unwrap().unwrap().stage, Stage::Found(Damage::Lost));
+    }
+
+    #[test]
+    fn a_marker_that_cannot_be_written_is_retried_and_a_divergence_survives_a_restart_meanwhile() {
+        for (damage, meanwhile) in [(Damage::State, None), (Damage::Diverged, Some(Stage::Found(Damage::Lost)))] {
+            let dir = tempfile::tempdir().unwrap();
+            let (journal, obstacle) = (Journal::open(dir.path()), dir.path().join("REPAIR.tmp"));
+            let stage = || Marker::read(dir.path()).unwrap().map(|marker| marker.stage);
+            fs::create_dir(&obstacle).unwrap();
+            journal.mark(damage, "why");
+            assert!(journal.retry_mark().is_err());
+            assert_eq!((stage(), journal.is_marked()), (meanwhile, meanwhile.is_some()));
+            fs::remove_dir(&obstacle).unwrap();
+            journal.retry_mark().unwrap();
+            assert_eq!((stage(), journal.is_marked()), (Some(Stage::Found(damage)), true));
+        }
+    }
 
     #[test]
     fn a_repair_is_recorded_once_and_outlives_the_process() {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, Result};
 
-use crate::damage::{DAMAGED, Marker, REPAIR, reached};
+use crate::damage::{DAMAGED, Marker, REPAIR, is_disk_full, reached, space_advice};
 use crate::data_dir::machine_name::MACHINE;
 use crate::util::fs::{io_error, make_dir_all, sync_dir};
 use crate::{NodeConfig, StartupError};
@@ -23,10 +23,17 @@ pub(crate) fn prepare(dir: &Path, marker: &Marker) -> Result<PathBuf> {
     let folder = dir.join(DAMAGED).join(marker.at_s.to_string());
     make_dir_all(&folder)?;
     if !folder.join(REPAIR).exists() {
-        for name in LABELS.into_iter().filter(|name| dir.join(name).exists()) {
-            fs::copy(dir.join(name), folder.join(name)).map_err(io_error("copying", &dir.join(name)))?;
+        let mut labels = LABELS.into_iter().filter(|name| dir.join(name).exists());
+        let copy =
+            |name| fs::copy(dir.join(name), folder.join(name)).map(drop).map_err(io_error("copying", &dir.join(name)));
+        if let Err(error) = labels.try_for_each(copy).and_then(|()| marker.write(&folder)) {
+            // Each attempt on a full disk would otherwise leave a folder, and count towards the limit.
+            for name in LABELS.into_iter().chain(["REPAIR.tmp"]) {
+                let _ = fs::remove_file(folder.join(name));
+            }
+            let _ = fs::remove_dir(&folder);
+            return Err(error);
         }
-        marker.write(&folder)?;
     }
     Ok(folder)
 }
@@ -67,6 +74,17 @@ pub(crate) fn check_limit(config: &NodeConfig, marker: &Marker) -> Result<(), St
          or raise repair.max_per_hour"
     );
     Err(StartupError::RepairPending { damage: marker.why.clone(), why })
+}
+
+/// Makes the repair of `marker` wait if `error` is a lack of disk space. Returns any other error unchanged.
+pub(crate) fn or_wait_for_space(error: StartupError, dir: &Path, marker: &Marker) -> StartupError {
+    match &error {
+        StartupError::Storage { source, .. } if is_disk_full(source) => StartupError::RepairPending {
+            damage: marker.why.clone(),
+            why: format!("the disk is full. {}", space_advice(dir)),
+        },
+        _ => error,
+    }
 }
 
 /// Counts the repairs that have set files aside in the hour before `now_s`, except the one of `marker`.

@@ -7,7 +7,7 @@ use d_engine_core::{Error, Result};
 
 use super::quarantine;
 use super::repair_marker::read_marker;
-use crate::damage::{Damage, Journal, Marker, Method, Stage};
+use crate::damage::{Damage, Journal, Marker, Method, Stage, read_patiently};
 use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
 
@@ -16,7 +16,7 @@ use crate::{NodeConfig, StartupError};
 pub(crate) fn open_or_rebuild<S>(config: &NodeConfig, open: impl Fn(&Path) -> Result<S>) -> Result<S, StartupError> {
     const KV: &str = "kv";
     let dir = &config.node.data_dir;
-    let damage = match open(&dir.join(KV)) {
+    let damage = match read_patiently(|| false, || open(&dir.join(KV))) {
         Err(damage @ Error::Corrupt { .. }) => damage,
         opened => return opened.map_err(StartupStep::OpeningKvStore.failed()),
     };
@@ -29,7 +29,9 @@ pub(crate) fn open_or_rebuild<S>(config: &NodeConfig, open: impl Fn(&Path) -> Re
             quarantine::set_aside(dir, &marker, &[KV]).map(|()| Journal::open(dir).record(Method::Rebuild, &marker.why))
         }
     };
-    begun.map_err(StartupStep::RepairingDirectory.failed())?;
+    begun.map_err(|error| {
+        quarantine::or_wait_for_space(StartupStep::RepairingDirectory.failed()(error), dir, &marker)
+    })?;
     open(&dir.join(KV)).map_err(StartupStep::OpeningKvStore.failed())
 }
 

@@ -11,13 +11,14 @@ use d_engine_core::{Error, LogId, Remedy};
 use d_engine_raft::{Input, Rejection};
 use tokio::task::spawn_blocking;
 
-use crate::damage::{Damage, Method};
+use crate::damage::{Damage, Method, REREAD_INTERVAL};
 use crate::event_loop::{EventLoop, NotAccepted, Refusal};
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::snapshots::blocking;
 use crate::view::View;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REREAD_BYTES: usize = 1 << 20;
 const STOPPED: &str = "the node has stopped";
 
 pub(crate) struct Purger {
@@ -27,10 +28,14 @@ pub(crate) struct Purger {
 }
 
 impl Purger {
-    /// Handles the damage that a read of `range` has found. If the node cannot purge the entries, it stops for a repair.
+    /// Handles the damage that a read of `range` has found, unless a later read succeeds. If the node cannot purge the entries, it stops for a repair.
     pub(crate) async fn purge_or_fail(self, range: RangeInclusive<u64>, error: Error) {
         // A leader repeats its read with every heartbeat, so other damage is found again later.
         let Ok(_purging) = self.view.log.purging.try_lock() else { return };
+        tokio::time::sleep(REREAD_INTERVAL).await;
+        if !self.is_damaged(range.clone()).await {
+            return;
+        }
         let known = match &error {
             Error::Corrupt { indexes, .. } => indexes.as_ref().map(|indexes| *indexes.end()),
             _ => None,
@@ -43,6 +48,17 @@ impl Purger {
             let (events, damage) = (Arc::clone(&self.events), Damage::Log { through: known.unwrap_or(*range.end()) });
             let _ = spawn_blocking(move || events.report_damage(damage, format!("reading the log: {error}"))).await;
         }
+    }
+
+    /// Reads `range` again.
+    async fn is_damaged(&self, mut range: RangeInclusive<u64>) -> bool {
+        while !range.is_empty() {
+            match self.view.log.read(range.clone(), REREAD_BYTES).await {
+                Some(Ok(entries)) => range = entries.last().map_or(*range.end(), |last| last.index) + 1..=*range.end(),
+                read => return matches!(read, Some(Err(Error::Corrupt { .. }))),
+            }
+        }
+        false
     }
 
     /// Purges the log through at least entry `last`, and waits until the purge is durable.

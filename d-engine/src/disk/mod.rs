@@ -7,6 +7,7 @@
 
 pub(crate) mod damage;
 pub(crate) mod delay;
+pub(crate) mod hard_state;
 pub(crate) mod log_read;
 pub(crate) mod shortage;
 pub(crate) mod writer;

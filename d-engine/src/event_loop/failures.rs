@@ -1,6 +1,5 @@
 //! Reports storage failures to the consensus core, and remembers their kind, because the core keeps only the message.
 
-use std::io::ErrorKind;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +8,7 @@ use d_engine_core::Error;
 use d_engine_raft::Input;
 
 use super::EventLoop;
-use crate::damage::Damage;
+use crate::damage::{Damage, is_disk_full};
 
 #[derive(Debug, Default)]
 pub(super) struct Failures {
@@ -71,10 +70,7 @@ impl EventLoop {
 
 fn kind_of(error: &Error) -> FailureKind {
     match error {
-        Error::NoSpace { .. } => FailureKind::DiskFull,
-        Error::Io { source, .. } if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            FailureKind::DiskFull
-        }
+        _ if is_disk_full(error) => FailureKind::DiskFull,
         Error::Corrupt { .. } => FailureKind::Damaged,
         _ => FailureKind::Other,
     }

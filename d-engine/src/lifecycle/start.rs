@@ -26,6 +26,7 @@ use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
 use crate::damage::{Journal, Marker, Method, Stage};
 use crate::disk::delay::DiskDelay;
+use crate::disk::hard_state::RememberedMeta;
 use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
@@ -66,6 +67,8 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 async fn run(setup: Setup) -> Started {
     let Setup { mut config, shutdown, storage, machine, router, clock, disk_delay } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
+    let remembered = Arc::new(RememberedMeta::new(meta));
+    let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
     config.fit_to_memory(crate::host::memory::limit());
     if !is_volatile {
         crate::data_dir::restore_marker::check(&config.node.data_dir)?;
@@ -126,7 +129,7 @@ async fn run(setup: Setup) -> Started {
 
     let runtime = Handle::current();
     let (disk_queue, apply_queue) = (Arc::new(DiskQueue::new()), Arc::new(ApplyQueue::new()));
-    let scrubbed = Scrubbed { log: Arc::clone(&log), meta: Arc::clone(&meta), machine: Arc::clone(&machine) };
+    let scrubbed = Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine) };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk =
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);

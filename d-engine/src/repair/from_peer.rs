@@ -17,12 +17,12 @@ use tokio::time::{Instant, timeout};
 
 use super::{Repair, diagnosis, labels, on_disk, quarantine};
 use crate::backend::Storage;
-use crate::damage::{Damage, Journal, Method, Stage, reached, unless_panic};
+use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::others::Other;
-use crate::util::fs::{io_error, sync_dir};
+use crate::util::fs::{free_bytes, io_error, sync_dir};
 use crate::{NodeConfig, StartupError};
 
 /// The snapshot store that receives a peer's snapshot, and then takes the place of `snapshots`.
@@ -33,7 +33,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open log whose summary and hard state are readable and agree.
 pub(super) struct Intact {
-    storage: Storage,
+    pub(super) storage: Storage,
     hard_state: HardState,
     pub(super) identity: Identity,
     summary: LogSummary,
@@ -118,7 +118,11 @@ impl Repair<'_> {
             // A diverged peer stops when it applies the verdict, so the one that has applied the most is the safest.
             found.sort_by_key(|other| Reverse(other.status().applied));
             for peer in found.iter().filter(|other| other.status().applied >= needed) {
-                match self.download(peer, cluster, needed).await? {
+                let downloaded = self.download(peer, cluster, needed).await;
+                if !matches!(downloaded, Ok(Ok(_))) {
+                    self.on_disk(|dir, _| remove_incoming(dir)).await?;
+                }
+                match downloaded? {
                     Ok(term) => return self.accept(intact, term).await.map(|()| true),
                     Err(why) => tracing::info!(peer = peer.status().node, why, "a peer has not supplied a snapshot"),
                 }
@@ -137,6 +141,7 @@ impl Repair<'_> {
 
     /// Returns a term in which the snapshot was committed. The outer error is this node's, and the inner one is the peer's.
     async fn download(&self, peer: &Other, cluster: u128, needed: u64) -> Result<Result<u64, String>, StartupError> {
+        let asked_at = Instant::now();
         let mut source = match timeout(SNAPSHOT_TIMEOUT, peer.snapshot()).await {
             Ok(Ok(source)) => source,
             Ok(Err(error)) => return Ok(Err(error.to_string())),
@@ -149,6 +154,8 @@ impl Repair<'_> {
                 "its snapshot ends at entry {at}, and does not cover entry {needed} of this cluster"
             )));
         }
+        self.on_disk(|dir, _| remove_incoming(dir)).await?;
+        self.wait_for_space(metadata.size, asked_at.elapsed()).await?;
         // A much later leader may have committed the snapshot's last entry, so the term of that entry is not enough.
         let term = match peer.term().await {
             Ok(term) => term.max(at.term),
@@ -156,7 +163,6 @@ impl Repair<'_> {
         };
         let (store, turn) = self
             .on_disk(move |dir, _| {
-                remove_incoming(dir)?;
                 let store = SnapshotStore::open(&dir.join(INCOMING), 1, cluster)?;
                 let (turn, _) = store.begin_receiving(Record { metadata, digest })?;
                 Ok((Arc::new(store), turn))
@@ -179,6 +185,18 @@ impl Repair<'_> {
             marked => marked.map(|_| Ok(term)),
         })
         .await
+    }
+
+    /// Waits until a snapshot of `bytes` fits. Every attempt costs a healthy peer a snapshot, which took it `cost`, so attempts are rare.
+    async fn wait_for_space(&self, bytes: u64, cost: Duration) -> Result<(), StartupError> {
+        const COST_FACTOR: u32 = 10;
+        let deadline = self.deadline().max(Instant::now() + cost * COST_FACTOR);
+        let advice = space_advice(&self.config.node.data_dir);
+        let why = format!("the disk has no room for a peer's snapshot of {} MiB. {advice}", bytes.div_ceil(1 << 20));
+        while self.on_disk(|dir, _| Ok(free_bytes(dir))).await? < bytes {
+            self.pause(deadline, &why).await?;
+        }
+        Ok(())
     }
 
     /// Commits the repair to the downloaded snapshot, which was committed in `term` or earlier.

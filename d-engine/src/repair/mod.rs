@@ -7,14 +7,17 @@
 //! | Other entries, a snapshot, or a diverged state | Install a peer's snapshot; later entries and the incarnation stay | One peer |
 //! | Anything else | Set the stores aside and rejoin as a new incarnation | A leader |
 //!
+//! Damage must be seen twice: at startup after a pause (`attempts.rs`), and after a running node has marked it (`recheck.rs`).
 //! A repair that uncovers more damage continues with a later row. The log is moved only once a leader has responded, and
 //! the [`Marker`] lets the next start resume after a crash. The last steps are in `lifecycle/recovery.rs` and `node_core/tasks/rejoin.rs`.
 
+mod attempts;
 #[cfg(feature = "server")]
 mod bootstrap_probe;
 mod diagnosis;
 mod from_peer;
 mod labels;
+mod recheck;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ use d_engine_core::{Error, Identity};
 use d_engine_raft::StartError;
 use tokio::time::{Instant, sleep};
 
-use crate::damage::{Damage, Marker, Stage, unless_panic};
+use crate::damage::{Damage, Marker, Stage, read_patiently, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
 use crate::data_dir::renewed::begin_rebuild;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
@@ -34,10 +37,9 @@ use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::transport::others::{Other, Others};
 use crate::{NodeConfig, StartupError};
+pub(crate) use attempts::Attempts;
 use from_peer::{INCOMING, Intact};
 
-/// How many repairs one start attempts: one for each row of the table.
-pub(crate) const ATTEMPTS: usize = 4;
 /// For how many maximum election timeouts a start waits for the other members.
 const WAIT_TIMEOUTS: u32 = 5;
 
@@ -52,14 +54,14 @@ pub(crate) async fn open(
         parts.check_voter(config)?;
         restore_marker::check(&config.node.data_dir)?;
     }
-    let mut attempts = 0;
+    let mut attempts = Attempts::default();
     loop {
         if !parts.is_volatile(config)
             && let Some(marker) = read_marker(config)?.filter(|marker| is_due(&config.node.data_dir, marker))
         {
             restore_marker::check(&config.node.data_dir)?;
             parts = parts.closed();
-            Repair::new(config, router, marker)?.run(&parts).await?;
+            Repair::new(config, router, marker)?.run(&parts, false).await?;
         }
         if parts.is_complete() {
             return Ok(parts);
@@ -70,26 +72,35 @@ pub(crate) async fn open(
             // The open log may guarantee less than its backend has declared.
             parts.check_voter(&own).map(|()| parts)
         });
-        attempts += 1;
         match opened.await {
-            Err(error) if attempts <= ATTEMPTS => after(error, &closed, config, router).await?,
+            Err(error) => after(error, &closed, config, router, &mut attempts).await?,
             opened => return opened,
         }
         parts = closed;
     }
 }
 
-/// Repairs the damage that has made a start fail with `error`. Returns `error` itself if it shows no damage or repair is off.
+/// Repairs the damage that has made a start fail with `error`, or pauses if it may be a passing fault. Returns `error` itself if it shows no damage or repair is off.
 pub(crate) async fn after(
     error: StartupError,
     closed: &Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
+    attempts: &mut Attempts,
 ) -> Result<(), StartupError> {
-    if !config.repair.automatic || closed.is_volatile(config) {
+    if closed.is_volatile(config) {
+        return Err(error);
+    }
+    // The start performs the last steps of a repair.
+    let error = match read_marker(config) {
+        Ok(Some(marker)) => quarantine::or_wait_for_space(error, &config.node.data_dir, &marker),
+        _ => error,
+    };
+    if !config.repair.automatic || attempts.are_exhausted() || matches!(error, StartupError::RepairPending { .. }) {
         return Err(error);
     }
     if labels::repair(&error, closed, config, router).await? {
+        attempts.count_repair();
         return Ok(());
     }
     let is_garbled = closed.storage.is_none() && labels::is_engine_garbled(&config.node.data_dir);
@@ -110,7 +121,11 @@ pub(crate) async fn after(
     };
     // The next start would find this damage again, so no marker is written before a repair is possible.
     let marker = Marker::found(&config.node.data_dir, damage, &error.cause()).following(earlier);
-    match Repair::new(config, router, marker)?.run(closed).await {
+    if !attempts.confirm(&error, &marker, &config.node.data_dir).await {
+        return Ok(());
+    }
+    attempts.count_repair();
+    match Repair::new(config, router, marker)?.run(closed, true).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
     }
@@ -146,9 +161,14 @@ pub async fn open_repaired<S: Send + 'static>(
     let attempt = || {
         let (open, dir) = (Arc::clone(&open), config.node.data_dir.clone());
         blocking(StartupStep::OpeningStores.phrase(), move || {
-            let opened = if is_automatic { unless_panic(&dir, || open(&dir)) } else { open(&dir) };
+            let opened =
+                if is_automatic { read_patiently(|| false, || unless_panic(&dir, || open(&dir))) } else { open(&dir) };
             opened.map_err(StartupStep::OpeningStores.failed())
         })
+    };
+    let or_wait = |error, marker: Option<&Marker>| match marker {
+        Some(marker) => quarantine::or_wait_for_space(error, &config.node.data_dir, marker),
+        None => error,
     };
     restore_marker::check(&config.node.data_dir)?;
     let (marker, error) = match read_marker(config)? {
@@ -157,7 +177,7 @@ pub async fn open_repaired<S: Send + 'static>(
             Err(error) if is_automatic && diagnosis::of(&error).is_some() => {
                 (Marker::found(&config.node.data_dir, Damage::Lost, &error.cause()).following(earlier), Some(error))
             }
-            opened => return opened,
+            opened => return opened.map_err(|error| or_wait(error, earlier.as_ref())),
         },
     };
     let mut repair = Repair::new(config, None, marker)?;
@@ -169,8 +189,9 @@ pub async fn open_repaired<S: Send + 'static>(
         }
     }
     repair.set_stores_aside(files.iter().chain(&["kv", "state"]).map(|name| (*name).to_owned()).collect()).await?;
+    let marker = repair.marker.clone();
     drop(repair);
-    attempt().await
+    attempt().await.map_err(|error| or_wait(error, Some(&marker)))
 }
 
 /// Keeps an empty directory from founding a cluster while members of an earlier one are running.
@@ -231,7 +252,12 @@ impl<'a> Repair<'a> {
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
-    async fn run(mut self, parts: &Parts) -> Result<(), StartupError> {
+    /// `is_confirmed` means that this start has seen the damage.
+    async fn run(mut self, parts: &Parts, is_confirmed: bool) -> Result<(), StartupError> {
+        self.take_steps(parts, is_confirmed).await.map_err(|error| self.or_wait_for_space(error))
+    }
+
+    async fn take_steps(&mut self, parts: &Parts, is_confirmed: bool) -> Result<(), StartupError> {
         if let Stage::Found(damage) = self.marker.stage {
             if !self.config.repair.automatic {
                 check_allowed(self.config)?;
@@ -242,7 +268,7 @@ impl<'a> Repair<'a> {
                 // The node stops again if it needs the unreadable data.
                 return self.on_disk(|dir, _| Marker::remove(dir)).await;
             }
-            self.choose(damage, parts).await?;
+            if is_confirmed { self.choose(damage, parts).await? } else { self.recheck(damage, parts).await? }
         }
         match self.marker.stage {
             Stage::Installing => self.replace_snapshots(parts.machine_files()).await,
@@ -257,11 +283,7 @@ impl<'a> Repair<'a> {
 
     /// Selects the least disruptive repair, and performs it up to the point from which it needs no other node.
     async fn choose(&mut self, damage: Damage, parts: &Parts) -> Result<(), StartupError> {
-        if parts.storage.is_none() && !labels::is_engine_garbled(&self.config.node.data_dir) {
-            parts.admit(self.config)?;
-        }
-        // Opening the log refuses a directory that is in use or belongs to another node.
-        let intact = Intact::open(parts, self.config).await?;
+        let intact = self.open_intact(parts).await?;
         let identity = intact.as_ref().map(|intact| intact.identity);
         if let Some(intact) = &intact {
             self.others.add(intact.peers());
@@ -287,6 +309,14 @@ impl<'a> Repair<'a> {
             _ => {}
         }
         self.obtain_consent(identity).await
+    }
+
+    /// Opens the log, and refuses a directory that is in use or belongs to another node.
+    async fn open_intact(&self, parts: &Parts) -> Result<Option<Intact>, StartupError> {
+        if parts.storage.is_none() && !labels::is_engine_garbled(&self.config.node.data_dir) {
+            parts.admit(self.config)?;
+        }
+        Intact::open(parts, self.config).await
     }
 
     /// Waits for a leader that has a quorum without this node, and therefore every committed entry.
@@ -376,7 +406,11 @@ impl<'a> Repair<'a> {
         work: impl FnOnce(&Path, &Marker) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, StartupError> {
         let (dir, marker) = (self.config.node.data_dir.clone(), self.marker.clone());
-        on_disk(move || work(&dir, &marker)).await
+        on_disk(move || work(&dir, &marker)).await.map_err(|error| self.or_wait_for_space(error))
+    }
+
+    fn or_wait_for_space(&self, error: StartupError) -> StartupError {
+        quarantine::or_wait_for_space(error, &self.config.node.data_dir, &self.marker)
     }
 }
 

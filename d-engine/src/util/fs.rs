@@ -27,6 +27,18 @@ fn allocated(file: &fs::Metadata) -> u64 {
     file.len()
 }
 
+/// Returns the free space of the file system of `path`, or `u64::MAX` if it is unknown.
+pub(crate) fn free_bytes(path: &Path) -> u64 {
+    #[cfg(unix)]
+    if let Ok(space) = rustix::fs::statvfs(path)
+        && space.f_blocks > 0
+    {
+        return space.f_bavail.saturating_mul(space.f_frsize);
+    }
+    let _ = path;
+    u64::MAX
+}
+
 /// Adds what was being done, and tells a shortage from everything else: whatever is written here is written anew, or begun
 /// anew, after an error.
 pub(crate) fn io_error(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {

@@ -40,6 +40,7 @@ pub(crate) struct View {
     status: Mutex<Status>,
     stall: Mutex<Option<Stall>>,
     maintenance: Mutex<Maintenance>,
+    unreadable_state: watch::Sender<Option<(u64, String)>>,
     leadership: watch::Sender<Leadership>,
     has_failed: watch::Sender<bool>,
     /// The leader's id, 0 if none is known: read by every call.
@@ -75,6 +76,7 @@ impl View {
             status: Mutex::new(status),
             stall: Mutex::default(),
             maintenance: Mutex::default(),
+            unreadable_state: watch::Sender::new(None),
             leader_changes: Total::default(),
             transfers: Mutex::default(),
         }

@@ -28,6 +28,7 @@ mod maintenance;
 mod membership;
 mod membership_grpc;
 mod overload;
+mod passing_faults;
 mod power_cuts;
 mod quota;
 mod rebuild;

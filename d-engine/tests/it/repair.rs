@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine::file::{FileStorageEngine, Files};
+use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::open_repaired;
-use d_engine::storage::BackendOptions;
+use d_engine::storage::{BackendOptions, Error};
 use d_engine::{Backend, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::time::{sleep, timeout};
 
@@ -95,6 +96,12 @@ fn mark(dir: &Path, stage: &str) {
     fs::write(dir.join("REPAIR"), format!("d-engine repair 1\n{stage}\n{at_s}\n\na test\n")).unwrap();
 }
 
+/// Marks damage that the previous start has dismissed, so that intact files do not prevent the repair.
+fn mark_again(dir: &Path, stage: &str) {
+    mark(dir, stage);
+    fs::copy(dir.join("REPAIR"), dir.join("REPAIR_DISMISSED")).unwrap();
+}
+
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
@@ -148,7 +155,7 @@ async fn a_replica_with_an_intact_log_keeps_its_incarnation_and_needs_no_quorum(
 
     let steps: [(&dyn Fn(), &str); 6] = [
         (&|| (), "snapshot"),
-        (&|| mark(&dir, &format!("log {covered}")), "purge"),
+        (&|| mark_again(&dir, &format!("log {covered}")), "purge"),
         (&|| damage(&dir.join("kv")), "rebuild"),
         (&|| damage(&dir.join("snapshots")), "snapshot"),
         (&|| fs::write(dir.join("ENGINE"), "fi,e\n").unwrap(), "rebuild"),
@@ -164,6 +171,57 @@ async fn a_replica_with_an_intact_log_keeps_its_incarnation_and_needs_no_quorum(
     }
     assert!(is_set_aside(&dir, "kv") && is_set_aside(&dir, "snapshots") && !is_set_aside(&dir, "log"));
     shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_whose_cause_has_gone_is_dropped_unless_it_records_a_loss_or_a_divergence() {
+    let three = Three::new();
+    let dir = three.dir(3);
+    shut_down(three.start_all().await).await;
+    // No other node is running, so the damage that recurs cannot be repaired either.
+    for stage in ["state", "log 2", "unwritable", "unwritable"] {
+        mark(&dir, stage);
+        three.builder(3).start().await.unwrap().shutdown().await.unwrap();
+        assert!(!dir.join("REPAIR").exists() && !dir.join("damaged").exists() && methods(&dir).is_empty(), "{stage}");
+    }
+    for stage in ["lost", "diverged"] {
+        mark(&dir, stage);
+        assert!(matches!(three.builder(3).start().await, Err(StartupError::RepairPending { .. })), "{stage}");
+        assert!(dir.join("REPAIR").exists());
+    }
+    // A scrub does not find every kind of damage.
+    for expected in [&[][..], &["rebuild"]] {
+        mark(&dir, "state");
+        three.builder(3).start().await.unwrap().shutdown().await.unwrap();
+        assert_eq!(methods(&dir), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_waits_while_the_disk_has_no_room_for_the_new_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let is_full = Arc::new(AtomicBool::new(false));
+    let start = || {
+        let is_full = Arc::clone(&is_full);
+        let open = move |dir: &Path| match is_full.load(Ordering::SeqCst) && !dir.exists() {
+            true => Err(Error::NoSpace { doing: "creating the store".into() }),
+            false => KvStateMachine::new(FileKvStore::open(dir)?),
+        };
+        builder(quick(NodeConfig::new(1, dir.path()))).open_state_machine(open).start()
+    };
+    let node = start().await.unwrap();
+    eventually(|| node.put("acknowledged", "yes")).await;
+    node.shutdown().await.unwrap();
+    damage(&dir.path().join("state"));
+    is_full.store(true, Ordering::SeqCst);
+    for _ in 0..2 {
+        let refusal = start().await.unwrap_err();
+        assert!(matches!(&refusal, StartupError::RepairPending { why, .. } if why.contains("damaged/")), "{refusal}");
+    }
+    is_full.store(false, Ordering::SeqCst);
+    let node = start().await.unwrap();
+    repaired(&node, &["rebuild"]).await;
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::apply::mark::Mark;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
+pub(super) use verdict::is_majority;
 
 /// How long after a restart a member requests a check. By then it has usually caught up, and a short-lived program has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
@@ -111,7 +112,7 @@ impl NodeCore {
     }
 
     /// The report of a member, unless it is unreachable or another data directory responds at its address.
-    async fn report_from(&self, member: &Member) -> Option<NodeReport> {
+    pub(super) async fn report_from(&self, member: &Member) -> Option<NodeReport> {
         if member.node == self.id() {
             return Some(self.node_report());
         }

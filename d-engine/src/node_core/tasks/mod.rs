@@ -12,6 +12,7 @@ mod problems;
 mod promotion;
 mod quota;
 mod rejoin;
+mod repair_stop;
 pub(super) mod revision_bump;
 mod sampling;
 mod scrub;
@@ -81,6 +82,8 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
 
     node.spawn(checks::conduct_checks(weak()));
     node.spawn(checks::stop_reads_if_diverged(weak()));
+    node.spawn(repair_stop::watch_unreadable_state(weak()));
+    node.spawn(repair_stop::retry_marker(weak()));
     if config.repair.check_interval_ms > 0 && has_restarted {
         node.spawn(checks::check_after_restart(weak()));
     }

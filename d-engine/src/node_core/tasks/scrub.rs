@@ -5,7 +5,10 @@
 //! | A file of which the store has an intact copy, usually in memory | The store writes it again |
 //! | A snapshot | A new snapshot |
 //! | Applied log entries | A snapshot and its purge |
-//! | Anything else | The node stops, and its next start repairs it. Without `repair.automatic`, it only reports the damage |
+//! | The hard state | It is saved again from memory |
+//! | Anything else | With `repair.automatic`, the node stops once it can be spared, and its next start repairs it |
+//!
+//! Data counts as damaged only if it is still unreadable after a pause.
 
 use std::sync::Arc;
 use std::sync::mpsc::{TryRecvError, channel};
@@ -14,15 +17,19 @@ use std::time::{Duration, Instant};
 
 use d_engine_api::ScrubReport;
 use d_engine_core::command::unix_time_ms;
-use d_engine_core::{Error, LogStore, MetaStore, Result, Scrubber, StateMachine};
+use d_engine_core::{Error, LogStore, MetaStore as _, Result, Scrubber, StateMachine};
 use tokio::runtime::Handle;
 
+use super::repair_stop::RETRY_MAX;
 use crate::damage::{Damage, Method, is_damage, unless_panic};
+use crate::disk::hard_state::RememberedMeta;
 use crate::node_core::NodeCore;
 use crate::util::threads::spawn;
 
 /// The first scrub comes early, so that a node that is restarted daily is scrubbed too.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The pause before a failed read is retried, unless scrubs are more frequent. It outlasts the failover of a network volume.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many purges one scrub attempts. The last ones cover all applied entries.
 const PURGES_MAX: usize = 3;
@@ -30,7 +37,7 @@ const PURGES_MAX: usize = 3;
 /// What a scrub reads, in addition to the snapshots.
 pub(crate) struct Scrubbed {
     pub(crate) log: Arc<dyn LogStore>,
-    pub(crate) meta: Arc<dyn MetaStore>,
+    pub(crate) meta: Arc<RememberedMeta>,
     pub(crate) machine: Arc<dyn StateMachine>,
 }
 
@@ -41,13 +48,16 @@ impl NodeCore {
         if interval.is_zero() {
             return None;
         }
-        let mut scrub = Scrub { node: Arc::clone(self), runtime: Handle::current(), bytes: 0, paced: Instant::now() };
-        let run = move || {
-            let mut delay = interval.min(FIRST_DELAY_MAX);
-            while scrub.sleep(delay).is_ok() && scrub.run(&stores).is_ok() {
-                delay = interval;
-            }
+        let mut scrub = Scrub {
+            node: Arc::clone(self),
+            runtime: Handle::current(),
+            pause: interval.min(PAUSE_MAX),
+            has_paused: false,
+            has_skipped: false,
+            bytes: 0,
+            paced: Instant::now(),
         };
+        let run = move || drop(scrub.repeat(&stores, interval));
         let started = spawn(format!("d-engine-{}-scrub", self.id()), run, drop);
         started.inspect_err(|error| tracing::warn!(node = self.id(), %error, "cannot start the scrub's thread")).ok()
     }
@@ -56,6 +66,11 @@ impl NodeCore {
 struct Scrub {
     node: Arc<NodeCore>,
     runtime: Handle,
+    pause: Duration,
+    /// The current store has read its damaged data again after a pause.
+    has_paused: bool,
+    /// The current scrub could not read a store, for another reason than damage.
+    has_skipped: bool,
     /// Read by the current scrub.
     bytes: u64,
     /// The time at which the rate limit allows the next read.
@@ -63,41 +78,91 @@ struct Scrub {
 }
 
 impl Scrub {
-    /// Scrubs everything once. Fails only if the node has stopped.
-    fn run(&mut self, Scrubbed { log, meta, machine }: &Scrubbed) -> Result<()> {
-        (self.bytes, self.paced) = (0, Instant::now());
+    /// Scrubs until the node stops. The members take turns, so that a fault of their shared storage does not meet several scrubs.
+    fn repeat(&mut self, stores: &Scrubbed, interval: Duration) -> Result<()> {
+        let first = interval.min(FIRST_DELAY_MAX);
+        self.sleep(first)?;
+        let members = self.node.view.status().membership.members.clone();
+        let turn = members.iter().filter(|member| member.node < self.node.id()).count();
+        let phase = turn as f64 / members.len().max(turn + 1) as f64;
+        self.sleep(first.mul_f64(phase))?;
+        let (mut delay, mut retry) = (interval.mul_f64(1.0 - phase), self.pause);
+        loop {
+            if self.run(stores)? {
+                retry = self.pause;
+                self.sleep(std::mem::replace(&mut delay, interval))?;
+            } else {
+                // The damage may pass, or the node may become free to stop.
+                self.sleep(retry)?;
+                retry = (retry * 2).min(RETRY_MAX).min(interval);
+            }
+        }
+    }
+
+    /// Scrubs everything once, and returns whether no damage is left. Fails only if the node has stopped.
+    fn run(&mut self, Scrubbed { log, meta, machine }: &Scrubbed) -> Result<bool> {
+        (self.bytes, self.paced, self.has_skipped) = (0, Instant::now(), false);
         // The snapshots come first, because the other repairs rely on them.
         let snapshots = self.scrub_snapshots(&**log)?;
-        let hard_state = self.read(|scrub| meta.scrub(scrub))?.map(|error| (Damage::Lost, error));
+        let hard_state = self.scrub_hard_state(meta)?;
         let entries = self.scrub_log(&**log, &**machine)?;
         let state = self.read(|scrub| machine.scrub(scrub))?.map(|error| (Damage::State, error));
 
-        let (node, found) = (&self.node, hard_state.or(entries).or(state));
-        // A node without peers can rebuild only its state, and needs an intact snapshot for that. With any other damage, it might not start again.
-        let has_peers = node.view.status().membership.members.len() > 1;
-        let can_rebuild = snapshots.is_none();
-        let stops = |damage| node.config.repair.automatic && (has_peers || damage == Damage::State && can_rebuild);
-        let remedy = |damage: Damage| match (stops(damage), has_peers) {
-            (true, _) => "The node stops, and repairs itself when it starts again",
-            (false, true) => {
-                "Set repair.automatic = true and restart the node, or replace it with `d-engine member replace`"
-            }
-            (false, false) => {
-                "Save the state with `d-engine snapshot save` before you stop the node, and restore it elsewhere"
-            }
-        };
+        let node = Arc::clone(&self.node);
+        if state.is_none()
+            && !self.has_skipped
+            && node.view.unreadable_state().is_none()
+            && let Err(error) = node.events.journal().cancel_rebuild()
+        {
+            tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
+        }
         let mut report = ScrubReport::default();
+        report.damage = match hard_state.or(entries).or(state) {
+            Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, snapshots.is_none())?)),
+            // A store that refuses all calls after finding damage is not repaired by that.
+            None if self.has_skipped => snapshots.or_else(|| node.view.maintenance().scrub?.damage),
+            None => snapshots,
+        };
         (report.at_ms, report.bytes) = (unix_time_ms(), self.bytes);
-        report.damage = found.as_ref().map(|(damage, error)| format!("{error}. {}", remedy(*damage))).or(snapshots);
         match &report.damage {
             Some(damage) => tracing::error!(node = node.id(), damage, "the scrub left damage unrepaired"),
             None => tracing::debug!(node = node.id(), bytes = self.bytes, "the scrub finished"),
         }
+        let is_intact = report.damage.is_none();
         node.view.note_scrub(report);
-        if let Some((damage, error)) = found.filter(|(damage, _)| stops(*damage)) {
-            node.events.report_damage(damage, error.to_string());
+        Ok(is_intact)
+    }
+
+    /// Stops the node for a repair if that is allowed and harmless. Otherwise, this returns the remedy.
+    fn repair(&self, damage: Damage, error: &Error, has_intact_snapshots: bool) -> Result<String> {
+        let (node, why) = (Arc::clone(&self.node), error.to_string());
+        let has_peers = node.view.status().membership.members.len() > 1;
+        // A node without peers can rebuild only its state. With any other damage, it might not start again.
+        let can_rebuild = damage == Damage::State && has_intact_snapshots;
+        match (node.config.repair.automatic, has_peers) {
+            (true, _) if has_peers || can_rebuild => {
+                self.wait_for(async move { node.stop_for_repair(damage, why, can_rebuild).await })
+            }
+            (_, true) => {
+                Ok("Set repair.automatic = true and restart the node, or replace it with `d-engine member replace`"
+                    .into())
+            }
+            (_, false) => {
+                Ok("Save the state with `d-engine snapshot save` before you stop the node, and restore it elsewhere"
+                    .into())
+            }
         }
-        Ok(())
+    }
+
+    /// The running node knows its vote, so nothing is lost even if the store stays unreadable.
+    fn scrub_hard_state(&mut self, meta: &RememberedMeta) -> Result<Option<(Damage, Error)>> {
+        let Some(error) = self.read(|scrub| meta.scrub(scrub))? else { return Ok(None) };
+        let dir = &self.node.config.node.data_dir;
+        if unless_panic(dir, || meta.rewrite().and_then(|()| meta.scrub(&mut ()))).is_err() {
+            return Ok(Some((Damage::Unwritable, error)));
+        }
+        self.record(&error);
+        Ok(None)
     }
 
     /// Returns the damage that is left, with its remedy.
@@ -148,9 +213,19 @@ impl Scrub {
     }
 
     /// Runs the scrub of one store, and returns the damage that it has left.
-    fn read(&mut self, scrub: impl FnOnce(&mut Self) -> Result<()>) -> Result<Option<Error>> {
+    fn read(&mut self, scrub: impl Fn(&mut Self) -> Result<()>) -> Result<Option<Error>> {
         let dir = self.node.config.node.data_dir.clone();
-        let result = unless_panic(&dir, || scrub(self));
+        self.has_paused = false;
+        let result = match unless_panic(&dir, || scrub(self)) {
+            Err(first) if is_damage(&first) && !self.has_paused => {
+                Scrubber::pause(self)?;
+                match unless_panic(&dir, || scrub(self)) {
+                    Err(Error::Poisoned { .. }) => Err(first),
+                    second => second,
+                }
+            }
+            result => result,
+        };
         let node = self.node.id();
         match result {
             // The store may have failed only because the node is stopping.
@@ -162,6 +237,7 @@ impl Scrub {
             }
             Err(error) => {
                 tracing::warn!(node, %error, "the scrub skipped a store that it could not read");
+                self.has_skipped = true;
                 Ok(None)
             }
         }
@@ -210,6 +286,12 @@ impl Scrubber for Scrub {
         // Time that was spent on slow reads is not made up for with a burst.
         self.paced = now.max(self.paced + Duration::from_secs_f64(bytes as f64 / rate as f64));
         self.sleep(self.paced - now)
+    }
+
+    fn pause(&mut self) -> Result<()> {
+        tracing::warn!(node = self.node.id(), "a read of the scrub has failed; retrying after a pause");
+        self.has_paused = true;
+        self.sleep(self.pause)
     }
 
     fn repaired(&mut self, damage: Error) {

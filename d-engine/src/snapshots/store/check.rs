@@ -30,7 +30,14 @@ impl SnapshotStore {
 
     /// Verifies a snapshot. After `Corrupt`, it is no longer among those kept.
     pub(crate) fn check(&self, record: &Arc<Record>, scrubber: &mut dyn Scrubber) -> Result<()> {
-        let damage = match verify(&self.dir_of(record.at()), scrubber) {
+        let dir = self.dir_of(record.at());
+        let verified = match verify(&dir, scrubber) {
+            Err(Error::Corrupt { .. }) if self.kept().contains(record) => {
+                scrubber.pause().and_then(|()| verify(&dir, scrubber))
+            }
+            verified => verified,
+        };
+        let damage = match verified {
             Err(damage @ Error::Corrupt { .. }) => damage,
             verified => return verified.map(drop),
         };

@@ -42,7 +42,7 @@ fn nodes<T>(values: &[(NodeId, T)], matches: impl Fn(&T) -> bool) -> Vec<NodeId>
 }
 
 /// During a membership change, this requires a majority of both the old and the new voters.
-fn is_majority(membership: &Membership, nodes: &[NodeId]) -> bool {
+pub(crate) fn is_majority(membership: &Membership, nodes: &[NodeId]) -> bool {
     let of = |voters: Vec<NodeId>| voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len() / 2;
     of(membership.voters().collect()) && (!membership.is_joint() || of(membership.old_voters().collect()))
 }

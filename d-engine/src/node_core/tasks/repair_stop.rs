@@ -1,0 +1,125 @@
+//! Stops a node that is damaged but still serves correctly, once its repair is possible and the cluster can spare it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::NodeReport;
+use d_engine_core::Member;
+use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::checks::is_majority;
+use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
+use crate::data_dir::quarantine::check_limit;
+use crate::node_core::NodeCore;
+use crate::util::fs::free_bytes;
+
+/// The longest time until damage that was left unrepaired is read again.
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+
+impl NodeCore {
+    /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
+    ///
+    /// If the node keeps running and `can_rebuild` its state alone, its next start does so.
+    pub(super) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, can_rebuild: bool) -> String {
+        let node = Arc::clone(self);
+        let Some(obstacle) = self.obstacle(damage, &why).await else {
+            if let Some(to) = self.successor() {
+                // If this fails, the others elect a leader.
+                let _ = self.transfer(to, Instant::now() + self.election_timeout()).await;
+            }
+            let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
+            return "The node stops, and repairs itself when it starts again".to_owned();
+        };
+        let defer = move || can_rebuild && node.events.journal().defer_rebuild(&why).is_ok();
+        let is_deferred = spawn_blocking(defer).await.unwrap_or(false) && self.config.repair.automatic;
+        let restart = if is_deferred { ". To rebuild its state now, restart the node" } else { "" };
+        format!("The node keeps running without a repair, because {obstacle}{restart}")
+    }
+
+    async fn obstacle(self: &Arc<Self>, damage: Damage, why: &str) -> Option<String> {
+        let (node, cause) = (Arc::clone(self), why.to_owned());
+        if let Ok(Some(obstacle)) = spawn_blocking(move || node.local_obstacle(damage, &cause)).await {
+            return Some(obstacle);
+        }
+        // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
+        if self.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
+            self.view.note_damage(Some(why.to_owned()));
+        }
+        let commit = self.view.status().commit;
+        sleep(2 * self.election_timeout()).await;
+        let membership = self.view.status().membership;
+        let others = membership.members.iter().filter(|member| member.node != self.id());
+        let healthy = join_all(others.map(|member| self.if_healthy(member, commit))).await;
+        let healthy: Vec<_> = healthy.into_iter().flatten().collect();
+        (!is_majority(&membership, &healthy)).then(|| "the other voters have no healthy majority".to_owned())
+    }
+
+    /// Returns why the repair would have to wait once the node has stopped. Blocks.
+    fn local_obstacle(&self, damage: Damage, why: &str) -> Option<String> {
+        let dir = &self.config.node.data_dir;
+        if check_limit(&self.config, &Marker::found(dir, damage, why)).is_err() {
+            return Some("it has reached repair.max_per_hour".to_owned());
+        }
+        // The damaged files stay, next to a new snapshot and a new state.
+        let needed = self.snapshots.newest().map_or(0, |record| record.metadata.size.saturating_mul(2));
+        (self.view.status().full.is_some() || free_bytes(dir) <= needed)
+            .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
+    }
+
+    /// Returns the member's id if it has the entries up to `commit` and will keep running. Damaged nodes stop in the order of their ids.
+    async fn if_healthy(&self, member: &Member, commit: u64) -> Option<u64> {
+        let NodeReport { status, scrub, .. } = self.report_from(member).await?;
+        let stops_first = member.node < self.id() && scrub.is_some_and(|scrub| scrub.damage.is_some());
+        let works = status.failure.is_none() && status.leader.is_some() && status.last >= commit;
+        (works && !stops_first).then_some(member.node)
+    }
+
+    fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.raft.election_timeout_max_ms)
+    }
+}
+
+/// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
+pub(super) async fn watch_unreadable_state(node: Weak<NodeCore>) {
+    let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
+    loop {
+        view.until_state_is_unreadable().await;
+        let (mut pause, mut reported) = (REREAD_INTERVAL, None);
+        while let Some((seen_at, _)) = view.unreadable_state() {
+            sleep(pause).await;
+            pause = RETRY_MAX.min(pause * 2);
+            let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
+            // Whatever the verdict, only this replica's measurement matters.
+            let _ = node.verify().await;
+            if let Some((_, error)) = view.unreadable_state().filter(|(index, _)| *index > seen_at) {
+                let why = format!("a consistency check cannot read the state: {error}");
+                let remedy = node.stop_for_repair(Damage::State, why.clone(), true).await;
+                reported = Some(format!("{why}. {remedy}"));
+                view.note_damage(reported.clone());
+            }
+        }
+        let Some(events) = node.upgrade().map(|node| Arc::clone(&node.events)) else { return };
+        if reported.is_some() && view.maintenance().scrub.is_some_and(|scrub| scrub.damage == reported) {
+            view.note_damage(None);
+            // A marker that stays is dropped at the next start.
+            let _ = spawn_blocking(move || events.journal().cancel_rebuild()).await;
+        }
+    }
+}
+
+/// Writes the marker of a node that has stopped while its disk was full, as soon as there is room.
+pub(super) async fn retry_marker(node: Weak<NodeCore>) {
+    let Some((view, events)) = node.upgrade().map(|node| (Arc::clone(&node.view), Arc::clone(&node.events))) else {
+        return;
+    };
+    view.failed().await;
+    loop {
+        let events = Arc::clone(&events);
+        if !matches!(spawn_blocking(move || events.journal().retry_mark()).await, Ok(Err(_))) {
+            return;
+        }
+        sleep(REREAD_INTERVAL).await;
+    }
+}

@@ -1,0 +1,247 @@
+//! Read errors that pass cause no repair, and lasting ones never cost a cluster its quorum.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::mem::MemKvStore;
+use d_engine::state_machine::{Bytes, Result};
+use d_engine::storage::{Direction, Error, HardState, KeyRange, KvStore, MetaStore, StorageEngine as _, WriteBatch};
+use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig};
+
+use crate::support::faulty::{Fault, FaultyEngine, Step};
+use crate::support::{builder, eventually, founder_in_process, ready, shut_down, until};
+
+/// More failures than a test has time for.
+const LASTING: u64 = u64::MAX / 2;
+
+/// Fails a number of reads.
+#[derive(Default)]
+struct Failures(AtomicU64);
+
+impl Failures {
+    fn set(&self, count: u64) {
+        self.0.store(count, SeqCst);
+    }
+
+    fn left(&self) -> u64 {
+        self.0.load(SeqCst)
+    }
+
+    fn read(&self) -> Result<()> {
+        match self.0.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
+            Ok(_) => Err(Error::corrupt("sector 7")),
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Fault for Failures {
+    fn at(&self, step: Step) -> Result<()> {
+        if step == Step::ReadLog { self.read() } else { Ok(()) }
+    }
+}
+
+/// The faults of one node.
+#[derive(Default)]
+struct Disk {
+    hard_state: Failures,
+    /// A save repairs the hard state.
+    is_writable: AtomicBool,
+    scans: Failures,
+}
+
+struct Meta(Arc<dyn MetaStore>, Arc<Disk>);
+
+impl MetaStore for Meta {
+    fn save_hard_state(&self, state: &HardState) -> Result<()> {
+        if self.1.is_writable.load(SeqCst) {
+            self.1.hard_state.set(0);
+        }
+        self.0.save_hard_state(state)
+    }
+
+    fn load_hard_state(&self) -> Result<Option<HardState>> {
+        self.1.hard_state.read().and_then(|()| self.0.load_hard_state())
+    }
+}
+
+struct Data(MemKvStore, Arc<Disk>);
+
+impl KvStore for Data {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.1.scans.read().and_then(|()| self.0.scan(range, limit, direction))
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.0.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.0.replace_all(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn on_disk(config: NodeConfig, scrub_interval_ms: u64, disk: &Arc<Disk>) -> NodeBuilder {
+    let mut config = config.automatic_repair(true).heartbeat_interval_ms(20).election_timeout_ms(150, 300);
+    config.repair.scrub_interval_ms = scrub_interval_ms;
+    let engine = FileStorageEngine::open(config.node.data_dir.join("log")).unwrap();
+    let (meta, disk) = (Meta(engine.meta_store(), Arc::clone(disk)), Arc::clone(disk));
+    builder(config)
+        .storage_parts(engine.log_store(), Arc::new(meta))
+        .open_state_machine(move |_| KvStateMachine::new(Data(MemKvStore::new(), Arc::clone(&disk))))
+}
+
+async fn three(root: &Path, scrub_interval_ms: u64) -> (Vec<Node>, [Arc<Disk>; 3]) {
+    let (router, disks, mut nodes) = (LocalRouter::new(), <[Arc<Disk>; 3]>::default(), Vec::new());
+    for (id, disk) in (1..).zip(&disks) {
+        let config = founder_in_process(id, root.join(id.to_string()));
+        nodes.push(on_disk(config, scrub_interval_ms, disk).in_process(&router).start().await.unwrap());
+    }
+    for node in &nodes {
+        eventually(|| node.put("key", "value")).await;
+    }
+    (nodes, disks)
+}
+
+fn damage_of(node: &Node) -> String {
+    node.report().scrub.and_then(|scrub| scrub.damage).unwrap_or_default()
+}
+
+async fn two_more_scrubs(node: &Node) {
+    for _ in 0..2 {
+        let before = node.report().scrub;
+        until("a scrub finishes", || node.report().scrub != before).await;
+    }
+}
+
+fn assert_untouched(node: &Node) {
+    let report = node.report();
+    assert!(report.repairs.is_empty() && !report.status.has_failed() && damage_of(node).is_empty(), "{report:?}");
+    assert!(!node.config().node.data_dir.join("REPAIR").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_failed_read_at_startup_or_in_a_scrub_is_not_damage() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let start = || ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk));
+    let node = start().await;
+    node.put("key", "value").await.unwrap();
+    for failures in [&disk.hard_state, &disk.scans] {
+        failures.set(1);
+        until("the read fails", || failures.left() == 0).await;
+        two_more_scrubs(&node).await;
+        assert_untouched(&node);
+    }
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let is_first = AtomicBool::new(true);
+    let open = move |dir: &Path| match is_first.swap(false, SeqCst) {
+        true => Err(Error::corrupt("sector 7")),
+        false => KvStateMachine::new(FileKvStore::open(dir)?),
+    };
+    let node = ready(builder(NodeConfig::new(1, dir.path()).automatic_repair(true)).open_state_machine(open)).await;
+    assert_untouched(&node);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_failed_read_of_the_log_stops_no_node_and_purges_nothing() {
+    let (dir, fault) = (tempfile::tempdir().unwrap(), Arc::<Failures>::default());
+    let start = || {
+        let engine = FileStorageEngine::open(dir.path().join("log")).unwrap();
+        let node = builder(NodeConfig::new(1, dir.path()));
+        let node = node.storage_engine(Arc::new(FaultyEngine { engine, fault: Arc::clone(&fault) }));
+        ready(node.state_machine(Arc::new(KvStateMachine::new(MemKvStore::new()).unwrap())))
+    };
+    let node = start().await;
+    node.put("key", "value").await.unwrap();
+    node.shutdown().await.unwrap();
+    drop(node);
+    // The state is applied from the log again.
+    fault.set(1);
+    let node = start().await;
+    assert_eq!((node.get("key").await.unwrap().value.unwrap(), fault.left()), ("value".into(), 0));
+    assert_untouched(&node);
+    assert_eq!(node.status().purged, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_hard_state_is_saved_again_from_memory() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
+    disk.is_writable.store(true, SeqCst);
+    disk.hard_state.set(LASTING);
+    until("the repair is recorded", || !node.report().repairs.is_empty()).await;
+    assert!(disk.hard_state.left() == 0 && !node.status().has_failed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_damaged_voters_only_one_stops_and_the_other_recovers_when_the_fault_passes() {
+    let root = tempfile::tempdir().unwrap();
+    let (nodes, disks) = three(root.path(), 10).await;
+    disks[1..].iter().for_each(|disk| disk.hard_state.set(LASTING));
+    until("one node stops", || nodes.iter().any(Node::needs_repair)).await;
+    let (stopped, running) = if nodes[1].needs_repair() { (1, 2) } else { (2, 1) };
+    until("the other says why it stays", || damage_of(&nodes[running]).contains("no healthy majority")).await;
+    two_more_scrubs(&nodes[running]).await;
+    eventually(|| nodes[0].put("key", "another value")).await;
+    let marker = std::fs::read_to_string(nodes[stopped].config().node.data_dir.join("REPAIR")).unwrap();
+    assert_eq!(marker.lines().nth(1), Some("unwritable"), "a start can drop it");
+
+    disks[running].hard_state.set(0);
+    until("the damage is no longer reported", || damage_of(&nodes[running]).is_empty()).await;
+    assert!(!nodes[running].needs_repair());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_node_keeps_serving_and_leaves_the_rebuild_to_its_next_start() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
+    node.put("key", "value").await.unwrap();
+    disk.scans.set(LASTING);
+    until("the remedy is named", || damage_of(&node).contains("restart the node")).await;
+    assert!(dir.path().join("REPAIR").exists() && node.get("key").await.is_ok());
+    disk.scans.set(0);
+    until("the damage is no longer reported", || damage_of(&node).is_empty()).await;
+    assert_untouched(&node);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_node_without_an_intact_snapshot_is_not_marked_for_a_rebuild() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
+    node.put("key", "value").await.unwrap();
+    let at = node.snapshot().await.unwrap();
+    std::fs::create_dir(dir.path().join("REPAIR.tmp")).unwrap();
+    disk.scans.set(LASTING);
+    std::fs::write(dir.path().join(format!("snapshots/{:020}-{}/snapshot.bin", at.index, at.term)), "garbage").unwrap();
+    until("the remedy is named", || damage_of(&node).contains("snapshot save")).await;
+    // Until now, a scrub may have seen only the damaged state.
+    std::fs::remove_dir(dir.path().join("REPAIR.tmp")).unwrap();
+    two_more_scrubs(&node).await;
+    assert!(!dir.path().join("REPAIR").exists() && node.get("key").await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_one_check_cannot_read_is_checked_again() {
+    let root = tempfile::tempdir().unwrap();
+    let (nodes, disks) = three(root.path(), 0).await;
+    disks[2].scans.set(1);
+    let first = eventually(|| nodes[0].verify()).await;
+    assert_eq!(first.unchecked, [3]);
+    let is_checked = || nodes[2].report().check.is_some_and(|it| it.index > first.index && it.unchecked.is_empty());
+    until("the node has requested another check", is_checked).await;
+    assert_untouched(&nodes[2]);
+    shut_down(nodes).await;
+}
