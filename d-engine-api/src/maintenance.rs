@@ -22,6 +22,11 @@ pub struct DigestReport {
     pub answers_crc: Option<u32>,
     /// Why there is no digest.
     pub error: Option<String>,
+    /// The incarnation of the member whose snapshot this replica has installed, or 0 if that is unknown. `None` once a check has
+    /// confirmed the copy. Until then, the copy and its source are one vote.
+    pub copied_from: Option<u128>,
+    /// The last entry of that snapshot, or else the check that confirmed the latest copy. 0 if there was no copy.
+    pub origin_index: u64,
 }
 
 /// The outcome of a consistency check. `Display` describes it in one clause.

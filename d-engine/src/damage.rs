@@ -4,6 +4,7 @@ mod confirm;
 mod dismissed;
 mod failed_apply;
 mod journal;
+pub(crate) mod origin;
 
 use std::fs;
 use std::io::ErrorKind;

@@ -166,6 +166,21 @@ fn a_damaged_checkpoint_is_kept_and_written_again() {
     assert_eq!(FileKvStore::open(dir.path()).unwrap().get(b"key").unwrap().unwrap().len(), 500);
 }
 
+#[test]
+fn the_copy_of_a_damaged_checkpoint_never_takes_the_space_that_the_new_one_needs() {
+    let disk = SimDisk::new();
+    let open = || FileKvStore::open_on(Arc::new(disk.clone()), "kv").unwrap();
+    let (store, mut batch, mut rng) = (open(), WriteBatch::new(), fastrand::Rng::with_seed(1));
+    batch.put("key", (0..100_000).map(|_| rng.u8(..)).collect::<Vec<_>>());
+    store.write(batch).and_then(|()| store.flush()).unwrap();
+    disk.damage(Path::new("kv/checkpoint"), |bytes| bytes[300] ^= 1).unwrap();
+    disk.set_capacity(Some(disk.used() + 150_000));
+    let mut repairs = Repairs::default();
+    store.scrub(&mut repairs).unwrap();
+    drop(store);
+    assert_eq!((repairs.0.len(), open().get(b"key").unwrap().unwrap().len()), (1, 100_000));
+}
+
 /// Returns the entries from `first` up to the next gap.
 fn readable(remains: &mut LogRemains, first: u64) -> Vec<Entry> {
     let mut found = Vec::new();

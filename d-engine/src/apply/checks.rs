@@ -15,6 +15,7 @@ use d_engine_raft::NodeId;
 
 use super::mark::Mark;
 use super::snapshots::PAUSE_PERCENT;
+use crate::damage::origin::Origin;
 use crate::damage::{Damage, is_damage};
 use crate::event_loop::EventLoop;
 use crate::host::memory;
@@ -51,12 +52,13 @@ struct Replica {
     comparison: Mutex<Comparison>,
 }
 
-/// The two digests of the latest check, which may arrive in either order.
+/// The digests of the latest check, which may arrive in any order.
 #[derive(Default)]
 struct Comparison {
     index: u64,
     own: Option<StateDigest>,
     majority: Option<StateDigest>,
+    confirmed: Option<StateDigest>,
 }
 
 impl Checks {
@@ -109,6 +111,9 @@ impl Checks {
                 self.replica.view.note_check(report);
                 self.replica.compare(index, |comparison| comparison.majority = majority.filter(|_| is_in_doubt));
             }
+            Ok(Mark::Confirmed { index, digest }) => {
+                self.replica.compare(index, |comparison| comparison.confirmed = Some(digest));
+            }
             Err(error) => tracing::debug!(index = entry.index, %error, "skipping the payload of a no-op entry"),
         }
     }
@@ -120,6 +125,9 @@ impl Checks {
         (report.index, report.is_running) = (index, true);
         (report.answers_since, report.answers_crc) =
             (answers.map_or(0, |(since, _)| since), answers.map(|(_, crc)| crc));
+        if let Some(events) = self.replica.events.upgrade() {
+            Origin { copied_from: report.copied_from, index: report.origin_index } = events.journal().origin.get();
+        }
         self.replica.view.note_digest(report.clone());
         let begun = guarded(|| {
             let view =
@@ -212,16 +220,22 @@ impl Replica {
         }
     }
 
-    /// Records one of the two digests of the check at `index`, and stops the node if they differ.
+    /// Records a digest of the check at `index`. Confirms a copy, or stops the node if its digest differs from the majority's.
     fn compare(&self, index: u64, note: impl FnOnce(&mut Comparison)) {
         let mut comparison = lock(&self.comparison);
         if comparison.index != index {
             return;
         }
         note(&mut comparison);
-        let (Some(own), Some(majority)) = (comparison.own, comparison.majority) else { return };
+        let Comparison { own: Some(own), majority, confirmed, .. } = *comparison else { return };
         drop(comparison);
-        if own.scheme == majority.scheme && own != majority {
+        if confirmed == Some(own)
+            && let Some(events) = self.events.upgrade()
+            && let Err(error) = events.journal().origin.confirm(index)
+        {
+            tracing::warn!(node = self.node, %error, "cannot record that a check has confirmed this replica's state");
+        }
+        if majority.is_some_and(|majority| own.scheme == majority.scheme && own != majority) {
             self.stop(Damage::Diverged, format!("its state at entry {index} differs from the majority of the voters"));
         }
     }

@@ -10,6 +10,7 @@ use d_engine_core::{Entry, EntryKind, Error, Reader, Result, StateDigest};
 const VERSION: u8 = 1;
 const CHECK: u8 = 1;
 const VERDICT: u8 = 2;
+const CONFIRMED: u8 = 3;
 /// The code of a verdict is its position in this list.
 const VERDICTS: [CheckVerdict; 5] = [
     CheckVerdict::Incomplete,
@@ -25,6 +26,8 @@ pub(crate) enum Mark {
     Check,
     /// The leader has compared the measurements. `majority` is the digest on which a majority of the voters agree.
     Verdict { report: CheckReport, majority: Option<StateDigest> },
+    /// A copy that had `digest` at the check at `index` has a vote of its own from now on.
+    Confirmed { index: u64, digest: StateDigest },
 }
 
 impl Mark {
@@ -33,9 +36,18 @@ impl Mark {
     }
 
     /// `version u8 = 1 | tag u8`. A verdict continues with `index u64 | time u64 | verdict u8 | differing | unchecked`, where a list
-    /// is `count u32 | node u64…`, and with `scheme u32 | sha256` if there is a majority. Numbers are little-endian.
+    /// is `count u32 | node u64…`, and with `scheme u32 | sha256` if there is a majority. A confirmation continues with
+    /// `index u64 | scheme u32 | sha256`. Numbers are little-endian.
     pub(crate) fn encode(&self) -> Bytes {
-        let Self::Verdict { report, majority } = self else { return Bytes::from_static(&[VERSION, CHECK]) };
+        let (report, majority) = match self {
+            Self::Check => return Bytes::from_static(&[VERSION, CHECK]),
+            Self::Confirmed { index, digest: StateDigest { scheme, sha256 } } => {
+                return [&[VERSION, CONFIRMED][..], &index.to_le_bytes(), &scheme.to_le_bytes(), sha256]
+                    .concat()
+                    .into();
+            }
+            Self::Verdict { report, majority } => (report, majority),
+        };
         let mut out = vec![VERSION, VERDICT];
         out.put_u64_le(report.index);
         out.put_u64_le(report.at_ms);
@@ -56,6 +68,11 @@ impl Mark {
         let mut reader = match data {
             [VERSION, CHECK] => return Ok(Self::Check),
             [VERSION, VERDICT, rest @ ..] => Reader::new(rest, "verdict of a consistency check"),
+            [VERSION, CONFIRMED, rest @ ..] => {
+                let mut reader = Reader::new(rest, "confirmation of a consistency check");
+                let (index, digest) = (reader.u64()?, read_digest(&mut reader)?);
+                return reader.finish().map(|()| Self::Confirmed { index, digest });
+            }
             _ => return Err(unknown()),
         };
         let mut report = CheckReport::default();
@@ -66,14 +83,16 @@ impl Mark {
                 nodes.push(reader.u64()?);
             }
         }
-        let mut majority = None;
-        if !reader.rest().is_empty() {
-            let digest = majority.insert(StateDigest { scheme: reader.u32()?, sha256: [0; 32] });
-            digest.sha256.copy_from_slice(reader.take(32)?);
-        }
+        let majority = if reader.rest().is_empty() { None } else { Some(read_digest(&mut reader)?) };
         reader.finish()?;
         Ok(Self::Verdict { report, majority })
     }
+}
+
+fn read_digest(reader: &mut Reader<'_>) -> Result<StateDigest> {
+    let mut digest = StateDigest { scheme: reader.u32()?, sha256: [0; 32] };
+    digest.sha256.copy_from_slice(reader.take(32)?);
+    Ok(digest)
 }
 
 #[cfg(test)]
@@ -87,11 +106,13 @@ mod tests {
         let verdict = Mark::Verdict { report, majority: Some(StateDigest { scheme: 1, sha256: [9; 32] }) };
         let [five, six, three] = [5, 6, 3].map(u64::to_le_bytes);
         let golden = [&[1, 2][..], &five, &six, &[2, 1, 0, 0, 0], &three, &[0; 4], &[1, 0, 0, 0], &[9; 32]].concat();
-        for (mark, golden) in [(Mark::Check, &[1, 1][..]), (verdict, &golden)] {
+        let confirmed = Mark::Confirmed { index: 5, digest: StateDigest { scheme: 1, sha256: [9; 32] } };
+        let golden_confirmed = [&[1, 3][..], &five, &[1, 0, 0, 0], &[9; 32]].concat();
+        for (mark, golden) in [(Mark::Check, &[1, 1][..]), (verdict, &golden), (confirmed, &golden_confirmed)] {
             assert_eq!(mark.encode(), golden);
             assert_eq!(Mark::decode(golden).unwrap(), mark);
         }
-        for other in [&[2, 1][..], &[1, 3], &[1], &golden[..20], &golden[..golden.len() - 1]] {
+        for other in [&[2, 1][..], &[1, 3], &[1, 4], &[1], &golden[..20], &golden[..golden.len() - 1]] {
             assert!(Mark::decode(other).is_err(), "{other:?}");
         }
     }

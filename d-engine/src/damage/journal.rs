@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
 
+use super::origin::OriginFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
 use crate::util::fs::{create, io_error, private, sync_dir};
 use crate::util::sync::lock;
@@ -25,6 +26,7 @@ pub(crate) struct Journal {
     /// Held while the marker changes.
     marking: Mutex<Marking>,
     is_marked: AtomicBool,
+    pub(crate) origin: OriginFile,
 }
 
 /// The damage that the running node has found.
@@ -84,7 +86,12 @@ impl Journal {
         };
         let bytes = fs::read(dir.join(REPAIRS)).unwrap_or_default();
         let repairs = String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect();
-        Self { dir: Some(dir.to_path_buf()), repairs: Mutex::new(repairs), ..Self::default() }
+        Self {
+            dir: Some(dir.to_path_buf()),
+            repairs: Mutex::new(repairs),
+            origin: OriginFile::open(dir),
+            ..Self::default()
+        }
     }
 
     /// Returns the latest repairs, oldest first.

@@ -3,7 +3,6 @@
 //! A snapshot holds only committed entries, and a purge keeps the entries that follow it. So the replica loses nothing that it has
 //! acknowledged, and may go on voting.
 
-use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,8 +14,9 @@ use d_engine_raft::StartError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-use super::{Repair, diagnosis, labels, on_disk, quarantine};
+use super::{Repair, diagnosis, labels, on_disk, quarantine, sources};
 use crate::backend::Storage;
+use crate::damage::origin::OriginFile;
 use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
@@ -111,12 +111,12 @@ impl Repair<'_> {
     pub(super) async fn fetch_snapshot(&mut self, intact: &Intact, damage: Damage) -> Result<bool, StartupError> {
         let through = if let Damage::Log { through } = damage { through } else { 0 };
         let (needed, cluster) = (through.max(intact.summary.purged.index).max(1), intact.identity.cluster);
+        self.check_sources(cluster).await?;
         let deadline = self.deadline();
         loop {
             let mut found = self.survey().await?;
             found.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
-            // A diverged peer stops when it applies the verdict, so the one that has applied the most is the safest.
-            found.sort_by_key(|other| Reverse(other.status().applied));
+            sources::sort(&mut found);
             for peer in found.iter().filter(|other| other.status().applied >= needed) {
                 let downloaded = self.download(peer, cluster, needed).await;
                 if !matches!(downloaded, Ok(Ok(_))) {
@@ -161,6 +161,7 @@ impl Repair<'_> {
             Ok(term) => term.max(at.term),
             Err(error) => return Ok(Err(error.to_string())),
         };
+        let (from, membership) = (peer.status().node, metadata.membership.clone());
         let (store, turn) = self
             .on_disk(move |dir, _| {
                 let store = SnapshotStore::open(&dir.join(INCOMING), 1, cluster)?;
@@ -180,9 +181,11 @@ impl Repair<'_> {
             offset += chunk.len() as u64;
             on_disk(move || store.receive(turn, start, &chunk)).await?;
         }
-        on_disk(move || match store.mark_received(turn) {
+        self.on_disk(move |dir, _| match store.mark_received(turn) {
             Err(error @ Error::Corrupt { .. }) => Ok(Err(error.to_string())),
-            marked => marked.map(|_| Ok(term)),
+            marked => {
+                marked.and_then(|_| OriginFile::open(dir).note_copy(from, &membership, at.index)).map(|()| Ok(term))
+            }
         })
         .await
     }

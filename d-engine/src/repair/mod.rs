@@ -18,6 +18,7 @@ mod diagnosis;
 mod from_peer;
 mod labels;
 mod recheck;
+mod sources;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -344,7 +345,7 @@ impl<'a> Repair<'a> {
 
     /// Leaves a directory without stores, which only joins a cluster and never founds one.
     async fn set_stores_aside(&mut self, mut names: Vec<String>) -> Result<(), StartupError> {
-        names.splice(0..0, ["log", "snapshots", INCOMING, MACHINE].map(str::to_owned));
+        names.splice(0..0, ["log", "snapshots", INCOMING, MACHINE, crate::damage::origin::ORIGIN].map(str::to_owned));
         // An intact label stays, so that the new stores use the same engine.
         if labels::is_engine_garbled(&self.config.node.data_dir) {
             names.push(crate::data_dir::engine_name::ENGINE.to_owned());

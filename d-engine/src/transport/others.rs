@@ -106,6 +106,20 @@ impl Others {
         None
     }
 
+    /// Requests a consistency check before this node copies the state of one of `found`, unless there is nothing to compare or a check
+    /// has just finished. Returns the index after which the check starts.
+    pub(crate) async fn request_check(&self, found: &[Other]) -> Option<u64> {
+        const RECENT_MS: u64 = 60_000;
+        let leader = found.iter().find(|other| other.status().is_leader())?;
+        let now_ms = d_engine_core::command::unix_time_ms();
+        let is_recent = leader.report.check.as_ref().is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
+        let working = found.iter().filter(|other| !other.status().has_failed()).count();
+        if self.config.repair.check_interval_ms == 0 || is_recent || working < 2 {
+            return None;
+        }
+        leader.operate(Operation::Check).await.ok().map(|done| done.index)
+    }
+
     /// Returns the leader among `found` and its entry for this node's id, or explains why this node cannot rejoin now.
     pub(crate) fn leader<'a>(&self, found: &'a [Other]) -> Result<(&'a Other, &'a MemberStatus), String> {
         let id = self.config.node.id;

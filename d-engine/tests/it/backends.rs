@@ -1,12 +1,16 @@
 //! A node on every combination of log backend and data backend, and snapshot transfers between them.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use d_engine::archive::{SaveOptions, save};
+use d_engine::config::Engine;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
+use d_engine::recovery::SalvageOptions;
 use d_engine::sled::{SledKvStore, SledStorageEngine};
-use d_engine::{KvStateMachine, KvStore, Node, NodeConfig, StorageEngine};
+use d_engine::{KvStateMachine, KvStore, Node, NodeConfig, SnapshotContent, StorageEngine, Survivor};
 use d_engine_test_suite::snapshot_matrix;
 
 use crate::support;
@@ -70,6 +74,63 @@ async fn sled_log_and_sled_data() {
     writes_survive(sled_log, sled_data).await;
 }
 
+/// Destroys first the state and then the log of a stopped node, and salvages what is left each time.
+async fn salvage_takes_what_is_left(engine: Engine) {
+    let place = tempfile::tempdir().unwrap();
+    let dir = &place.path().join("n1");
+    let mut config = NodeConfig::new(1, dir);
+    config.storage.engine = Some(engine);
+    let node = support::ready(support::builder(config)).await;
+    for key in 0..8 {
+        node.put(format!("key {key}"), "value").await.unwrap();
+        if key == 2 {
+            node.snapshot().await.unwrap();
+        }
+    }
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let salvage = || Survivor::salvage(dir, SalvageOptions::default(), move |dir| d_engine::stores(dir, Some(engine)));
+    for (destroyed, uses_snapshot, is_log_lost, keys) in
+        [("nothing", false, false, 8), ("kv", true, false, 8), ("log", true, true, 3)]
+    {
+        for (path, bytes) in image(&dir.join(destroyed)) {
+            std::fs::write(path, vec![0xa5; bytes.len()]).unwrap();
+        }
+        let (before, survivor) = (image(dir), salvage().await.unwrap());
+        let salvaged = survivor.salvaged().unwrap().clone();
+        assert_eq!((salvaged.snapshot.is_some(), salvaged.is_log_lost), (uses_snapshot, is_log_lost), "{destroyed}");
+        let (source, out) = (survivor.into_snapshot().await.unwrap(), tempfile::tempdir().unwrap());
+        let mut archive = save(source, out.path().join("archive"), SaveOptions::default(), |_, _| {}).await.unwrap();
+        assert_eq!(SnapshotContent::read(archive.snapshot().unwrap()).unwrap().keys, keys, "{destroyed}");
+        assert!(image(dir) == before, "the directory was changed");
+    }
+    salvage().await.unwrap().force_new_cluster().await.unwrap();
+    let node = support::ready(support::builder(NodeConfig::new(1, dir))).await;
+    assert_eq!(node.get("key 2").await.unwrap().value.unwrap(), "value");
+    assert_eq!(d_engine::engine_of(dir).unwrap(), Some(engine));
+    node.shutdown().await.unwrap();
+}
+
+/// Returns the files below `dir` and their contents.
+fn image(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let files = |path: PathBuf| {
+        if path.is_dir() { image(&path) } else { [(path.clone(), std::fs::read(path).unwrap())].into() }
+    };
+    paths.flat_map(files).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_directory_is_salvaged() {
+    salvage_takes_what_is_left(Engine::File).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sled_directory_is_salvaged() {
+    salvage_takes_what_is_left(Engine::Sled).await;
+}
+
 #[test]
 fn a_snapshot_of_any_storage_is_a_snapshot_of_all() {
     let dir = tempfile::tempdir().unwrap();
@@ -115,5 +176,10 @@ mod rocksdb {
     #[tokio::test(flavor = "multi_thread")]
     async fn rocksdb_log_and_rocksdb_data() {
         writes_survive(rocksdb_log, rocksdb_data).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_rocksdb_directory_is_salvaged() {
+        salvage_takes_what_is_left(Engine::Rocksdb).await;
     }
 }

@@ -16,7 +16,8 @@ use d_engine::{Client, ClientOptions, KvStateMachine, Node, NodeConfig, StateMac
 use tokio::time::timeout;
 
 use crate::support::{
-    OverTcp, WITHIN, builder, eventually, in_memory, make_leader, ready, show_log, shut_down, stable_leader, until,
+    OverTcp, WITHIN, builder, eventually, in_memory, make_leader, purge_beyond, ready, show_log, shut_down,
+    stable_leader, until,
 };
 
 /// Three nodes with their logs in files, and the state machines that `machine` makes for each id.
@@ -94,6 +95,41 @@ async fn without_a_majority_no_replica_stops() {
         assert_eq!(verify(&cluster.any()).await, (NoMajority, vec![1, 2, 3], vec![]));
     }
     assert_all_run(&cluster);
+}
+
+/// Makes node 3 install a snapshot of node 1, which `meanwhile` may alter first.
+async fn cluster_with_a_copy(meanwhile: impl FnOnce(&MemKvStore)) -> (Cluster, BTreeMap<u64, MemKvStore>) {
+    let (cluster, stores) = key_value_cluster().await;
+    let leader = cluster.node(1).unwrap();
+    make_leader(&leader, 1).await;
+    cluster.kill(3).await.unwrap();
+    meanwhile(&stores[&1]);
+    purge_beyond(&leader, leader.status().last + 1).await;
+    cluster.restart(3).await.unwrap();
+    cluster.wait_until_level().await.unwrap();
+    (cluster, stores)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_diverged_leader_and_its_copy_do_not_outvote_the_correct_replica_even_after_a_restart() {
+    let (cluster, _) = cluster_with_a_copy(|store| alter(store, "!")).await;
+    let correct = cluster.node(2).unwrap();
+    assert_eq!(verify(&correct).await, (NoMajority, vec![1, 2, 3], vec![]));
+    cluster.kill(3).await.unwrap();
+    let copy = cluster.restart(3).await.unwrap();
+    eventually(|| copy.get("any")).await;
+    assert_eq!(verify(&correct).await, (NoMajority, vec![1, 2, 3], vec![]));
+    assert_all_run(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confirmed_copy_has_a_vote_of_its_own() {
+    let (cluster, stores) = cluster_with_a_copy(|_| ()).await;
+    let (leader, copy) = (cluster.node(1).unwrap(), cluster.node(3).unwrap());
+    assert_eq!(verify(&copy).await, (Equal, vec![], vec![]));
+    assert_eq!(copy.report().digest.unwrap().copied_from, Some(leader.status().incarnation));
+    alter(&stores[&2], "!");
+    assert_eq!(verify(&leader).await, (Diverged, vec![2], vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

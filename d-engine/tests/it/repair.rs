@@ -10,9 +10,10 @@ use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::open_repaired;
 use d_engine::storage::{BackendOptions, Error};
-use d_engine::{Backend, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::{Backend, KvCommand, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::time::{sleep, timeout};
 
+use crate::support::faulty::{Fault, Faulty, Step};
 use crate::support::{OverTcp, WITHIN, builder, digests_are_equal, eventually, in_process, shut_down, until};
 
 /// Three nodes on files in this process, with one acknowledged write.
@@ -169,7 +170,21 @@ async fn a_replica_with_an_intact_log_keeps_its_incarnation_and_needs_no_quorum(
         repaired(&nodes[1], &expected).await;
         assert_eq!(stop_last(&mut nodes).await, incarnation);
     }
+    assert!(fs::read_to_string(dir.join("ORIGIN")).unwrap().contains("copy"), "no independent replica was running");
     assert!(is_set_aside(&dir, "kv") && is_set_aside(&dir, "snapshots") && !is_set_aside(&dir, "log"));
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_peers_are_compared_before_one_of_them_is_copied() {
+    let three = Three::new();
+    let (mut nodes, dir) = (three.start_all().await, three.dir(3));
+    stop_last(&mut nodes).await;
+    eventually(|| nodes[0].put("the others", "have a leader")).await;
+    mark(&dir, "diverged");
+    nodes.push(three.start(3).await);
+    assert!(nodes[..2].iter().any(|node| node.report().check.is_some()));
+    repaired(&nodes[2], &["snapshot"]).await;
     shut_down(nodes).await;
 }
 
@@ -320,6 +335,53 @@ async fn a_replica_with_the_programs_own_state_machine_is_repaired() {
         repaired(&nodes[2], expected).await;
     }
     shut_down(nodes).await;
+}
+
+/// Fails with damage at one step, whatever is repaired.
+struct Always(Step, AtomicBool);
+
+impl Fault for Always {
+    fn at(&self, step: Step) -> Result<(), Error> {
+        if step == self.0 && self.1.load(Ordering::SeqCst) { Err(Error::corrupt("a record")) } else { Ok(()) }
+    }
+}
+
+fn lone_node_with(fault: &Arc<Always>, dir: &Path) -> NodeBuilder {
+    let fault = Arc::clone(fault);
+    let mut config = quick(NodeConfig::new(1, dir));
+    config.snapshot.max_entries_behind = 0;
+    builder(config).open_state_machine(move |_| {
+        Ok(Faulty { inner: Arc::new(KvStateMachine::new(MemKvStore::new())?), fault: Arc::clone(&fault) })
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_apply_error_that_recurs_after_a_rebuild_is_not_repaired_again() {
+    let (dir, fault) = (tempfile::tempdir().unwrap(), Arc::new(Always(Step::Apply, false.into())));
+    let node = lone_node_with(&fault, dir.path()).start().await.unwrap();
+    eventually(|| node.propose(KvCommand::Put { key: "key".into(), value: "value".into() }.encode())).await;
+    node.shutdown().await.unwrap();
+    fault.1.store(true, Ordering::SeqCst);
+    // The second start finds the files intact, and the third one rebuilds the state.
+    for (repairs, needs_repair) in [(0, true), (0, true), (1, false)] {
+        let node = lone_node_with(&fault, dir.path()).start().await.unwrap();
+        timeout(WITHIN, node.failed()).await.unwrap();
+        node.shutdown().await.unwrap_err();
+        assert_eq!((methods(dir.path()).len(), node.needs_repair()), (repairs, needs_repair));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_intact_snapshot_that_the_state_machine_rejects_is_not_damage() {
+    let (dir, fault) = (tempfile::tempdir().unwrap(), Arc::new(Always(Step::InstallSnapshot, true.into())));
+    let node = lone_node_with(&fault, dir.path()).start().await.unwrap();
+    eventually(|| node.propose(KvCommand::Put { key: "key".into(), value: "value".into() }.encode())).await;
+    node.snapshot().await.unwrap();
+    until("the log is purged", || node.status().purged > 0).await;
+    node.shutdown().await.unwrap();
+    let refusal = lone_node_with(&fault, dir.path()).start().await.unwrap_err();
+    assert!(matches!(refusal, StartupError::Storage { source: Error::Unsupported { .. }, .. }), "{refusal}");
+    assert!(!dir.path().join("damaged").exists() && !dir.path().join("REPAIR").exists());
 }
 
 /// Node 1 has founded the cluster alone, so its configuration names no other member.

@@ -2,19 +2,44 @@
 
 use bytes::Bytes;
 
+use super::{id_from_wire, id_to_wire};
 use crate::api::{BackupReport, CheckReport, CheckVerdict, DigestReport, DuplicateReport, RepairReport, ScrubReport};
 use crate::wire::{filled, v1};
 
 pub(super) fn digest_to_wire(digest: DigestReport) -> v1::DigestReport {
-    let DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, .. } = digest;
+    let DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, origin_index, .. } =
+        digest;
     let sha256 = sha256.map(|sha256| Bytes::copy_from_slice(&sha256)).unwrap_or_default();
-    v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error }
+    let copied_from = digest.copied_from.map(id_to_wire).unwrap_or_default();
+    v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, copied_from, origin_index }
 }
 
 pub(super) fn digest_from_wire(digest: v1::DigestReport) -> DigestReport {
-    let v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error } = digest;
+    let v1::DigestReport {
+        index,
+        is_running,
+        scheme,
+        sha256,
+        answers_since,
+        answers_crc,
+        error,
+        copied_from,
+        origin_index,
+    } = digest;
     let sha256 = <[u8; 32]>::try_from(&sha256[..]).ok();
-    filled!(DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error })
+    let copied_from =
+        (!copied_from.is_empty()).then(|| id_from_wire(&copied_from, "the source of a copy").unwrap_or(0));
+    filled!(DigestReport {
+        index,
+        is_running,
+        scheme,
+        sha256,
+        answers_since,
+        answers_crc,
+        error,
+        copied_from,
+        origin_index
+    })
 }
 
 pub(super) fn check_to_wire(check: CheckReport) -> v1::CheckReport {
@@ -87,7 +112,14 @@ mod tests {
                 address: "a:1".into(),
                 refused_address: "b:1".into()
             })],
-            digest: Some(filled!(DigestReport { index: 1, scheme: 2, sha256: Some([3; 32]), answers_crc: Some(0) })),
+            digest: Some(filled!(DigestReport {
+                index: 1,
+                scheme: 2,
+                sha256: Some([3; 32]),
+                answers_crc: Some(0),
+                copied_from: Some(0),
+                origin_index: 4
+            })),
             check: Some(filled!(CheckReport { index: 1, verdict: CheckVerdict::Diverged, differing: vec![2] })),
             scrub: Some(filled!(ScrubReport { at_ms: 4, bytes: 5, damage: text() })),
             repairs: vec![filled!(RepairReport { at_ms: 6, method: "rejoin".into(), reason: "empty".into() })],

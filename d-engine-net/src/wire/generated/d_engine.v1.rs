@@ -3532,6 +3532,13 @@ pub struct DigestReport {
     /// Why there is no digest.
     #[prost(string, optional, tag = "7")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
+    /// The incarnation of the member whose snapshot this replica has installed, until a check confirms the copy. 16 bytes, all zero if
+    /// the source is unknown; empty if the state is not an unconfirmed copy.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub copied_from: ::prost::bytes::Bytes,
+    /// The last entry of that snapshot, or else the check that confirmed the latest copy; 0 if there was no copy.
+    #[prost(uint64, tag = "9")]
+    pub origin_index: u64,
 }
 /// The outcome of a consistency check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

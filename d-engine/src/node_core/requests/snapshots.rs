@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
-use d_engine_core::{KvCommand, LogId};
+use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
 use d_engine_raft::{Input, NodeId};
 use tokio::time::Instant;
 
@@ -68,11 +68,11 @@ impl NodeCore {
             return Ok(SnapshotAnswer::Held(at));
         }
         let store = Arc::clone(&self.snapshots);
-        let record = Record { metadata, digest };
+        let (offered, record) = (metadata.clone(), Record { metadata, digest });
         let begin = move || store.begin_receiving(record).map_err(|error| error.to_string());
         let (turn, offset) = blocking(begin).await?;
         let (node, since) = (Arc::clone(self), Instant::now());
-        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, term, turn, offset, since })))
+        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since })))
     }
 }
 
@@ -80,6 +80,7 @@ impl NodeCore {
 struct Receiver {
     node: Arc<NodeCore>,
     from: NodeId,
+    offered: SnapshotMetadata,
     term: u64,
     turn: u64,
     offset: u64,
@@ -99,12 +100,16 @@ impl SnapshotSink for Receiver {
     }
 
     async fn finish(self: Box<Self>) -> Result<Option<LogId>, String> {
-        let Self { node, from, term, turn, offset, since } = *self;
+        let Self { node, from, offered, term, turn, offset, since } = *self;
         let arriving_ms = milliseconds(since.elapsed());
         // Marking and reporting are one step, which no dropped future interrupts: the sender may go while the file is verified, and
         // a mark that was not reported would stand in the way of every later snapshot.
         let mark = move || {
             let begun = Instant::now();
+            let origin = &node.events.journal().origin;
+            origin
+                .note_copy(from, &offered.membership, offered.last_included.index)
+                .map_err(|error| error.to_string())?;
             let (record, receipt) = node.snapshots.mark_received(turn).map_err(|error| error.to_string())?;
             let last_included = record.at();
             let (bytes, verifying_ms) = (record.metadata.size.saturating_sub(offset), milliseconds(begun.elapsed()));

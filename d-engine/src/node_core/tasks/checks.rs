@@ -1,6 +1,7 @@
 //! Schedules consistency checks, and conducts them on the leader: a [`Mark::Check`] in the log, every member's digest, a verdict.
 
 mod verdict;
+mod votes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::apply::mark::Mark;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
-pub(super) use verdict::is_majority;
+pub(super) use votes::is_majority;
 
 /// How long after a restart a member requests a check. By then it has usually caught up, and a short-lived program has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
@@ -67,6 +68,9 @@ impl NodeCore {
         let digests = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
         let (mut report, majority) = verdict::judge(&membership, &digests);
         (report.index, report.at_ms) = (at.index, unix_time_ms());
+        if let Some(digest) = votes::confirmed(&membership, &digests) {
+            self.append_mark(&Mark::Confirmed { index: at.index, digest }, term).await?;
+        }
         self.append_mark(&Mark::Verdict { report, majority }, term).await.map(drop)
     }
 
@@ -152,11 +156,9 @@ pub(super) async fn conduct_checks(node: Weak<NodeCore>) {
 /// Has the state that this node loaded from its disk compared with the other members'.
 pub(super) async fn check_after_restart(node: Weak<NodeCore>) {
     let started_ms = unix_time_ms();
-    let (mut since, mut pause) = (Instant::now(), RESTART_DELAY);
+    let mut pause = RESTART_DELAY;
     loop {
-        while since.elapsed() < pause {
-            sleep(pause.saturating_sub(since.elapsed())).await;
-        }
+        sleep_in_real_time(pause).await;
         let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
         let maintenance = node.view.maintenance();
         let measured = maintenance.digest.map(|digest| digest.index);
@@ -170,7 +172,36 @@ pub(super) async fn check_after_restart(node: Weak<NodeCore>) {
         if node.has_state() && node.verify().await.is_ok() {
             return;
         }
-        (since, pause) = (Instant::now(), PAUSE_MAX.min(pause * 2));
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// Has a copied state checked soon, because it has no vote of its own until then. Later attempts are left to the periodic checks.
+pub(super) async fn check_copies(node: Weak<NodeCore>, interval: Duration) {
+    let Some(mut origin) = node.upgrade().map(|node| node.events.journal().origin.subscribe()) else { return };
+    loop {
+        let mut pause = RESTART_DELAY;
+        while origin.borrow_and_update().copied_from.is_some() && pause <= interval.max(RESTART_DELAY) {
+            sleep_in_real_time(pause).await;
+            pause *= 2;
+            let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
+            let is_due = origin.borrow().copied_from.is_some() && node.has_state();
+            let is_checked = is_due && node.verify().await.is_ok();
+            // A state machine without digests is never confirmed.
+            if is_checked && node.view.maintenance().digest.is_some_and(|digest| digest.error.is_some()) {
+                break;
+            }
+        }
+        if origin.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn sleep_in_real_time(time: Duration) {
+    let since = Instant::now();
+    while since.elapsed() < time {
+        sleep(time.saturating_sub(since.elapsed())).await;
     }
 }
 

@@ -84,6 +84,9 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     node.spawn(checks::stop_reads_if_diverged(weak()));
     node.spawn(repair_stop::watch_unreadable_state(weak()));
     node.spawn(repair_stop::retry_marker(weak()));
+    if config.repair.check_interval_ms > 0 {
+        node.spawn(checks::check_copies(weak(), Duration::from_millis(config.repair.check_interval_ms)));
+    }
     if config.repair.check_interval_ms > 0 && has_restarted {
         node.spawn(checks::check_after_restart(weak()));
     }

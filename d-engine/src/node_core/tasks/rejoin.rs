@@ -18,6 +18,7 @@ use crate::transport::others::Others;
 
 struct Rejoin {
     others: Others,
+    has_requested_check: bool,
     /// `None` until the node knows that it has had an earlier incarnation.
     marker: Option<Marker>,
     silence: Silence,
@@ -27,7 +28,7 @@ struct Rejoin {
 pub(super) async fn rejoin(node: Weak<NodeCore>, mut others: Others, marker: Option<Marker>) {
     others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
     let Some(silence) = node.upgrade().map(|node| Silence::new(&node.config)) else { return };
-    Rejoin { others, marker, silence }.run(node).await;
+    Rejoin { others, has_requested_check: false, marker, silence }.run(node).await;
 }
 
 impl NodeCore {
@@ -103,6 +104,10 @@ impl Rejoin {
                 tracing::debug!(%error, "this node was not promoted yet");
             }
             return Ok(false);
+        }
+        if !std::mem::replace(&mut self.has_requested_check, true) {
+            // A diverged leader then stops before it sends its state. The check runs during the wait for silence.
+            self.others.request_check(&found).await;
         }
         node.in_cluster(|cluster| cluster.is_replacing = true);
         if !self.silence.is_long_enough(member) {

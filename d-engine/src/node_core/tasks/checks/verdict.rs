@@ -4,6 +4,8 @@ use d_engine_api::{CheckReport, CheckVerdict, DigestReport};
 use d_engine_core::{Membership, StateDigest};
 use d_engine_raft::NodeId;
 
+use super::votes::has_majority;
+
 /// Returns the verdict, without index and time, and the digest of a majority of all voters, if there is one. `reports` has one item
 /// for each member.
 pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -> (CheckReport, Option<StateDigest>) {
@@ -17,7 +19,7 @@ pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -
 
     let holders = |digest: &StateDigest| nodes(&digests, |other| other == digest);
     let all = || digests.iter().map(|(_, digest)| *digest);
-    let majority = all().find(|digest| is_majority(membership, &holders(digest)));
+    let majority = all().find(|digest| has_majority(membership, reports, &holders(digest)));
     let most_common = || all().max_by_key(|digest| nodes(&digests, |other| other.scheme == digest.scheme).len());
     let reference = majority.or_else(most_common);
     let is_comparable = |digest: &StateDigest| reference.is_some_and(|reference| reference.scheme == digest.scheme);
@@ -39,12 +41,6 @@ pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -
 
 fn nodes<T>(values: &[(NodeId, T)], matches: impl Fn(&T) -> bool) -> Vec<NodeId> {
     values.iter().filter(|(_, value)| matches(value)).map(|(node, _)| *node).collect()
-}
-
-/// During a membership change, this requires a majority of both the old and the new voters.
-pub(crate) fn is_majority(membership: &Membership, nodes: &[NodeId]) -> bool {
-    let of = |voters: Vec<NodeId>| voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len() / 2;
-    of(membership.voters().collect()) && (!membership.is_joint() || of(membership.old_voters().collect()))
 }
 
 #[cfg(test)]
