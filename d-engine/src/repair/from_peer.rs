@@ -21,7 +21,7 @@ use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unles
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
-use crate::transport::others::Other;
+use crate::transport::others::{Other, Others};
 use crate::util::fs::{free_bytes, io_error, sync_dir};
 use crate::{NodeConfig, StartupError};
 
@@ -116,6 +116,7 @@ impl Repair<'_> {
         loop {
             let mut found = self.survey().await?;
             found.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
+            Others::check_agreement(&found).map_err(|why| self.pending(&why))?;
             sources::sort(&mut found);
             for peer in found.iter().filter(|other| other.status().applied >= needed) {
                 let downloaded = self.download(peer, cluster, needed).await;

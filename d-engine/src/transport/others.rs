@@ -5,7 +5,9 @@ use std::sync::Arc;
 #[cfg(feature = "server")]
 use std::time::Duration;
 
-use d_engine_api::{MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource};
+use d_engine_api::{
+    CheckVerdict, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource,
+};
 #[cfg(feature = "server")]
 use d_engine_net::{Client, ClientOptions, Connection, NodeTls};
 use futures_util::future::join_all;
@@ -112,12 +114,26 @@ impl Others {
         const RECENT_MS: u64 = 60_000;
         let leader = found.iter().find(|other| other.status().is_leader())?;
         let now_ms = d_engine_core::command::unix_time_ms();
-        let is_recent = leader.report.check.as_ref().is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
+        // A difference may have been that of this node's former state.
+        let check = leader.report.check.as_ref().filter(|check| !check.differing.contains(&self.config.node.id));
+        let is_recent = check.is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
         let working = found.iter().filter(|other| !other.status().has_failed()).count();
         if self.config.repair.check_interval_ms == 0 || is_recent || working < 2 {
             return None;
         }
         leader.operate(Operation::Check).await.ok().map(|done| done.index)
+    }
+
+    /// Explains why no state may be copied if the latest check among `found` could not tell which one is correct.
+    pub(crate) fn check_agreement(found: &[Other]) -> Result<(), String> {
+        let checks = found.iter().filter_map(|other| other.report.check.as_ref());
+        match checks.max_by_key(|check| check.index) {
+            Some(check) if check.verdict == CheckVerdict::NoMajority => Err(format!(
+                "no member is known to have the correct state: {check}. Run `d-engine verify`. If they still differ, \
+                 restore a snapshot of the member that you trust as a new cluster"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the leader among `found` and its entry for this node's id, or explains why this node cannot rejoin now.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::open_repaired;
-use d_engine::storage::{BackendOptions, Error};
+use d_engine::state_machine::{Bytes, InMemory, InMemoryState};
+use d_engine::storage::{BackendOptions, Error, KvStore as _, WriteBatch};
 use d_engine::{Backend, KvCommand, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::time::{sleep, timeout};
 
@@ -189,6 +190,30 @@ async fn the_peers_are_compared_before_one_of_them_is_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_state_is_copied_while_the_only_two_sources_differ() {
+    let (three, store) = (Three::new(), MemKvStore::new());
+    let machine = Arc::new(KvStateMachine::new(store.clone()).unwrap());
+    let first = three.builder(1).state_machine(machine).start().await.unwrap();
+    let mut nodes = vec![first, three.start(2).await, three.start(3).await];
+    eventually(|| nodes[0].put("acknowledged", "yes")).await;
+    digests_are_equal(&nodes).await;
+    stop_last(&mut nodes).await;
+    let (key, mut batch) = (&b"\x01acknowledged"[..], WriteBatch::new());
+    batch.put(key, [&store.get(key).unwrap().unwrap()[..], b"!"].concat());
+    store.write(batch).unwrap();
+    eventually(|| nodes[1].verify()).await;
+
+    mark(&three.dir(3), "diverged");
+    let refusal = three.builder(3).start().await.unwrap_err();
+    assert!(matches!(&refusal, StartupError::RepairPending { why, .. } if why.contains("correct state")), "{refusal}");
+    fs::remove_dir_all(three.dir(3)).unwrap();
+    nodes.push(three.start(3).await);
+    until("the node says why", || nodes[2].status().failure.is_some_and(|why| why.contains("correct state"))).await;
+    drop(nodes.pop());
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_marker_whose_cause_has_gone_is_dropped_unless_it_records_a_loss_or_a_divergence() {
     let three = Three::new();
     let dir = three.dir(3);
@@ -348,9 +373,7 @@ impl Fault for Always {
 
 fn lone_node_with(fault: &Arc<Always>, dir: &Path) -> NodeBuilder {
     let fault = Arc::clone(fault);
-    let mut config = quick(NodeConfig::new(1, dir));
-    config.snapshot.max_entries_behind = 0;
-    builder(config).open_state_machine(move |_| {
+    builder(quick(NodeConfig::new(1, dir))).open_state_machine(move |_| {
         Ok(Faulty { inner: Arc::new(KvStateMachine::new(MemKvStore::new())?), fault: Arc::clone(&fault) })
     })
 }
@@ -371,15 +394,41 @@ async fn an_apply_error_that_recurs_after_a_rebuild_is_not_repaired_again() {
     }
 }
 
+/// A version of a state machine that takes its own snapshots for damaged ones.
+struct Incompatible;
+
+impl InMemoryState for Incompatible {
+    const MACHINE_NAME: &'static str = "incompatible";
+
+    fn apply(&mut self, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn query(&self, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn save(&self) -> Vec<u8> {
+        vec![1]
+    }
+
+    fn restore(_: &[u8]) -> d_engine::Result<Self> {
+        Err(Error::corrupt("an unknown format"))
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_intact_snapshot_that_the_state_machine_rejects_is_not_damage() {
-    let (dir, fault) = (tempfile::tempdir().unwrap(), Arc::new(Always(Step::InstallSnapshot, true.into())));
-    let node = lone_node_with(&fault, dir.path()).start().await.unwrap();
-    eventually(|| node.propose(KvCommand::Put { key: "key".into(), value: "value".into() }.encode())).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = quick(NodeConfig::new(1, dir.path()));
+    config.snapshot.max_entries_behind = 0;
+    let start = || builder(config.clone()).open_state_machine(|_| Ok(InMemory::new(Incompatible))).start();
+    let node = start().await.unwrap();
+    eventually(|| node.propose("command")).await;
     node.snapshot().await.unwrap();
     until("the log is purged", || node.status().purged > 0).await;
     node.shutdown().await.unwrap();
-    let refusal = lone_node_with(&fault, dir.path()).start().await.unwrap_err();
+    let refusal = start().await.unwrap_err();
     assert!(matches!(refusal, StartupError::Storage { source: Error::Unsupported { .. }, .. }), "{refusal}");
     assert!(!dir.path().join("damaged").exists() && !dir.path().join("REPAIR").exists());
 }

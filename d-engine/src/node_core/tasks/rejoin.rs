@@ -109,6 +109,7 @@ impl Rejoin {
             // A diverged leader then stops before it sends its state. The check runs during the wait for silence.
             self.others.request_check(&found).await;
         }
+        Others::check_agreement(&found)?;
         node.in_cluster(|cluster| cluster.is_replacing = true);
         if !self.silence.is_long_enough(member) {
             return Err(format!(
