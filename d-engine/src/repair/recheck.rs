@@ -40,6 +40,10 @@ impl Repair<'_> {
     async fn is_readable(&self, damage: Damage, parts: &Parts) -> Result<bool, StartupError> {
         let Some(intact) = self.open_intact(parts).await? else { return Ok(false) };
         let Intact { storage, .. } = intact;
+        // Opening the log has discarded the damaged entries, which may have been acknowledged.
+        if matches!(damage, Damage::Log { through } if through > storage.log.last_index()) {
+            return Ok(false);
+        }
         let (parts, config, runtime) = (parts.closed(), self.config.clone(), Handle::current());
         let scrubbed = blocking(StartupStep::RepairingDirectory.phrase(), move || {
             let dir = &config.node.data_dir;

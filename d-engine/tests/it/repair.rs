@@ -224,7 +224,7 @@ async fn a_marker_whose_cause_has_gone_is_dropped_unless_it_records_a_loss_or_a_
         three.builder(3).start().await.unwrap().shutdown().await.unwrap();
         assert!(!dir.join("REPAIR").exists() && !dir.join("damaged").exists() && methods(&dir).is_empty(), "{stage}");
     }
-    for stage in ["lost", "diverged"] {
+    for stage in ["lost", "diverged", "log 1000"] {
         mark(&dir, stage);
         assert!(matches!(three.builder(3).start().await, Err(StartupError::RepairPending { .. })), "{stage}");
         assert!(dir.join("REPAIR").exists());
