@@ -159,7 +159,7 @@ pub enum MembershipError {
         needs: u64,
     },
     /// The new member cannot be reached at its address.
-    #[error("cannot reach node {node} at {address}: {why}; start the node before you add it")]
+    #[error("cannot reach node {node} at {}: {}; start the node before you add it", crate::printable(.address), crate::printable(.why))]
     Unreachable {
         /// The node.
         node: u64,
@@ -170,8 +170,9 @@ pub enum MembershipError {
     },
     /// The new member belongs to another cluster.
     #[error(
-        "node {node} at {address} belongs to cluster {theirs}, not to this cluster ({ours}); restart that node with \
-         --join and an empty data directory"
+        "node {node} at {} belongs to cluster {theirs}, not to this cluster ({ours}); restart that node with \
+         --join and an empty data directory",
+        crate::printable(.address)
     )]
     OtherCluster {
         /// The node.
@@ -184,7 +185,7 @@ pub enum MembershipError {
         ours: String,
     },
     /// A different node is running at the new member's address.
-    #[error("the node at {address} is node {found}, not node {node}")]
+    #[error("the node at {} is node {found}, not node {node}", crate::printable(.address))]
     OtherNode {
         /// The node.
         node: u64,

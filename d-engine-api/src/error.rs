@@ -5,7 +5,7 @@ use d_engine_core::KvReject;
 use d_engine_core::command::{AccessError, AppError};
 use d_engine_raft::{ChangeError, NodeId, Rejection};
 
-use super::MembershipError;
+use super::{MembershipError, printable};
 
 /// The result of a request.
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
@@ -38,7 +38,7 @@ pub enum ClientError {
         why: Reason,
     },
     /// No node could serve the request. It had no effect and can be retried.
-    #[error("the request failed and had no effect: {why}; retry on this node or another one")]
+    #[error("the request failed and had no effect: {}; retry on this node or another one", printable(.why))]
     Unavailable {
         /// A description of the cause.
         why: String,
@@ -66,7 +66,7 @@ fn not_leader(leader: Option<&LeaderHint>) -> String {
             format!("this node is not the leader; send the request to node {node}")
         }
         Some(LeaderHint { node, address }) => {
-            format!("this node is not the leader; send the request to node {node} at {address}")
+            format!("this node is not the leader; send the request to node {node} at {}", printable(address))
         }
         None => "this node is not the leader and no leader is known; retry after the election".to_owned(),
     }
@@ -206,13 +206,13 @@ pub enum Reason {
     #[error("cannot read earlier revisions because history is off; to turn it on, run: d-engine history on")]
     NoHistory,
     /// The request cannot be decoded, or its fields contradict each other.
-    #[error("malformed request: {why}")]
+    #[error("malformed request: {}", printable(.why))]
     Malformed {
         /// A description of the problem.
         why: String,
     },
     /// The node or its state machine does not support the request.
-    #[error("unsupported: {why}")]
+    #[error("unsupported: {}", printable(.why))]
     Unsupported {
         /// What is not supported.
         why: String,

@@ -23,6 +23,7 @@ mod maintenance;
 #[doc(hidden)]
 pub mod metrics;
 mod part_names;
+mod printable;
 mod quota;
 mod readiness;
 mod renamed;
@@ -56,6 +57,8 @@ pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
 pub use listeners::{CertificateStatus, Exposure, ListenerStatus};
 pub use maintenance::{BackupReport, CheckReport, CheckVerdict, DigestReport, RepairReport, ScrubReport};
 pub use part_names::PartNames;
+#[doc(hidden)]
+pub use printable::printable;
 pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;

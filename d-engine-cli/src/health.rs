@@ -25,8 +25,9 @@ pub(crate) async fn health(Health { address }: Health) -> Result<(), Failure> {
     let answer = tokio::time::timeout(ANSWER_WITHIN, ask(&address)).await.unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {} s", ANSWER_WITHIN.as_secs())))
     });
-    let answer =
-        answer.map_err(|error| Failure::new(format!("cannot query {address}: {error}")).next("d-engine status"))?;
+    let answer = answer.map_err(|error| {
+        Failure::new(format!("cannot query {}: {error}", d_engine_net::printable(&address))).next("d-engine status")
+    })?;
     let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "invalid HTTP response"));
     if head.split(' ').nth(1) == Some("200") {
         print(reason.trim());

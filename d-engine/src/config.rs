@@ -10,6 +10,7 @@
 
 mod check;
 mod compression;
+mod credentials;
 mod engine;
 mod etcd;
 mod file;

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use d_engine::cluster::FailureKind;
-use d_engine_net::{AccessError, ClientError, MembershipError, Reason};
+use d_engine_net::{AccessError, ClientError, MembershipError, Reason, printable};
 use serde_json::json;
 
 use super::client::ClientArguments;
@@ -120,11 +120,17 @@ impl Failure {
         if format == Format::Json {
             return print_error(json!({ "error": self.why, "next": next, "exit": self.exit.code() }));
         }
-        print_error(format_args!("error: {}", self.why));
+        print_error(format_args!("error: {}", escaped(&self.why)));
         if let Some(next) = next {
-            print_error(format_args!("try: {next}"));
+            print_error(format_args!("try: {}", printable(&next)));
         }
     }
+}
+
+/// Escapes what a message has echoed from a user or a node. It keeps the lines and tabs, with which configuration errors are laid out.
+fn escaped(message: &str) -> String {
+    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    message.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// What to try if a connection failed because a certificate is missing.
@@ -180,6 +186,11 @@ impl<T, E> OrFail<T, E> for Result<T, E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_keeps_its_layout_but_cannot_control_the_terminal() {
+        assert_eq!(escaped("a\u{1b}[2J\r\n\tb"), "a\\u{1b}[2J\\r\n\tb");
+    }
 
     #[test]
     fn an_unknown_outcome_has_its_own_exit_code_and_names_the_way_to_see() {

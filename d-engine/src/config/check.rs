@@ -206,7 +206,11 @@ fn check_host_port(address: &str) -> Result<(), String> {
     let good = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && !host.contains(':') && port.parse::<u16>().is_ok());
-    if good { Ok(()) } else { Err(format!("\"{address}\" is not a valid address; use host:port, such as node1:9081")) }
+    if good && d_engine_api::printable(address) == address {
+        Ok(())
+    } else {
+        Err(format!("\"{address}\" is not a valid address; use host:port, such as node1:9081"))
+    }
 }
 
 #[cfg(test)]

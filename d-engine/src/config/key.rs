@@ -163,7 +163,7 @@ impl Key {
         read.map_err(|why| format!("{why}; {}", unit.advice()))
     }
 
-    /// The value in effect, for lists.
+    /// The value in effect, for lists. Credentials are hidden.
     pub(super) fn shown(&self, config: &NodeConfig) -> String {
         let value = (self.value)(config);
         match self.name {
@@ -173,7 +173,7 @@ impl Key {
                 "(hidden, because it may contain credentials)".to_owned()
             }
             _ if value.is_unset() => "(none)".to_owned(),
-            _ => value.shown(),
+            _ => super::credentials::hidden(&value.shown()),
         }
     }
 

@@ -238,6 +238,17 @@ mod tests {
     }
 
     #[test]
+    fn values_and_errors_show_neither_credentials_nor_control_characters() {
+        let settings = [("etcd.listen", "127.0.0.1:2379"), ("etcd.advertise", "http://user:secret@a:1")];
+        let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let (_, keys) = NodeConfig::load_explained(None, [], settings).unwrap();
+        assert_eq!(keys.iter().find(|key| key.key == "etcd.advertise").unwrap().value, "http://***********@a:1");
+        let (_, shown) =
+            wrong_lines("[cluster]\njoin = \"http://user:secret@a:1\"\n[node]\nadvertise = \"a\\u001b:1\"\n");
+        assert!(!shown.contains("secret") && !shown.contains('\u{1b}') && shown.contains(r"a\u{1b}:1"), "{shown}");
+    }
+
+    #[test]
     fn all_errors_are_shown_at_once_with_their_places() {
         let text = "\
 [node]

@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+use d_engine_api::printable;
+
+use super::credentials::hidden;
+
 /// Characters of a line that are shown, and how many of them before the place of a mistake in a longer one.
 const SHOWN_MAX: usize = 160;
 const SHOWN_BEFORE: usize = 40;
@@ -63,7 +67,7 @@ impl ConfigErrors {
 
 impl ConfigProblem {
     pub(super) fn new(key: impl Into<String>, why: impl Into<String>) -> Self {
-        Self { key: key.into(), why: why.into(), place: None }
+        Self { key: key.into(), why: hidden(&why.into()), place: None }
     }
 
     pub(super) fn at(self, place: Option<Place>) -> Self {
@@ -106,14 +110,14 @@ impl fmt::Display for ConfigErrors {
 
 impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "  {}{}{}", self.key, if self.key.is_empty() { "" } else { " " }, self.why)?;
+        write!(f, "  {}{}{}", printable(&self.key), if self.key.is_empty() { "" } else { " " }, printable(&self.why))?;
         match &self.place {
             None => Ok(()),
             Some(Place::Override) => write!(f, "\n    --> set by a command-line flag"),
             Some(Place::Environment { variable }) => write!(f, "\n    --> environment variable {variable}"),
             Some(Place::File { path, line, column, width, text }) => {
                 let gutter = " ".repeat(line.to_string().len());
-                let (text, marks) = underlined(text, *column, *width);
+                let (text, marks) = underlined(&hidden(text), *column, *width);
                 write!(
                     f,
                     "\n    --> {path}:{line}:{column}\n    {gutter} |\n    {line} | {text}\n    {gutter} | {marks}"

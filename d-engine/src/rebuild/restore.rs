@@ -96,7 +96,7 @@ impl Restore {
             }
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0)) {
-                return fail(format!("invalid address \"{address}\" for node {node}; use host:port"));
+                return fail(format!("invalid address {address:?} for node {node}; use host:port"));
             }
             if let Some((other, _)) = self.members[..place].iter().find(|(other, at)| other == node || at == address) {
                 return fail(format!("duplicate id or address: node {node} at {address} conflicts with node {other}"));

@@ -242,3 +242,16 @@ async fn a_member_that_was_down_follows_a_leader_with_a_new_directory_and_addres
     assert_eq!(eventually(|| nodes[4].get("k")).await.value.unwrap(), "v");
     shut_down(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_with_control_characters_is_rejected_and_echoed_escaped() {
+    let node = crate::support::alone_in_memory().await;
+    let address = "a\u{1b}[2J\nb:1".to_owned();
+    let error = crate::support::client_of(&node)
+        .operate(d_engine::Operation::Move { node: 1, address })
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains(r"a\u{1b}[2J\nb:1") && !error.contains(char::is_control), "{error:?}");
+    node.shutdown().await.unwrap();
+}

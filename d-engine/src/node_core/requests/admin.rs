@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::admission::Forward;
-use d_engine_api::{ClientError, MembershipError, NodeReport, Operated, Operation, Reason, Result};
+use d_engine_api::{ClientError, MembershipError, NodeReport, Operated, Operation, Reason, Result, printable};
 use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
@@ -23,6 +23,13 @@ impl NodeCore {
     pub(crate) async fn operate(self: &Arc<Self>, mut operation: Operation, forward: Forward) -> Result<Operated> {
         if operation == Operation::MakeSnapshot {
             return self.snapshot().await.map(|at| Operated::new(at.index));
+        }
+        if let Operation::AddLearner { address, .. }
+        | Operation::Replace { address, .. }
+        | Operation::Move { address, .. } = &operation
+            && printable(address) != *address
+        {
+            return Err(ClientError::malformed(format!("{address:?} is not a valid address; use host:port")));
         }
         let deadline = self.deadline();
         // A leader that was just elected has not heard from every member yet.
