@@ -8,6 +8,7 @@ use d_engine_core::command::AccessControl;
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
 use futures_util::future::join_all;
 
+use super::admission::AccessState;
 use super::{
     ClusterView, Inspection, NodeAnswer, NodeReport, Operated, Operation, Reason, Result, ServerLimits, SnapshotAnswer,
     SnapshotOffer, SnapshotSource, answer_of,
@@ -86,6 +87,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// starts, which then checks every call of a client.
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         None
+    }
+
+    /// Returns whether [`access_control`](NodeService::access_control) is recent enough to admit clients. Never waits.
+    fn access_state(&self) -> AccessState {
+        AccessState::Current
     }
 
     /// Whether reads of the state machine never wait for a disk. Then the short calls of a connection share one task.

@@ -33,7 +33,10 @@ impl Restored {
     }
 
     /// Rejects states that no sequence of writes and crashes can produce. They mean that files were lost or replaced.
-    pub(crate) fn check(&self, config: &Config) -> Result<(), StartError> {
+    ///
+    /// # Errors
+    /// The first inconsistency, or an error in `config`.
+    pub fn check(&self, config: &Config) -> Result<(), StartError> {
         if let Some(error) = config.errors().into_iter().next() {
             return Err(StartError::Config(error.to_string()));
         }

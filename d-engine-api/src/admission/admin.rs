@@ -9,6 +9,8 @@ use crate::{
     Inspection, NodeReport, Operated, Operation, ReadMode, Result, SnapshotAnswer, SnapshotOffer, SnapshotSource,
 };
 
+const DOWNLOAD: &str = "snapshot.download";
+
 impl Caller {
     /// Returns the node's report. With `confirmed`, the node must be the leader, and a quorum confirms its status.
     pub async fn report(&self, confirmed: bool) -> Result<NodeReport> {
@@ -17,7 +19,13 @@ impl Caller {
         let confirmed = if confirmed { Some(self.node().confirmed_status().await?) } else { None };
         let mut report = self.node().report();
         report.status = confirmed.unwrap_or(report.status);
-        Ok(report)
+        Ok(self.redact(report))
+    }
+
+    /// Removes the digest from a report unless the caller is an admin or a node. A digest lets its reader confirm a guess about any key.
+    pub fn redact(&self, mut report: NodeReport) -> NodeReport {
+        report.digest.take_if(|_| self.check_now(&[AccessNeed::Admin]).is_err());
+        report
     }
 
     /// Inspects the node's host and its connections to the other members.
@@ -32,7 +40,7 @@ impl Caller {
             return self.report(confirmed).await;
         }
         self.check_relay(&[]).await?;
-        self.node().report_of(member, confirmed).await
+        self.node().report_of(member, confirmed).await.map(|report| self.redact(report))
     }
 
     /// Like [`inspect`](Caller::inspect), for the member with the given id.
@@ -67,7 +75,7 @@ impl Caller {
         operated
     }
 
-    /// Takes a snapshot for the caller to download.
+    /// Takes a snapshot for the caller to download. Call [`continue_download`](Caller::continue_download) for each part.
     pub async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
         let audited = self.check_download().await?;
         let snapshot = self.node().fetch_snapshot(local).await;
@@ -79,9 +87,13 @@ impl Caller {
 
     /// Checks that the caller may download a snapshot, in any format. Finish the audit entry before you send the first byte.
     pub async fn check_download(&self) -> Result<Audited> {
-        const ACTION: &str = "snapshot.download";
-        self.permit(ACTION, &[AccessNeed::Backup]).await?;
-        Ok(self.audit(Action::new(ACTION)))
+        self.permit(DOWNLOAD, &[AccessNeed::Backup]).await?;
+        Ok(self.audit(Action::new(DOWNLOAD)))
+    }
+
+    /// Checks that the caller still has the permission for its download. Call it before you send each part.
+    pub fn continue_download(&self) -> Result<()> {
+        self.check_now(&[AccessNeed::Backup]).inspect_err(self.refusal_of(DOWNLOAD))
     }
 
     /// Logs that the caller was not allowed to send a snapshot.

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use d_engine_core::command::{AccessControl, AccessError, AccessNeed, Permissions};
+use d_engine_core::command::{AccessControl, AccessNeed, Permissions};
 use d_engine_core::sync::lock;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::audit::{Action, Refusals};
 use super::leases::is_about_lease;
@@ -16,6 +16,8 @@ use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
 
 /// How long a node tries to catch up with the leader before it refuses a request.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// How often a waiting request checks whether the node's [`AccessState`] is known.
+const STATE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A node behind its access control. Cheap to clone.
 #[derive(Clone)]
@@ -29,6 +31,8 @@ struct Shared {
     changed: watch::Sender<()>,
     /// Caches a positive result of [`NodeService::has_caught_up`].
     has_caught_up: AtomicBool,
+    /// Caches [`AccessState::Current`].
+    is_current: AtomicBool,
     refusals: Refusals,
     /// Limits the threads that run long reads.
     long_reads: Arc<Semaphore>,
@@ -47,6 +51,7 @@ impl Gate {
             control,
             changed,
             has_caught_up: AtomicBool::new(false),
+            is_current: AtomicBool::new(false),
             refusals: Refusals::default(),
             long_reads: Arc::new(Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))),
         }))
@@ -74,6 +79,49 @@ impl Gate {
         }
         has_caught_up.load(Ordering::Acquire)
     }
+
+    /// Fails while the access settings may be outdated. Call it before you read them.
+    fn check_state(&self) -> Result<()> {
+        if self.0.is_current.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        match self.state() {
+            AccessState::Current | AccessState::Empty => Ok(()),
+            AccessState::Behind(why) | AccessState::Unknown(why) => Err(ClientError::unavailable(why)),
+        }
+    }
+
+    /// Like [`check_state`](Gate::check_state), but gives the node a moment to ask the leader.
+    async fn await_state(&self) -> Result<()> {
+        let deadline = Instant::now() + CATCH_UP_MAX;
+        while matches!(self.state(), AccessState::Unknown(_)) && Instant::now() < deadline {
+            sleep(STATE_INTERVAL).await;
+        }
+        self.check_state()
+    }
+
+    pub(super) fn state(&self) -> AccessState {
+        let Shared { node, is_current, .. } = &*self.0;
+        if is_current.load(Ordering::Acquire) {
+            return AccessState::Current;
+        }
+        let state = node.access_state();
+        is_current.fetch_or(state == AccessState::Current, Ordering::Release);
+        state
+    }
+}
+
+/// Whether a node's access settings are recent enough to admit clients. A crash or a repair can take them back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AccessState {
+    /// They include every change that the node has ever applied. This state lasts until the node stops.
+    Current,
+    /// The node has no data and knows no members, so it has nothing to protect yet.
+    Empty,
+    /// The node must ask the leader whether they are current. The text is the reason given to clients.
+    Unknown(String),
+    /// They lack a change. The text is the reason given to clients.
+    Behind(String),
 }
 
 /// The credentials of a caller.
@@ -119,7 +167,7 @@ impl Caller {
     /// Checks that the caller has every permission in `needs`. An empty list requires only a valid user.
     ///
     /// # Errors
-    /// `Rejected` with an [`AccessError`], or `Unavailable` if the check requires a quorum and there is none.
+    /// `Rejected` with an [`AccessError`](crate::AccessError), or `Unavailable` if the check requires a quorum and there is none.
     pub async fn check(&self, needs: &[AccessNeed]) -> Result<()> {
         self.catch_up().await?;
         self.authorize(needs, ReadMode::Linearizable).await.inspect_err(self.refusal_of(self.method))
@@ -128,7 +176,7 @@ impl Caller {
     /// Like [`check`](Caller::check), for a request that the node serves from its local state. Does not require a quorum.
     ///
     /// # Errors
-    /// `Rejected` with an [`AccessError`].
+    /// `Rejected` with an [`AccessError`](crate::AccessError), or `Unavailable` while the access settings may be outdated.
     pub async fn check_locally(&self, needs: &[AccessNeed]) -> Result<()> {
         self.permit(self.method, needs).await
     }
@@ -144,13 +192,14 @@ impl Caller {
 
     /// Checks permissions. `mode` is the consistency with which the keys of leases are looked up.
     pub(super) async fn authorize(&self, needs: &[AccessNeed], mode: ReadMode) -> Result<()> {
-        if self.verdict(needs).is_ok() {
+        if self.check_now(needs).is_ok() {
             return Ok(());
         }
         // Boxed to keep the future of every request small.
         Box::pin(async move {
             let (of_leases, others): (Vec<_>, Vec<_>) = needs.iter().cloned().partition(is_about_lease);
-            if self.verdict(&others).is_err() {
+            self.gate.await_state().await?;
+            if self.check_now(&others).is_err() {
                 // A follower may not have applied a change that another node has acknowledged. Without a quorum, the refusal stands.
                 let _ = timeout(CATCH_UP_MAX, self.node().ask(revision_query(), ReadMode::Linearizable)).await;
                 self.check_now(&others)?;
@@ -162,16 +211,16 @@ impl Caller {
 
     /// Checks permissions against the settings that this node has applied.
     pub(super) fn check_now(&self, needs: &[AccessNeed]) -> Result<()> {
-        Ok(self.verdict(needs)?)
-    }
-
-    fn verdict(&self, needs: &[AccessNeed]) -> Result<(), AccessError> {
-        self.permissions()?.map_or(Ok(()), |permissions| permissions.check(needs))
+        self.permissions()?.map_or(Ok(()), |permissions| Ok(permissions.check(needs)?))
     }
 
     /// Authenticates the caller. Returns `None` if access control does not apply to it at the moment.
-    pub(super) fn permissions(&self) -> Result<Option<Arc<Permissions>>, AccessError> {
-        let Some(control) = self.control().filter(|control| control.version() != 0) else { return Ok(None) };
+    pub(super) fn permissions(&self) -> Result<Option<Arc<Permissions>>> {
+        let Some(control) = self.control() else { return Ok(None) };
+        self.gate.check_state()?;
+        if control.version() == 0 {
+            return Ok(None);
+        }
         let mut known = lock(&self.known);
         if known.as_ref().is_none_or(|(version, _)| *version != control.version()) {
             *known = Some(match &self.proof {
@@ -183,9 +232,9 @@ impl Caller {
         Ok(known.as_ref().map(|(_, permissions)| Arc::clone(permissions)))
     }
 
-    /// Returns whether access control applies to the caller at the moment.
+    /// Returns whether access control applies to the caller at the moment, or may apply although the node does not know it.
     pub(super) fn is_checked(&self) -> bool {
-        self.control().is_some_and(|control| control.version() != 0)
+        self.control().is_some_and(|control| self.gate.check_state().is_err() || control.version() != 0)
     }
 
     /// Waits until a node that has just started has the cluster's access settings. Until then, it may not know that access control

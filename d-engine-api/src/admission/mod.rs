@@ -11,6 +11,8 @@
 //! | Watch | [`Caller::admit_watch`] | Key sizes, and permissions for as long as the watch lasts |
 //! | Administration | One method of [`Caller`] each | Permissions |
 //!
+//! No request of a client is admitted while the node's access settings may be outdated; see [`AccessState`].
+//!
 //! A `Caller` also writes the audit log, to the `tracing` target [`AUDIT`].
 //!
 //! In-process calls have no caller and no size limit on responses, so they pass only [`check_write`].
@@ -25,6 +27,6 @@ mod response_size;
 mod write;
 
 pub use audit::{AUDIT, Audited};
-pub use caller::{Caller, Gate, Proof};
+pub use caller::{AccessState, Caller, Gate, Proof};
 pub use read::AdmittedWatch;
 pub use write::{Admitted, Forward, ShortPuts, Write, WriteRules, check_write};

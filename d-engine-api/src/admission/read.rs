@@ -10,9 +10,9 @@ use d_engine_core::command::{KvWatch, Permissions};
 use d_engine_core::{KvAnswer, KvQuery, LogId, WatchSink};
 use futures_util::future::BoxFuture;
 
-use super::Caller;
 use super::leases::is_about_lease;
 use super::long_reads::is_long;
+use super::{AccessState, Caller};
 use crate::{ClientError, FRAME_LEN_MAX, ReadMode, Reply, Result, revision_query};
 
 impl Caller {
@@ -105,6 +105,10 @@ impl Caller {
     ) -> Result<(AdmittedWatch, BoxFuture<'static, ClientError>)> {
         self.node().check_key_value()?;
         watch.check()?;
+        if self.gate.state() == AccessState::Empty {
+            // The watch would deliver the log as the node receives it, under the permissions of that time.
+            self.catch_up().await?;
+        }
         // Subscribes first, so that no change after the check is missed.
         let (caller, needs, mut changes) = (Arc::clone(self), watch.needs(), self.access_changes());
         self.permit("watch", &needs).await?;

@@ -157,6 +157,7 @@ pub(crate) fn snapshot(
             let (mut blob, remaining_bytes) =
                 (vec![0; left.min(CHUNK_BYTES) as usize], left.saturating_sub(CHUNK_BYTES));
             let (file, blob) = on_disk(&call, move || file.read_exact(&mut blob).map(|()| (file, blob))).await?;
+            call.caller.continue_download().map_err(|error| call.status_of(error))?;
             Result::Ok(Some((
                 pb::SnapshotResponse { header, remaining_bytes, blob: blob.into() },
                 (call, file, remaining_bytes),

@@ -7,6 +7,7 @@ use super::{KvCommand, SUBJECT};
 use crate::codec::Reader;
 use crate::{Error, Result};
 
+const ACCESS: u8 = 15;
 const APP_INSTALL: u8 = 20;
 const APP_FIRE: u8 = 22;
 
@@ -105,10 +106,14 @@ impl KvRequest {
     /// Returns whether an encoded request changes the access settings, the history or an application's version. Reads only the
     /// envelope.
     pub fn is_administrative(bytes: &[u8]) -> bool {
-        const ACCESS: u8 = 15;
         const HISTORY_LIMIT: u8 = 17;
         const COMPACT: u8 = 18;
         matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT | APP_INSTALL, ..])
+    }
+
+    /// Returns whether an encoded request changes the access settings. Reads only the envelope.
+    pub fn is_access_change(bytes: &[u8]) -> bool {
+        matches!(bytes, [VERSION, _, ACCESS, ..])
     }
 
     /// Returns whether an encoded request is an `AppInstall`, `AppCall` or `AppFire`. Reads only the envelope.

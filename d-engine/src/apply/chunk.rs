@@ -32,6 +32,8 @@ struct Chunk {
     first: u64,
     last: u64,
     term: Option<u64>,
+    /// The last entry that changes the access settings.
+    access_change: Option<LogId>,
 }
 
 /// A chunk whose call is still pending, which the apply thread completes.
@@ -173,15 +175,22 @@ impl Applier {
         check_whole(first, last, &entries)?;
         self.writes.decide(&entries, &mut self.decided);
         self.snapshots.see(&entries);
+        let access_change = self.access_floor.last_change(&entries);
+        if let Some(entry) = access_change {
+            self.access_floor.raise(self.snapshots.cluster(), entry);
+        }
         self.terms.clear();
         self.terms.extend(entries.chunk_by(|a, b| a.term == b.term).map(|run| run[0].id()));
         let term = entries.last().map(|entry| entry.term);
         entries.retain(|entry| entry.kind == EntryKind::Command);
-        Ok((Chunk { first, last, term }, entries))
+        Ok((Chunk { first, last, term, access_change }, entries))
     }
 
     /// Responds to the callers that wait for an applied chunk.
     fn answer(&mut self, chunk: &Chunk, results: Vec<ApplyResult>) {
+        if let Some(entry) = chunk.access_change {
+            self.access_floor.follow(self.snapshots.cluster(), entry, self.machine.access_control());
+        }
         // Publish the index before replying, so that a caller can read its own write.
         self.applied.store(chunk.last, Ordering::Release);
         trace::reached("apply", self.snapshots.node, chunk.last);

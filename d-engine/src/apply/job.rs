@@ -1,7 +1,7 @@
 //! The jobs of the apply queue, and the rules for when and on which thread they may run.
 
 use bytes::Bytes;
-use d_engine_core::{Entry, LogId};
+use d_engine_core::{Entry, KvRequest, LogId};
 
 use super::mark::Mark;
 use super::pace::Pace;
@@ -99,8 +99,9 @@ pub(super) fn are_few(jobs: &[ApplyJob], leads: bool, pace: &Pace) -> bool {
         && jobs.iter().all(|job| match job {
             ApplyJob::Apply { entries, .. } => {
                 entries_count += entries.len();
-                // Reading entries from the log (an empty list) and handling a mark can both be slow.
-                !entries.is_empty() && !entries.iter().any(Mark::is_in)
+                // Reading entries from the log (an empty list), handling a mark and recording an access change can be slow.
+                let is_slow = |entry: &Entry| Mark::is_in(entry) || KvRequest::is_access_change(&entry.data);
+                !entries.is_empty() && !entries.iter().any(is_slow)
             }
             ApplyJob::ReadAt { .. } => {
                 is_awaited = true;

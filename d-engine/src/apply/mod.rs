@@ -4,6 +4,7 @@
 //! when to take a snapshot. An error from the state machine fails the node, unless it reports a lack of space: then the same
 //! entries are retried until space is available.
 
+pub(crate) mod access_floor;
 pub(crate) mod checks;
 mod chunk;
 mod job;
@@ -30,6 +31,7 @@ use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
 use crate::util::queue::Sleep;
 use crate::view::promotions::Promotions;
+use access_floor::AccessFloor;
 use checks::Checks;
 use chunk::Unfinished;
 pub(crate) use job::{ApplyJob, ApplyQueue};
@@ -65,6 +67,7 @@ pub(crate) struct Applier {
     reclaim: Reclaim,
     checks: Option<Checks>,
     promotions: Arc<Promotions>,
+    access_floor: Arc<AccessFloor>,
     clock: Ticks,
     /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
@@ -105,6 +108,7 @@ impl Applier {
             snapshots,
             checks: None,
             promotions: Arc::default(),
+            access_floor: Arc::default(),
             clock,
             pace: Pace::new(),
             unfinished: None,
@@ -123,6 +127,12 @@ impl Applier {
     /// Makes this replica record the learners that are meant to vote in `promotions`.
     pub(crate) fn with_promotions(mut self, promotions: Arc<Promotions>) -> Self {
         self.promotions = promotions;
+        self
+    }
+
+    /// Makes this replica record its access changes before it applies them.
+    pub(crate) fn with_access_floor(mut self, floor: Arc<AccessFloor>) -> Self {
+        self.access_floor = floor;
         self
     }
 
@@ -208,6 +218,7 @@ impl Applier {
     fn tick(&mut self, events: &EventLoop) {
         if self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events) {
             self.reclaim.tick(&mut self.snapshots);
+            self.access_floor.retry();
         }
     }
 
@@ -314,6 +325,7 @@ impl Applier {
         if ok {
             // The skipped entries may have cancelled them. The leader appends the current ones again.
             self.promotions.retain(|_| false);
+            self.access_floor.follow(self.snapshots.cluster(), last_included, self.machine.access_control());
             self.applied.store(last_included.index, Ordering::Release);
             self.writes.pass(last_included.index);
             self.release_reads();

@@ -109,6 +109,11 @@ impl Snapshots {
         &self.store
     }
 
+    /// The cluster of the entries seen so far, or 0.
+    pub(crate) fn cluster(&self) -> u128 {
+        self.progress.newest_configuration.as_ref().map_or(0, |configuration| configuration.membership.cluster)
+    }
+
     /// Records committed entries that are about to be applied, in log order.
     pub(crate) fn see(&mut self, entries: &[Entry]) {
         let progress = &mut self.progress;

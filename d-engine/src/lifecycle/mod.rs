@@ -1,6 +1,7 @@
 //! Startup, crash recovery and shutdown of a node.
 
 mod access_guard;
+mod access_replay;
 pub(crate) mod recovery;
 pub(crate) mod shutdown;
 pub(crate) mod start;

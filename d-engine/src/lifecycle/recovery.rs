@@ -8,6 +8,7 @@ use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, St
 use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
 use tokio::runtime::Handle;
 
+use crate::apply::access_floor::AccessFloor;
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::machine_name;
@@ -22,6 +23,7 @@ pub(crate) struct Recovered {
     pub(crate) snapshots: Arc<SnapshotStore>,
     /// The last entry that the state machine has applied, and the configuration as of it.
     pub(crate) applied: Label,
+    pub(crate) access_floor: Arc<AccessFloor>,
     pub(crate) names: PartNames,
     /// The data directory belongs to this state machine, but does not record its name yet.
     pub(crate) is_name_missing: bool,
@@ -66,14 +68,16 @@ pub(crate) fn recover(
             None if stores.is_volatile => false,
             None => machine_name::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
         };
-        let restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
+        let mut restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupStep::RestoringState.failed())?;
-        let applied = label(&restored);
         let mut raft = config.raft_config();
         if stage == Some(Stage::Rejoining) {
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }
+        let access_floor =
+            Arc::new(super::access_replay::restore(config, stores, &mut restored, &names, stage, runtime));
+        let applied = label(&restored);
         let mut core = Driver::new(raft, restored, boot()?, clock.now())?;
         if stores.log.is_in_doubt() {
             tracing::warn!(
@@ -81,7 +85,7 @@ pub(crate) fn recover(
             );
             core.handle(clock.now(), Input::LogInDoubt);
         }
-        Ok(Recovered { core, snapshots, applied, names, is_name_missing, repair })
+        Ok(Recovered { core, snapshots, applied, access_floor, names, is_name_missing, repair })
     };
     recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {

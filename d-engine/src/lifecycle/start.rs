@@ -121,6 +121,7 @@ async fn run(setup: Setup) -> Started {
             clock: Arc::clone(&clock),
             work: Arc::clone(&work),
             machine: Arc::clone(&machine),
+            access_floor: Arc::clone(&recovered.access_floor),
             names,
         })
     });
@@ -156,6 +157,7 @@ async fn run(setup: Setup) -> Started {
         Ticks::new(node.id(), Arc::clone(&clock), view.leadership()),
     )
     .with_promotions(Arc::clone(&view.promotions))
+    .with_access_floor(recovered.access_floor)
     .with_checks(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::NodeConfig;
+use crate::apply::access_floor::AccessFloor;
 use crate::apply::machine::MachineHandle;
 use crate::event_loop::{Applied, EventLoop, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::{Failure, StorageSizes, Work};
@@ -99,16 +100,18 @@ pub(crate) struct Parts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) work: Arc<Work>,
     pub(crate) machine: Arc<dyn StateMachine>,
+    pub(crate) access_floor: Arc<AccessFloor>,
     pub(crate) names: PartNames,
 }
 
 impl NodeCore {
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { config, events, view, transport, snapshots, applied, clock, work, machine, names } = parts;
+        let Parts { config, events, view, transport, snapshots, applied, clock, work, machine, access_floor, names } =
+            parts;
         Self {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
-            availability: Availability::new(&config, applied.load(Ordering::Acquire)),
+            availability: Availability::new(&config, applied.load(Ordering::Acquire), access_floor),
             jump: Awaited::of(&*machine),
             check_request: Arc::default(),
             quotas: Quotas::new(&config),

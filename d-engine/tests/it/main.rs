@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod access_floor;
 mod app_handlers;
 mod app_laws;
 mod availability;

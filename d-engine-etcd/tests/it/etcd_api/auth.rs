@@ -57,6 +57,28 @@ async fn a_backup_user_with_any_name_logs_in_and_saves_keys_that_it_cannot_read(
 }
 
 #[tokio::test]
+async fn a_snapshot_stream_fails_once_its_user_is_removed() {
+    let etcd = Etcd::start(1).await;
+    // More than flow control lets the server send ahead.
+    for key in 0..24 {
+        etcd.put(&key.to_string(), &"v".repeat(1 << 19)).await;
+    }
+    etcd.node.access_on(&AccessToken::generate("admin").unwrap()).await.unwrap();
+    let token = etcd.node.access_grant("backup", AccessRights::none().backup()).await.unwrap().unwrap();
+    let mut client = maintenance_client::MaintenanceClient::new(etcd.channel.clone());
+    let mut parts = client.snapshot(with_token(token.reveal(), SnapshotRequest {})).await.unwrap().into_inner();
+    parts.message().await.unwrap();
+    etcd.node.access_remove("backup").await.unwrap();
+    let ended = loop {
+        match parts.message().await {
+            Ok(Some(_)) => {}
+            ended => break ended,
+        }
+    };
+    assert_eq!(refusal(ended), "Unauthenticated etcdserver: invalid auth token");
+}
+
+#[tokio::test]
 async fn a_user_does_only_what_its_roles_allow_also_after_a_restart() {
     let etcd = Etcd::start(1).await;
     let lease = etcd.post("", "lease/grant", r#"{"TTL": 600, "ID": 1}"#).await;

@@ -49,7 +49,7 @@ impl Snapshots for SnapshotService {
 
     async fn fetch(&self, request: Request<v1::FetchSnapshot>) -> Result<Response<Self::FetchStream>, Status> {
         let caller = caller_of(&self.gate, &request);
-        serve_fetch(&caller, self.stop.clone(), request).await
+        serve_fetch(caller, self.stop.clone(), request).await
     }
 
     async fn send(&self, request: Request<Streaming<v1::SnapshotFrame>>) -> Result<Response<Answers>, Status> {
@@ -170,18 +170,19 @@ type Parts = Pin<Box<dyn Stream<Item = Result<v1::FetchedSnapshot, Status>> + Se
 
 /// Serves one call of Fetch.
 async fn serve_fetch(
-    caller: &Caller,
+    caller: Caller,
     stop: Stop,
     request: Request<v1::FetchSnapshot>,
 ) -> Result<Response<Parts>, Status> {
     let source = caller.fetch_snapshot(request.into_inner().local).await.map_err(error_to_status)?;
     let head = Some(Part::Head(head_to_wire(&source.head(), source.part_names())));
-    let outgoing = Outgoing { source, stop, next: head, sent: 0, is_over: false };
+    let outgoing = Outgoing { caller, source, stop, next: head, sent: 0, is_over: false };
     Ok(Response::new(Box::pin(stream::unfold(outgoing, Outgoing::next))))
 }
 
-/// A snapshot that this node sends. It is read only as fast as the client receives it.
+/// A snapshot that this node sends. It is read only as fast as the client receives it, and only while the client has the permission.
 struct Outgoing {
+    caller: Caller,
     source: Box<dyn SnapshotSource>,
     stop: Stop,
     /// The part before the chunks.
@@ -209,6 +210,7 @@ impl Outgoing {
             () = self.stop.reached(Phase::Stopping) => return Err(ClientError::ShuttingDown),
             next = self.source.next() => next.map_err(ClientError::unavailable)?,
         };
+        self.caller.continue_download()?;
         let Some(data) = next else { return Ok(Part::End(v1::SnapshotEnd {})) };
         debug_assert!(data.len() <= SNAPSHOT_CHUNK_LEN_MAX, "a snapshot chunk must fit in one frame");
         let offset = self.sent;

@@ -111,10 +111,10 @@ impl Http {
             refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
             return refused;
         }
+        let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from)).calling("http");
         match (route, allowed) {
             (Some(route), _) if route.is_health => {}
             (Some(_), Allowed::ByToken) => {
-                let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from)).calling("http");
                 if let Err(error) = caller.check_locally(&[]).await {
                     return refuse_caller(&error, &head.headers);
                 }
@@ -122,7 +122,7 @@ impl Http {
             _ => {}
         }
         match route {
-            Some(route) => (route.answer)(&**self.gate.node()).await,
+            Some(route) => (route.answer)(&**self.gate.node(), &caller).await,
             None => answer::index(&head.headers),
         }
     }

@@ -3,12 +3,14 @@
 use std::fmt::Write as _;
 use std::future::ready;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
 
 use super::answer::{json, text};
 use super::ui;
+use crate::api::admission::Caller;
 use crate::api::{NodeService, NodeStatus};
 
 /// Answers a request for a path.
@@ -21,7 +23,7 @@ pub(super) struct Route {
     pub(super) about: &'static str,
     /// Whether it says nothing of the cluster but if the node is well: then nobody needs a token.
     pub(super) is_health: bool,
-    pub(super) answer: for<'a> fn(&'a dyn NodeService) -> Answer<'a>,
+    pub(super) answer: for<'a> fn(&'a dyn NodeService, &'a Caller) -> Answer<'a>,
 }
 
 /// In the order of the list that callers get.
@@ -30,44 +32,44 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/healthz",
         about: "liveness: 200 while the node is running",
         is_health: true,
-        answer: |_| Box::pin(ready(text(StatusCode::OK, "ok"))),
+        answer: |_, _| Box::pin(ready(text(StatusCode::OK, "ok"))),
     },
     Route {
         path: "/readyz",
         about: "readiness: 200 if the node can serve requests, otherwise 503 with the reason",
         is_health: true,
-        answer: |node| Box::pin(ready(readiness(node))),
+        answer: |node, _| Box::pin(ready(readiness(node))),
     },
     Route {
         path: "/leader",
         about: "the current leader: 200 if this node is the leader, otherwise 503",
         is_health: false,
-        answer: |node| Box::pin(ready(leader(&node.status()))),
+        answer: |node, _| Box::pin(ready(leader(&node.status()))),
     },
     Route {
         path: "/status.json",
         about: "this node's status and its view of the cluster",
         is_health: false,
-        answer: |node| Box::pin(ready(status(node))),
+        answer: |node, caller| Box::pin(ready(status(node, caller))),
     },
     Route {
         path: "/cluster.json",
         about: "the status of the whole cluster, collected from all members",
         is_health: false,
-        answer: |node| Box::pin(cluster(node)),
+        answer: |node, caller| Box::pin(cluster(node, caller)),
     },
     Route {
         path: "/ui",
         about: "a dashboard with roles, load, replication lag and recent events",
         // The page asks for a token, with which it then asks for /cluster.json.
         is_health: true,
-        answer: |_| Box::pin(ready(ui::page())),
+        answer: |_, _| Box::pin(ready(ui::page())),
     },
     Route {
         path: "/metrics",
         about: "Prometheus metrics",
         is_health: false,
-        answer: |node| Box::pin(ready(metrics(node))),
+        answer: |node, _| Box::pin(ready(metrics(node))),
     },
 ];
 
@@ -103,17 +105,23 @@ fn leader(status: &NodeStatus) -> Response<Bytes> {
     text(code, format!("node {leader} is the leader in term {}{place}", status.term))
 }
 
-fn status(node: &dyn NodeService) -> Response<Bytes> {
-    let mut status = node.report().to_json();
+fn status(node: &dyn NodeService, caller: &Caller) -> Response<Bytes> {
+    let mut status = caller.redact(node.report()).to_json();
     let readiness = node.readiness();
     status["ready"] = readiness.is_ok().into();
     status["not_ready_because"] = readiness.err().into();
     json(&status)
 }
 
-async fn cluster(node: &dyn NodeService) -> Response<Bytes> {
+async fn cluster(node: &dyn NodeService, caller: &Caller) -> Response<Bytes> {
     match node.cluster_view().await {
-        Ok(view) => json(&view.to_json()),
+        Ok(view) => {
+            let mut view = Arc::unwrap_or_clone(view);
+            for member in &mut view.nodes {
+                member.report = member.report.clone().map(|report| caller.redact(report));
+            }
+            json(&view.to_json())
+        }
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
 }

@@ -14,8 +14,12 @@ impl NodeCore {
         if !self.events.takes_calls() && status.failure.is_none() {
             return Err(format!("node {} is shutting down", self.id()));
         }
-        status.readiness(self.view.status().cluster_commit)?;
-        self.check_jumped()
+        let readiness = status.readiness(self.view.status().cluster_commit).and_then(|()| self.check_jumped());
+        // Probes need no token, so this is where an operator can see why clients are refused.
+        match (readiness, self.check_access_state()) {
+            (Err(why), Err(access)) => Err(format!("{why}; {access}")),
+            (readiness, access) => readiness.and(access),
+        }
     }
 
     /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.

@@ -4,7 +4,7 @@
 //! has no leader or makes no progress; it then still serves local reads, but its watches would stay silent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use d_engine_api::{ClientError, Result};
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::NodeConfig;
+use crate::apply::access_floor::AccessFloor;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::util::sync::lock;
 use crate::view::Stall;
@@ -28,16 +29,18 @@ pub(crate) struct Availability {
     cut_off: Mutex<Option<String>>,
     /// A watch has started since the watches were last cancelled.
     has_watches: AtomicBool,
+    pub(crate) access_floor: Arc<AccessFloor>,
 }
 
 impl Availability {
     /// `applied` is the index that the node has recovered from its storage.
-    pub(crate) fn new(config: &NodeConfig, applied: u64) -> Self {
+    pub(crate) fn new(config: &NodeConfig, applied: u64, access_floor: Arc<AccessFloor>) -> Self {
         Self {
             has_state: AtomicBool::new(applied > 0),
             is_available: watch::Sender::new(applied > 0 || config.cluster.join.is_none()),
             cut_off: Mutex::default(),
             has_watches: AtomicBool::new(false),
+            access_floor,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Handles requests on the caller's thread: submits them, or forwards them to the leader, and waits for the response.
 
+mod access_state;
 pub(super) mod admin;
 pub(super) mod app;
 pub(super) mod availability;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_api::admission::Forward;
+use d_engine_api::admission::{AccessState, Forward};
 use d_engine_api::{
     ClientError, ClusterView, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     ServerLimits, SnapshotAnswer, SnapshotOffer, SnapshotSource,
@@ -78,6 +78,10 @@ impl NodeService for Service {
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         self.node().ok()?.access_control()
+    }
+
+    fn access_state(&self) -> AccessState {
+        self.node().map_or_else(|error| AccessState::Behind(error.to_string()), |node| node.access_state())
     }
 
     fn never_waits(&self) -> bool {

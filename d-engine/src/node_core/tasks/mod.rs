@@ -1,5 +1,6 @@
 //! The node's background tasks. [`start`] lists all that run for the node's lifetime; no code outside this folder can spawn one.
 
+mod access_floor;
 mod addresses;
 pub(super) mod admin_recovery;
 mod app;
@@ -96,6 +97,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(sampling::measure_storage(weak()));
     }
     if let Some(control) = node.access_control() {
+        node.spawn(access_floor::establish(weak()));
         node.spawn(credentials::expire_tokens(Arc::downgrade(&control)));
         if stores.is_some() {
             node.spawn(admin_recovery::serve(weak(), config.node.data_dir.clone()));

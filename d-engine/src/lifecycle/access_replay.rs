@@ -1,0 +1,87 @@
+//! Brings a starting node's state back to its [access floor](crate::apply::access_floor), without a leader.
+//!
+//! The floor is a committed entry. If the log holds an entry with the same index and term, the entries before it are the committed
+//! ones too (§3.5), so applying them has the same result as a crash that lost none of the state.
+
+use d_engine_api::PartNames;
+use d_engine_core::{EntryKind, Error, KEY_VALUE_MACHINE, LogId, LogStore, Result, StateMachine};
+use d_engine_raft::Restored;
+use tokio::runtime::Handle;
+
+use super::recovery::Stores;
+use crate::NodeConfig;
+use crate::apply::access_floor::{AccessFloor, Floor};
+use crate::damage::Stage;
+use crate::util::threads::catch;
+
+/// Reads the floor, advances the state and `restored` to it if possible, and returns it. Blocks.
+pub(super) fn restore(
+    config: &NodeConfig,
+    stores: Stores<'_>,
+    restored: &mut Restored,
+    names: &PartNames,
+    stage: Option<Stage>,
+    runtime: &Handle,
+) -> AccessFloor {
+    // A wrapper may hide the users of the key-value store; see `access_guard`.
+    if names.state_machine != KEY_VALUE_MACHINE && stores.machine.access_control().is_none() {
+        return AccessFloor::default();
+    }
+    let cluster = restored.hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
+    let dir = (!stores.is_volatile).then_some(&*config.node.data_dir);
+    let floor = AccessFloor::open(dir, cluster, stage == Some(Stage::Rejoining));
+    // The consensus core refuses an inconsistent directory, which must stay unchanged.
+    if cluster == 0 || restored.check(&config.raft_config()).is_err() {
+        return floor;
+    }
+    if let Floor::At { entry, .. } = floor.awaited() {
+        replay(stores.log, stores.machine, entry, config.storage.read_chunk_bytes, runtime);
+        restored.last_applied = stores.machine.last_applied();
+    }
+    // An older release may have applied changes without recording them.
+    floor.follow(cluster, restored.last_applied, stores.machine.access_control());
+    floor
+}
+
+/// Applies the log through `floor`, if it holds that entry. After a failure the node still starts: it refuses clients, and handles
+/// the cause when it applies the same entries under a leader.
+fn replay(log: &dyn LogStore, machine: &dyn StateMachine, floor: LogId, chunk_bytes: usize, runtime: &Handle) {
+    let first = machine.last_applied().index + 1;
+    if first > floor.index {
+        return;
+    }
+    let replayed = catch(|| runtime.block_on(apply_through(log, machine, first, floor, chunk_bytes)));
+    match replayed.unwrap_or_else(|what| Err(Error::backend(what))) {
+        Ok(()) => tracing::info!(first, last = floor.index, "replayed the log to restore the access settings"),
+        Err(error) => tracing::warn!(
+            %error,
+            index = floor.index,
+            "cannot restore the access settings from the log; clients are refused until this node has caught up with a leader"
+        ),
+    }
+}
+
+async fn apply_through(
+    log: &dyn LogStore,
+    machine: &dyn StateMachine,
+    mut next: u64,
+    floor: LogId,
+    chunk_bytes: usize,
+) -> Result<()> {
+    let is_stored = log.purged().index < next && floor.index <= log.last_index();
+    if !is_stored || log.get_entries(floor.index..=floor.index).await?.first().is_none_or(|entry| entry.id() != floor) {
+        return Err(Error::invalid(format!("the log does not hold entry {floor}")));
+    }
+    while next <= floor.index {
+        let mut entries = log.read_limited(next..=floor.index, chunk_bytes).await?;
+        if entries.is_empty() || entries.iter().zip(next..).any(|(entry, index)| entry.index != index) {
+            return Err(Error::corrupt(format!("log: entries are missing from {next} on")));
+        }
+        next += entries.len() as u64;
+        entries.retain(|entry| entry.kind == EntryKind::Command);
+        if !entries.is_empty() {
+            machine.apply(entries).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! Decides whether the node's access settings are recent enough to admit clients; see [`crate::apply::access_floor`].
+
+use std::sync::atomic::Ordering;
+
+use d_engine_api::admission::AccessState;
+
+use crate::apply::access_floor::Floor;
+use crate::node_core::NodeCore;
+
+impl NodeCore {
+    pub(crate) fn access_state(&self) -> AccessState {
+        let floor = &self.availability.access_floor;
+        let awaited = floor.awaited();
+        if awaited == Floor::None || self.machine.ask(|machine| machine.access_control().is_none()) == Some(true) {
+            return AccessState::Current;
+        }
+        let (status, applied, node) = (self.view.status(), self.applied(), self.id());
+        let own = status.membership.member(node).filter(|own| own.incarnation == status.identity.incarnation);
+        let is_reached = match awaited {
+            Floor::At { cluster, entry } => cluster == status.identity.cluster && applied >= entry.index,
+            // A founder has no predecessor. Any other member was added after all that its predecessor had applied.
+            Floor::Empty => own.is_some() && (status.membership_index <= 1 || applied >= status.membership_index),
+            Floor::None | Floor::Lost => false,
+        };
+        // A linearizable read also ends the wait for an entry that the cluster has lost for good.
+        if is_reached || self.has_caught_up.load(Ordering::Acquire) {
+            floor.reached();
+            return AccessState::Current;
+        }
+        match awaited {
+            Floor::At { entry, .. } => AccessState::Behind(format!(
+                "node {node} refuses clients because its access settings may be outdated: it has applied the log up to \
+                 entry {applied}, and must catch up with a leader up to entry {}",
+                entry.index
+            )),
+            Floor::Empty if applied == 0 && status.membership.members.is_empty() => AccessState::Empty,
+            _ => AccessState::Unknown(format!(
+                "node {node} refuses clients until a leader has confirmed its access settings, because {}",
+                if awaited == Floor::Lost { "its file ACCESS is unreadable" } else { "it started without data" }
+            )),
+        }
+    }
+
+    /// Fails, with the reason, while clients are refused.
+    pub(crate) fn check_access_state(&self) -> Result<(), String> {
+        match self.access_state() {
+            AccessState::Behind(why) | AccessState::Unknown(why) => Err(why),
+            AccessState::Current | AccessState::Empty => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Asks the leader for the access floor of a node that cannot reach its own, or does not know it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::admission::AccessState;
+use d_engine_api::answer_of;
+use d_engine_core::command::AccessChange;
+use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId};
+use d_engine_raft::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::apply::access_floor::Floor;
+use crate::node_core::NodeCore;
+
+/// Short, because clients of a new member wait for the result.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs until the node's access settings are current.
+pub(super) async fn establish(node: Weak<NodeCore>) {
+    let mut has_learned = false;
+    while let Some(node) = node.upgrade().filter(|node| node.access_state() != AccessState::Current) {
+        match node.view.leader() {
+            Some(leader) if leader != node.id() && !has_learned => has_learned = node.learn_floor(leader).await,
+            // An error: the next round tries again.
+            Some(_) => _ = node.confirm_read(false).await,
+            None => {}
+        }
+        drop(node);
+        sleep(INTERVAL).await;
+    }
+}
+
+impl NodeCore {
+    /// Returns whether the floor is known now.
+    async fn learn_floor(&self, leader: NodeId) -> bool {
+        let (floor, cluster) = (Arc::clone(&self.availability.access_floor), self.view.status().identity.cluster);
+        if matches!(floor.awaited(), Floor::At { cluster: of, .. } if of == cluster) {
+            return true;
+        }
+        let Some((is_on, at)) = self.access_at(leader).await.filter(|_| cluster != 0) else { return false };
+        tokio::task::spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
+    }
+
+    /// Returns whether access control is on, and the entry as of which that holds.
+    async fn access_at(&self, leader: NodeId) -> Option<(bool, LogId)> {
+        let level = self.in_cluster(|cluster| cluster.versions.get(&leader).map(|(_, level)| *level));
+        if level.is_some_and(|level| level < KvCommand::Access(AccessChange::Off).feature_level()) {
+            return Some((false, LogId::default()));
+        }
+        let reply = self.transport.read(leader, KvQuery::Access.encode(), Instant::now() + self.silence_max()).await?;
+        match answer_of(reply).ok()? {
+            (at, KvAnswer::Access { is_on, .. }) => Some((is_on, at)),
+            _ => None,
+        }
+    }
+}
