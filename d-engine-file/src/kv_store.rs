@@ -24,7 +24,7 @@ use d_engine_core::{
 };
 use d_engine_mem::{OrderedMap, SharedMap};
 
-use crate::vfs::{OsDisk, ReadOnlyDisk, Vfs, VfsDir, VfsFile, VfsLock};
+use crate::vfs::{PinnedDisk, ReadOnlyDisk, Vfs, VfsDir, VfsFile, VfsLock};
 
 const LOCK: &str = "LOCK";
 const CHECKPOINT: &str = "checkpoint";
@@ -72,7 +72,7 @@ impl FileKvStore {
     /// `Locked` if another store has the directory open; `Corrupt` for a damaged checkpoint, which is left as it is;
     /// `Unsupported` for one of a newer version; `Io`.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
-        Self::open_on(Arc::new(OsDisk), dir)
+        Self::open_on(Arc::new(PinnedDisk::at(dir.as_ref())), dir)
     }
 
     /// [`open`](FileKvStore::open) on another file system, for tests with a simulated disk.

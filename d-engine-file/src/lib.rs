@@ -46,7 +46,7 @@ use format::segment::PAGE;
 use log::state::LogState;
 use log::wal::WalDir;
 use slot_file::SlotFile;
-use vfs::{OsDisk, Vfs, VfsLock};
+use vfs::{PinnedDisk, Vfs, VfsLock};
 
 /// The advice in errors about a damaged directory. An older copy of it is no remedy: a node that has forgotten what it
 /// acknowledged or whom it voted for makes the cluster lose writes.
@@ -138,7 +138,7 @@ impl FileStorageEngine {
     /// # Errors
     /// As [`FileStorageEngine::open`].
     pub fn open_with(dir: impl AsRef<Path>, options: &FileStorageOptions) -> Result<Self> {
-        Self::open_on(Arc::new(OsDisk), dir, options)
+        Self::open_on(Arc::new(PinnedDisk::at(dir.as_ref())), dir, options)
     }
 
     /// [`FileStorageEngine::open_with`] on another file system, for tests that inject faults.

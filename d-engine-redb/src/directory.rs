@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use d_engine_core::directory::{FileLock, create_durably, parent_of, sync_dir};
+use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, sync_dir};
 use d_engine_core::{Error, Result};
 
 const STORE: &str = "store";
@@ -18,6 +18,8 @@ const RESERVE_BYTES: u64 = 32 << 20;
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
+    /// Every file is reached through it, because a volume may be mounted at `path` later.
+    open: OpenDirectory,
     /// Kept open, so that an fsync of the directory cannot fail for lack of file descriptors.
     handle: File,
     lock: FileLock,
@@ -30,9 +32,10 @@ impl Directory {
         create_durably(path).map_err(failed)?;
         // Also for an existing directory, whose creator may have crashed before this fsync.
         sync_dir(parent_of(path)).map_err(failed)?;
-        let handle = File::open(path).map_err(failed)?;
-        let lock = FileLock::of_directory(path)?;
-        let directory = Self { path: path.to_owned(), handle, lock };
+        let open = OpenDirectory::at(path);
+        let handle = open.locate(path).and_then(File::open).map_err(failed)?;
+        let lock = open.within(FileLock::of_directory)?;
+        let directory = Self { path: path.to_owned(), open, handle, lock };
         directory.discard_replacement();
         Ok(directory)
     }
@@ -44,7 +47,7 @@ impl Directory {
     /// Opens the store's file, or returns `None` if the directory has never had one.
     pub(crate) fn store(&self) -> Result<Option<File>> {
         let path = self.store_path();
-        match private().open(&path) {
+        match self.locate(STORE).and_then(|store| private().open(store)) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(self.failed("opening the store")(error)),
             Err(_) if self.is_used()? => Err(Error::corrupt(format!("{} is missing", path.display()))),
@@ -68,32 +71,33 @@ impl Directory {
 
     /// Creates an empty file that can later replace the store's.
     pub(crate) fn create_replacement(&self) -> Result<File> {
-        let created = private().create(true).truncate(true).open(self.path.join(REPLACEMENT));
+        let created = self.locate(REPLACEMENT).and_then(|path| private().create(true).truncate(true).open(path));
         created.map_err(self.failed("creating a file"))
     }
 
     /// Replaces the store's file atomically. The change is durable after [`Self::sync`].
     pub(crate) fn install_replacement(&self) -> Result<()> {
-        fs::rename(self.path.join(REPLACEMENT), self.store_path()).map_err(self.failed("replacing the store"))
+        let rename = || fs::rename(self.locate(REPLACEMENT)?, self.locate(STORE)?);
+        rename().map_err(self.failed("replacing the store"))
     }
 
-    /// Gives the store's file a second name, under which it outlasts its replacement. Returns that name.
+    /// Gives the store's file a second name, under which it outlasts its replacement. Returns a path for removing it.
     pub(crate) fn keep_damaged(&self) -> io::Result<PathBuf> {
-        let path = self.path.join(format!("{STORE}.damaged-{}", d_engine_core::command::unix_time_ms()));
-        fs::hard_link(self.store_path(), &path).map(|()| path)
+        let path = self.locate(&format!("{STORE}.damaged-{}", d_engine_core::command::unix_time_ms()))?;
+        fs::hard_link(self.locate(STORE)?, &path).map(|()| path)
     }
 
     /// Drops the store's file from the page cache, so that a scrub reads the disk.
     pub(crate) fn forget_cached(&self) {
         #[cfg(any(target_os = "linux", target_os = "android"))]
-        if let Ok(file) = File::open(self.store_path()) {
+        if let Ok(file) = self.locate(STORE).and_then(File::open) {
             let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         }
     }
 
     pub(crate) fn discard_replacement(&self) {
         // If this fails, the next replacement overwrites the file.
-        let _ = fs::remove_file(self.path.join(REPLACEMENT));
+        let _ = self.locate(REPLACEMENT).and_then(fs::remove_file);
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
@@ -109,6 +113,10 @@ impl Directory {
             return Err(Error::NoSpace { doing: format!("writing to {}", self.path.display()) });
         }
         Ok(())
+    }
+
+    fn locate(&self, name: &str) -> io::Result<PathBuf> {
+        self.open.locate(&self.path.join(name))
     }
 
     fn failed(&self, doing: &'static str) -> impl FnOnce(io::Error) -> Error {

@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use d_engine_core::directory::{FORMAT, FileLock, create_durably, has_format, make_private, parent_of, sync_dir};
+use d_engine_core::directory::{
+    FORMAT, FileLock, OpenDirectory, create_durably, has_format, make_private, parent_of, sync_dir,
+};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
@@ -47,7 +49,9 @@ impl Content {
 pub(crate) struct Database {
     /// `None` only while this is dropped.
     db: Option<Db>,
+    /// Leads into `open`. sled keeps this path, and creates and removes files below it at any time.
     dir: PathBuf,
+    open: OpenDirectory,
     /// The file that sled writes, through a descriptor of our own: it sees every write error itself.
     file: File,
     /// Files of large values that are durable. Held during a sync: the system reports an error once, and every caller that
@@ -59,7 +63,10 @@ pub(crate) struct Database {
 
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Database").field("dir", &self.dir).field("failure", &self.failure).finish_non_exhaustive()
+        f.debug_struct("Database")
+            .field("dir", &self.open.path())
+            .field("failure", &self.failure)
+            .finish_non_exhaustive()
     }
 }
 
@@ -67,6 +74,11 @@ impl Database {
     /// Opens or creates the directory, and fsyncs everything that sled recovered. `cache_bytes` sizes the page cache.
     pub(crate) fn open(dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         create_durably(dir).map_err(|error| Error::io(format!("creating the directory {}", dir.display()), error))?;
+        let open = OpenDirectory::at(dir);
+        open.within(|dir| Self::open_located(open.clone(), dir, content, cache_bytes))
+    }
+
+    fn open_located(open: OpenDirectory, dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let lock = FileLock::of_directory(dir)?;
         let is_new = !is_used(dir, content)?;
         if is_new {
@@ -82,6 +94,7 @@ impl Database {
         let database = Self {
             db: Some(db),
             dir: dir.to_path_buf(),
+            open,
             file,
             syncing: Mutex::default(),
             failure: OnceLock::new(),
@@ -123,6 +136,7 @@ impl Database {
 
     /// From now on every write fails: what is on disk is not known any more.
     pub(crate) fn poison(&self, error: Error) -> Error {
+        let error = self.open.explain(error);
         let _ = self.failure.set(error.to_string());
         error
     }
@@ -134,12 +148,12 @@ impl Database {
 
     /// What sled said, with what was being done and where.
     pub(crate) fn error(&self, doing: &str, error: sled::Error) -> Error {
-        name_error(&format!("{doing} in {}", self.dir.display()), error)
+        name_error(&format!("{doing} in {}", self.open.path().display()), error)
     }
 
     /// Damage that this crate noticed.
     pub(crate) fn place(&self, what: &str) -> String {
-        format!("{}: {what}", self.dir.display())
+        format!("{}: {what}", self.open.path().display())
     }
 
     /// Makes every write that has returned durable; one sync for all who wait.
@@ -172,7 +186,7 @@ impl Database {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(doing(error)),
             _ => {}
         }
-        sync_dir(parent_of(&self.dir)).map_err(doing)
+        sync_dir(parent_of(self.open.path())).map_err(doing)
     }
 }
 
@@ -180,23 +194,31 @@ impl Drop for Database {
     fn drop(&mut self) {
         // No caller is left to return an error to.
         let _ = self.flush();
-        close_sled(self.db.take(), &self.dir.join(SLED));
+        if !close_sled(self.db.take(), &self.dir.join(SLED)) {
+            // sled's threads still use the path, which must not come to name the next file that the process opens.
+            std::mem::forget(self.open.clone());
+        }
     }
 }
 
 /// Drops the last handle, and waits until sled's threads have closed its file: they may outlive the handle for a moment, and
-/// an open right after would find it locked.
-fn close_sled(db: Option<Db>, path: &Path) {
+/// an open right after would find it locked. Returns whether they have.
+fn close_sled(db: Option<Db>, path: &Path) -> bool {
     // sled panics if its last sync fails.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
     let until = Instant::now() + RELEASE_MAX;
     while let Ok(file) = File::open(path.join("db")) {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(Duration::from_millis(1)),
-            // Explicitly, for the same reason as in `FileLock`.
-            _ => return drop(file.unlock()),
+            Err(TryLockError::WouldBlock) => return false,
+            _ => {
+                // Explicitly, for the same reason as in `FileLock`.
+                let _ = file.unlock();
+                break;
+            }
         }
     }
+    true
 }
 
 /// Marks a new store, and removes what a crash left of an earlier attempt: nobody has written to it yet. Without the

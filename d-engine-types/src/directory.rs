@@ -16,13 +16,18 @@
 //! # Ok::<(), d_engine_types::Error>(())
 //! ```
 //!
+//! A store that creates, renames or removes files later should find them through an [`OpenDirectory`].
+//!
 //! File modes and directory fsyncs apply only on Unix.
+
+mod open;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::Path;
 
 use crate::{Error, Result};
+pub use open::OpenDirectory;
 
 /// A lock on a file, held until it is dropped.
 #[derive(Debug)]

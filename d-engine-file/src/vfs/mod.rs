@@ -4,6 +4,7 @@
 //! loses unsynced pages, tears writes or fails them. Files and directories are readable by their owner alone.
 
 mod os_disk;
+mod pinned_disk;
 mod read_only;
 #[cfg(any(test, feature = "simulated-disk"))]
 pub mod sim;
@@ -14,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use os_disk::OsDisk;
+pub(crate) use pinned_disk::PinnedDisk;
 pub use read_only::ReadOnlyDisk;
 
 /// One open file. Positioned reads and writes only, from any thread.

@@ -160,3 +160,18 @@ fn a_scrub_finds_nothing_while_the_file_grows_shrinks_and_is_replaced() {
     });
     assert!(repairs.0.is_empty(), "{:?}", repairs.0);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_replacement_stays_in_the_directory_that_was_opened() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, volume, hidden] = ["kv", "volume", "hidden"].map(|name| root.path().join(name));
+    put(&open(&volume), pairs(0..1, 1));
+    let store = open(&dir);
+    fs::rename(&dir, &hidden).unwrap();
+    fs::rename(&volume, &dir).unwrap();
+    store.replace_all(&mut pairs(1..2, 1).map(Ok)).unwrap();
+    drop(store);
+    assert_eq!(contents(&open(&dir)), Vec::from_iter(pairs(0..1, 1)));
+    assert_eq!(contents(&open(&hidden)), Vec::from_iter(pairs(1..2, 1)));
+}
