@@ -335,6 +335,20 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().is_some_and(StateMachine::is_key_value) && self.machine_name() == Some(KEY_VALUE_MACHINE)
     }
 
+    /// Returns the cluster that the stored state belongs to, if the state records one.
+    #[doc(hidden)]
+    fn recorded_cluster(&self) -> Result<Option<u128>, Error> {
+        self.wrapped().map_or(Ok(None), StateMachine::recorded_cluster)
+    }
+
+    /// Names the cluster of the entries and snapshots that follow, which the state machine may record with its state.
+    #[doc(hidden)]
+    fn set_cluster(&self, cluster: u128) {
+        if let Some(inner) = self.wrapped() {
+            inner.set_cluster(cluster);
+        }
+    }
+
     // The node calls none of the following. Released programs implement or call them.
 
     #[doc(hidden)]

@@ -12,6 +12,7 @@ pub mod app;
 mod bookkeeping_cache;
 mod change;
 mod changed_keys;
+mod cluster_label;
 mod deferred;
 mod deferred_delete;
 mod digest;

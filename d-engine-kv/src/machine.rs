@@ -18,6 +18,7 @@ use d_engine_core::{
 
 use crate::app::{self, Handler};
 use crate::bookkeeping_cache::BookkeepingCache;
+use crate::cluster_label;
 use crate::deferred_delete::SweptStore;
 use crate::digest;
 use crate::evaluate::evaluate;
@@ -85,6 +86,10 @@ struct Live {
     /// The keys of the saved watch history, which is valid only for the current state. The next chunk deletes them.
     saved_history: Vec<Bytes>,
     retention: Retention,
+    /// The cluster of the node that runs this machine, once it is known.
+    cluster: Option<u128>,
+    /// Whether the store is known to record `cluster`.
+    is_labelled: bool,
 }
 
 /// The state that depends on this node's clock.
@@ -126,7 +131,14 @@ impl KvStateMachine {
             app_version: AtomicU32::new(tables.app.as_ref().map_or(0, |app| app.version)),
             awaits_jump: AtomicBool::new(tables.settings.awaits_jump()),
             has_views,
-            applying: RwLock::new(Live { tables, stale: false, saved_history, retention }),
+            applying: RwLock::new(Live {
+                tables,
+                stale: false,
+                saved_history,
+                retention,
+                cluster: None,
+                is_labelled: false,
+            }),
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
             book: BookkeepingCache::new(book),
@@ -191,6 +203,9 @@ impl KvStateMachine {
         let mut evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
+            if let Some((key, value)) = live.cluster.filter(|_| !live.is_labelled).map(cluster_label::pair) {
+                batch.put(key, value);
+            }
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
             let removal = live.retention.plan_with_chunk(&*self.store, holds, evaluated.changes.len(), &mut batch)?;
             if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
@@ -202,6 +217,7 @@ impl KvStateMachine {
             let written = self.book.change(|| self.store.write_removing(batch, removals).map(|()| evaluated.book));
             written.inspect_err(|_| self.show_stored_access())?;
             live.saved_history.clear();
+            live.is_labelled = live.cluster.is_some();
             let changes = (&evaluated.changes[..], &evaluated.deferred[..]);
             live.retention.written(removal, changes, (kept, evaluated.book.revision), holds);
             self.restart_leases(&mut live.tables);
@@ -265,7 +281,7 @@ impl KvStateMachine {
 
     /// Reloads the in-memory state after the store's contents have been replaced.
     fn replaced(&self, live: &mut Live, book: Bookkeeping) -> Result<()> {
-        live.stale = true;
+        (live.stale, live.is_labelled) = (true, false);
         live.saved_history.clear();
         self.clock().leases.end();
         self.watches.reset(book.revision);
@@ -418,6 +434,17 @@ impl StateMachine for KvStateMachine {
         self.store.never_waits()
     }
 
+    fn recorded_cluster(&self) -> Result<Option<u128>, Error> {
+        cluster_label::load(&Present(&*self.store))
+    }
+
+    fn set_cluster(&self, cluster: u128) {
+        let mut live = write_lock(&self.applying);
+        if live.cluster.replace(cluster) != Some(cluster) {
+            live.is_labelled = false;
+        }
+    }
+
     fn is_key_value(&self) -> bool {
         true
     }
@@ -489,7 +516,8 @@ impl StateMachine for KvStateMachine {
         live.stale = true;
         verified.access.show(&self.access);
         self.paging.holds.interrupt();
-        let book = self.book.change(|| verified.install(&*self.store)).inspect_err(|_| self.show_stored_access())?;
+        let install = || verified.install(&*self.store, live.cluster);
+        let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
         self.replaced(&mut live, book)?;
         self.watches.restore(&snapshot_history::load(&path), &book);
         Ok(())

@@ -23,6 +23,7 @@ use d_engine_core::{
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
+use crate::cluster_label;
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key};
 use crate::past;
 use crate::record::Record;
@@ -126,7 +127,7 @@ impl Verified {
     }
 
     /// Replaces everything in `store`, atomically and durably, and returns the bookkeeping that is now in it.
-    pub(crate) fn install(mut self, store: &dyn KvStore) -> Result<Bookkeeping> {
+    pub(crate) fn install(mut self, store: &dyn KvStore, cluster: Option<u128>) -> Result<Bookkeeping> {
         self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
         let reader = SnapshotReader::new(&self.file)?;
         // Copied, because a store may keep them for long, and they share the memory of a whole block.
@@ -134,7 +135,8 @@ impl Verified {
         let records = reader.map(|record| record.map(copied));
         // A machine in its initial state has no bookkeeping record.
         let book = (self.book != Bookkeeping::default()).then(|| self.book.to_pair());
-        let mut pairs = WithBook { book, records: records.peekable() };
+        let label = cluster.filter(|_| book.is_some()).map(cluster_label::pair);
+        let mut pairs = WithBook { book, records: records.peekable() }.chain(label.map(Ok));
         if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
             store.replace_all_in_place(&mut pairs)?;
         } else {
