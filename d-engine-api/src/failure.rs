@@ -20,6 +20,10 @@ pub enum FailureKind {
     Superseded,
     /// The node has stopped because it runs from a copy of a running member's data directory.
     Duplicate,
+    /// The node has stopped because the path of its data directory names another directory than the one that it opened.
+    DirectoryReplaced,
+    /// The node has stopped because its cluster was bootstrapped next to an older one of which the node is a member.
+    SecondCluster,
     /// The node requires TLS, and the client has no CA.
     TlsRequired,
     /// The node requires a client certificate.
@@ -30,7 +34,7 @@ pub enum FailureKind {
     Other,
 }
 
-const NAMES: [(FailureKind, &str); 11] = [
+const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::DiskFull, "disk_full"),
     (FailureKind::Damaged, "damaged"),
     (FailureKind::Diverged, "diverged"),
@@ -39,6 +43,8 @@ const NAMES: [(FailureKind, &str); 11] = [
     (FailureKind::Removed, "removed"),
     (FailureKind::Superseded, "superseded"),
     (FailureKind::Duplicate, "duplicate"),
+    (FailureKind::DirectoryReplaced, "directory_replaced"),
+    (FailureKind::SecondCluster, "second_cluster"),
     (FailureKind::TlsRequired, "tls_required"),
     (FailureKind::ClientCertificateRequired, "client_certificate_required"),
     (FailureKind::CertificateRejected, "certificate_rejected"),
@@ -131,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_found_by_its_name() {
-        for kind in NAMES.map(|(kind, _)| kind).into_iter().chain([Other]) {
+        for kind in NAMES.iter().map(|(kind, _)| *kind).chain([Other]) {
             assert_eq!(FailureKind::named(kind.name()), kind);
         }
         assert_eq!(FailureKind::named("from_a_later_version"), Other);

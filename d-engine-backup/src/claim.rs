@@ -30,13 +30,12 @@ impl Member<'_> {
         if self.node.config().storage.engine == Some(Engine::Mem) {
             return Ok(());
         }
-        let (dir, prefix) =
-            (self.node.config().node.data_dir.clone(), format!("{:032x}-", self.node.status().incarnation));
+        let (dir, prefix) = (self.node.data_directory(), format!("{:032x}-", self.node.status().incarnation));
         let mut stored = self.bucket.claims(cluster).await?;
         stored.retain(|claim| claim.starts_with(&prefix));
         let read = move || {
-            own_claims(&dir, &prefix)
-                .map_err(|error| Error::io(format!("recording the backup's member id in {}", dir.display()), error))
+            let doing = || format!("recording the backup's member id in {}", dir.path().display());
+            dir.within(|dir| own_claims(dir, &prefix).map_err(|error| Error::io(doing(), error)))
         };
         let own = blocking(read).await?;
         match own.first() {

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
+use crate::data_dir::identity_file::Expected;
 use crate::disk::delay::DiskDelay;
 use crate::lifecycle::start::{Setup, start};
 use crate::node::Node;
@@ -252,16 +253,21 @@ impl Assembled {
     fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
         Box::pin(async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
+            let expected = Expected::of(&config, parts.is_volatile(&config))?;
+            config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();
             loop {
                 parts = repair::open(parts, &config, router.as_ref()).await?;
                 repair::check_founder(&parts, &config, router.as_ref()).await?;
                 let engine = parts.backend.map(|backend| Engine::named(backend.name));
                 config.storage.engine = config.storage.engine.or(engine);
+                parts.hold_dir(&config)?;
                 let closed = parts.closed();
                 let (storage, machine) = parts.finish(&config)?;
                 let started = start(Setup {
                     config: config.clone(),
+                    dir: closed.dir.clone(),
+                    expected: expected.clone(),
                     shutdown: shutdown.clone(),
                     storage,
                     machine,

@@ -240,6 +240,11 @@ impl NodeConfig {
         Duration::from_millis(self.limits.request_timeout_ms)
     }
 
+    /// Returns `cluster.id` as a number. In a running node, that key also holds the ID from `node.identity_file`.
+    pub(crate) fn cluster_id(&self) -> Option<u128> {
+        parse_cluster_id(self.cluster.id.as_deref()?)
+    }
+
     /// How long a node may go without progress before it counts as stalled: two of the slowest fsyncs that the timeouts tolerate.
     pub(crate) fn stall_limit(&self) -> Duration {
         Duration::from_millis(self.raft.election_timeout_max_ms.max(1_000)).saturating_mul(4)
@@ -301,6 +306,12 @@ impl NodeConfig {
         config.max_entries_behind_snapshot = self.snapshot.max_entries_behind;
         config
     }
+}
+
+/// Parses 32 hexadecimal digits. Zero means no cluster, and is not an ID.
+pub(crate) fn parse_cluster_id(text: &str) -> Option<u128> {
+    let digits = Some(text.trim()).filter(|it| it.len() == 32 && it.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+    u128::from_str_radix(digits, 16).ok().filter(|id| *id != 0)
 }
 
 #[cfg(test)]

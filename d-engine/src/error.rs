@@ -111,6 +111,18 @@ pub enum StartupError {
     /// The data directory is inconsistent or belongs to another node.
     #[error(transparent)]
     Directory(#[from] StartError),
+    /// The data directory belongs to a cluster that this node must not serve.
+    #[error("{why}")]
+    OtherCluster {
+        /// Both clusters, and how to choose between them.
+        why: String,
+    },
+    /// The path of the data directory has come to name another directory during the start.
+    #[error("{source}. Check that the right volume is mounted, and start the node again")]
+    DirectoryReplaced {
+        /// The path, and what has happened to it.
+        source: std::io::Error,
+    },
     /// A restore or recovery into the data directory is still running or was interrupted.
     #[error(
         "{path} is incomplete: its RESTORING file shows that a restore or recovery is still running or was \
@@ -251,6 +263,11 @@ impl StartupError {
             d_engine_core::Error::Locked { path } => Self::Locked { path },
             source => Self::Storage { doing, source },
         }
+    }
+
+    /// Fails if the path of `dir` has come to name another directory.
+    pub(crate) fn if_replaced(dir: &d_engine_core::directory::OpenDirectory) -> Result<(), Self> {
+        dir.check().map_err(|source| Self::DirectoryReplaced { source })
     }
 
     pub(crate) fn system(doing: &'static str) -> impl FnOnce(std::io::Error) -> Self {

@@ -447,6 +447,13 @@ impl Node {
         self.core.events.journal().is_marked()
     }
 
+    /// Returns the data directory that the node has opened.
+    #[doc(hidden)]
+    pub fn data_directory(&self) -> d_engine_core::directory::OpenDirectory {
+        let opened = self.core.events.journal().directory().cloned();
+        opened.unwrap_or_else(|| d_engine_core::directory::OpenDirectory::at(&self.config().node.data_dir))
+    }
+
     /// Ends the node as kill -9 would. Calls under way end as with [`shutdown`](Node::shutdown).
     #[cfg(feature = "testing")]
     pub(crate) async fn kill(&self) -> Result<(), StartupError> {

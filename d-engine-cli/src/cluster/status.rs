@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use d_engine_net::{ClientError, ClusterObserver, ClusterView, NodeView};
 
 use crate::common::client::ClientArguments;
-use crate::common::failure::{Failure, after_refused_connection};
+use crate::common::failure::{Failure, after_refused_connection, after_wrong_directory};
 use crate::common::output::{Format, print, print_error, print_table};
 use crate::common::text::{readable, shortened};
 
@@ -27,6 +27,11 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     };
     print_view(&view, client.output);
     let summary = view.summary();
+    for report in view.nodes.iter().filter_map(|node| node.report.as_ref().ok()) {
+        if let Some((next, why)) = after_wrong_directory(report).zip(report.status.failure.as_ref()) {
+            return Err(Failure::new(format!("node {} has stopped: {why}", report.status.node)).next(next));
+        }
+    }
     if let Some((why, address)) = disagreement(&view) {
         if client.output == Format::Table {
             print_error(summary.unwrap_or_else(|why| why));

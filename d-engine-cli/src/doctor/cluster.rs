@@ -9,6 +9,7 @@ use super::evidence::{Evidence, Examined, Told, Untold};
 use super::finding::{Finding, named};
 use super::security;
 use super::text::milliseconds;
+use crate::common::failure::after_wrong_directory;
 
 /// Everything about the cluster as a whole, the most important first.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
@@ -44,6 +45,12 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
     let finding = match &node.report {
         Err(why) => return Some(silent(node, &name, why, evidence)),
         Ok(_) if node.takes_part => return None,
+        Ok(report) if let Some(next) = after_wrong_directory(report) => {
+            Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
+                .expected("every member runs on its own data directory")
+                .advice("stop the node, and start it on the right directory:")
+                .next(next)
+        }
         Ok(_) if evidence.view.cluster == 0 => {
             Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
                 .expected("all initial members in --peers can reach each other")

@@ -167,6 +167,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
     let mut interrupted = std::pin::pin!(interrupted());
+    let mut repaired = None;
     loop {
         // A repair may take long. Clients try another node sooner if the port is closed meanwhile.
         let etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
@@ -178,7 +179,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             }
             started = async {
                 supervisor::report_start();
-                repair::start(&config).await
+                repair::start(&config, repaired.take()).await
             } => started.map_err(|error| start_failure(&error, &config))?,
         };
         // With port 0 the system has chosen one, which a restart keeps.
@@ -197,7 +198,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         tokio::select! {
             () = &mut interrupted => info(format_args!("node {id} received a signal and is shutting down")),
             () = &mut parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
-            () = repair::until_due(&node) => restarts = true,
+            dir = repair::until_due(&node) => (restarts, repaired) = (true, dir),
             () = events::log_until_end(&node, &warnings) => {}
             () = warnings.if_join_has_no_effect(&node) => {}
             () = exposure::warn_if_open(&node) => {}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use d_engine::cluster::FailureKind;
+use d_engine::storage::directory::OpenDirectory;
 use d_engine::{Node, NodeConfig, StartupError};
 
 use super::log::warn;
@@ -13,10 +15,14 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Starts the node. While its repair must wait for the other members, this logs why and retries.
-pub(super) async fn start(config: &NodeConfig) -> Result<Node, StartupError> {
+///
+/// `repaired` is the directory whose repair is due. If its volume has been unmounted, a start could found a cluster in its place.
+pub(super) async fn start(config: &NodeConfig, mut repaired: Option<OpenDirectory>) -> Result<Node, StartupError> {
     let attempts = async {
         let mut logged = String::new();
         loop {
+            let dir = repaired.get_or_insert_with(|| OpenDirectory::at(&config.node.data_dir));
+            dir.check().map_err(|source| StartupError::DirectoryReplaced { source })?;
             match program::builder(config.clone()).start().await {
                 Err(error @ StartupError::RepairPending { .. }) => {
                     let why = error.to_string();
@@ -37,14 +43,21 @@ pub(super) async fn start(config: &NodeConfig) -> Result<Node, StartupError> {
     }
 }
 
-/// Completes when the node has failed with damage that a restart will repair.
-pub(super) async fn until_due(node: &Node) {
+/// Completes when the node has failed in a way that a restart will cure. Returns the directory to repair, if any.
+pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
     let failure = node.failed().await;
+    // Such a node has stored nothing and never founds a cluster, so it can safely move to the volume that it was waiting for.
+    let was_waiting = node.status().cluster == 0 && node.config().cluster.id.is_some();
+    if was_waiting && node.report().failure_kind == Some(FailureKind::DirectoryReplaced) {
+        warn(format_args!("node {} restarts, because its empty data directory was replaced", node.id()));
+        return None;
+    }
     while !node.needs_repair() {
         tokio::time::sleep(POLL).await;
     }
     if node.config().repair.automatic {
-        return warn(format_args!("node {} restarts to repair itself; {failure}", node.id()));
+        warn(format_args!("node {} restarts to repair itself; {failure}", node.id()));
+        return Some(node.data_directory());
     }
     warn(format_args!("node {} needs a repair; restart it with --set repair.automatic=true", node.id()));
     std::future::pending().await

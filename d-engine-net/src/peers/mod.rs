@@ -3,6 +3,7 @@
 //! Messages may be lost, as Raft allows; they are never invented, altered or attributed to another node.
 
 mod addresses;
+mod foreign;
 pub(crate) mod inbound;
 mod outbound;
 mod snapshot;
@@ -28,6 +29,7 @@ use crate::wire::convert::hello_to_wire;
 use crate::wire::names::Names;
 use crate::wire::{Hello, v1};
 use addresses::Addresses;
+use foreign::ForeignCallers;
 use inbound::{Alarms, Claims};
 use outbound::{Link, SocketWriter, Wanted};
 pub use snapshot::offer_snapshot;
@@ -117,6 +119,7 @@ pub(crate) struct PeersInner {
     tasks: Mutex<JoinSet<()>>,
     runtime: Handle,
     rejections: Rejections,
+    foreign: ForeignCallers,
 }
 
 impl Peers {
@@ -167,6 +170,7 @@ impl Peers {
             tasks: Mutex::default(),
             runtime: Handle::current(),
             rejections: Rejections::default(),
+            foreign: ForeignCallers::default(),
         };
         if let Some(tls) = tls {
             let mut stopped = shared.stop.clone();
@@ -237,6 +241,12 @@ impl Peers {
         };
         lock(&self.shared.addresses).configure(members.into_iter().map(wanted).collect());
         self.shared.dial();
+    }
+
+    /// Returns the Hellos of the members of other clusters that have asked for this node in the last few seconds.
+    #[doc(hidden)]
+    pub fn foreign_callers(&self) -> Vec<Hello> {
+        self.shared.foreign.recent()
     }
 
     /// The address at which a peer is connected now.

@@ -208,8 +208,10 @@ impl Applier {
         self.snapshots.finish();
         self.reclaim.finish();
         self.writes.stop();
+        // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
+        let flush = || if self.snapshots.store().check_place().is_ok() { self.machine.flush() } else { Ok(()) };
         if (self.failed.is_none() || self.gave_up)
-            && let Err(error) = self.machine.flush().and_then(|()| self.machine.stop())
+            && let Err(error) = flush().and_then(|()| self.machine.stop())
         {
             tracing::warn!(%error, "the state machine did not stop cleanly; its state will be restored from the log at the next start");
         }

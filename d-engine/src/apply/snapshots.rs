@@ -133,6 +133,7 @@ impl Snapshots {
                     }
                     match Membership::decode(&entry.data) {
                         Ok(membership) => {
+                            self.machine.set_cluster(membership.cluster);
                             let configuration = Configuration { index: entry.index, membership };
                             progress.newest_configuration = Some(Arc::new(configuration));
                         }
@@ -339,6 +340,7 @@ impl Snapshots {
                 std::thread::sleep(Duration::from_millis(10));
             }
         }
+        self.machine.set_cluster(record.metadata.cluster);
         let loading = is_in_place.then(|| self.store.begin_loading());
         runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
         drop(loading);

@@ -51,6 +51,7 @@ impl NodeConfig {
         let mut problems: Vec<_> = of_raft.map(|error| (error.key, error.why)).collect();
         self.check_addresses(&mut problems);
         self.check_peers(&mut problems);
+        self.check_identity(&mut problems);
         self.tls.check(&mut problems);
         self.check_quota(&mut problems);
         let (min, max) = (self.raft.election_timeout_min_ms, self.raft.election_timeout_max_ms);
@@ -160,6 +161,25 @@ impl NodeConfig {
         }
     }
 
+    fn check_identity(&self, problems: &mut Vec<(String, String)>) {
+        if let Some(id) = self.cluster.id.as_ref().filter(|_| self.cluster_id().is_none()) {
+            let why = format!(
+                "must be the ID of an existing cluster, 32 hexadecimal digits as shown by `d-engine status -o json`, \
+                 found {id:?}"
+            );
+            problems.push(("cluster.id".into(), why));
+        }
+        let absolute = |path| std::path::absolute(path).ok();
+        let why = match (self.node.identity_file.as_ref().map(absolute), absolute(&self.node.data_dir)) {
+            (Some(None), _) => "must be the path of a file",
+            (Some(Some(file)), Some(dir)) if file.starts_with(&dir) && !file.iter().any(|part| part == "..") => {
+                "must be outside node.data_dir, or it would be lost together with the data"
+            }
+            _ => return,
+        };
+        problems.push(("node.identity_file".into(), why.into()));
+    }
+
     fn check_peers(&self, problems: &mut Vec<(String, String)>) {
         if let Some(address) = &self.cluster.join {
             if let Err(why) = check_host_port(address) {
@@ -242,6 +262,22 @@ mod tests {
         ] {
             assert!(text.contains(part), "missing: {part}\n{text}");
         }
+    }
+
+    #[test]
+    fn a_cluster_id_has_32_digits_and_its_file_is_outside_the_data_directory() {
+        let check = |id: &str, file: &str| {
+            let mut config = NodeConfig::for_dir("x");
+            (config.cluster.id, config.node.identity_file) = (Some(id.into()), Some(file.into()));
+            config.check().map_err(|error| error.to_string())
+        };
+        let id = "000000000000000000000000000000aB";
+        assert_eq!(check(id, "x.cluster"), Ok(()));
+        for wrong in ["", "ab", &"0".repeat(32), &format!("+{}", &id[1..]), &format!("{id}0")] {
+            assert!(check(wrong, "y").unwrap_err().contains("cluster.id must be the ID"), "{wrong}");
+        }
+        assert!(check(id, "./x/cluster").unwrap_err().contains("must be outside node.data_dir"));
+        assert!(check(id, "").unwrap_err().contains("must be the path of a file"));
     }
 
     #[test]

@@ -32,6 +32,11 @@ sections! {
         /// If an application supplies its own stores, the node uses this directory only for snapshots, in the subdirectory `snapshots`.
         /// With in-memory storage, the directory is not used.
         data_dir: PathBuf = PathBuf::from("data");
+        /// File outside the data volume in which the node records the ID of its cluster.
+        ///
+        /// Once the file exists, it has the same effect as `cluster.id`, so a node whose volume is missing never bootstraps a new
+        /// cluster. Delete the file after a restore or recovery, and to start over. With in-memory storage, the file is not used.
+        identity_file: Option<PathBuf> = None, PLAIN.like("/var/lib/d-engine-identity/cluster").with(&["node.data_dir"]);
         /// Address to listen on, as ip:port.
         ///
         /// If unset, networking is disabled on an embedded node, and `d-engine serve` listens on 127.0.0.1:9081.
@@ -45,6 +50,11 @@ sections! {
 
     /// The cluster to bootstrap or join.
     cluster: ClusterSection {
+        /// ID of the existing cluster that this node belongs to, as shown by `d-engine status -o json`.
+        ///
+        /// With this key, the node never bootstraps a cluster, and refuses the data directory and the members of any other cluster.
+        /// It takes precedence over `node.identity_file`.
+        id: Option<String> = None, PLAIN.like("6f1c2a9e1a2b3c4d5e6f708192a3b4c5");
         /// Initial members of a new cluster, including this node.
         ///
         /// Each entry has the form id=host:port, and the list must be the same on every node. An empty list bootstraps a single-node

@@ -96,9 +96,10 @@ mod tests {
         assert_eq!(NodeConfig::from_toml("node.toml", &file).unwrap(), NodeConfig::default());
         let has_default = |line: &str| {
             let name = line.split(' ').next().unwrap_or_default();
-            keys()
-                .iter()
-                .any(|key| key.name_in_section() == name && key.default_value().is_some() && key.example().is_none())
+            // Several sections have an `id`.
+            let named = || keys().iter().filter(|key| key.name_in_section() == name);
+            named().any(|key| key.default_value().is_some() && key.example().is_none())
+                && !named().filter_map(|key| key.example()).any(|example| line.contains(example))
         };
         let set = uncommented(&file, has_default);
         assert_ne!(set, file);

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
+use d_engine_core::directory::OpenDirectory;
 
 use super::origin::OriginFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
@@ -21,7 +22,7 @@ const LISTED_MAX: usize = 100;
 /// The repairs of a data directory. The default one has no directory, and stores nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    dir: Option<PathBuf>,
+    dir: Option<OpenDirectory>,
     repairs: Mutex<Vec<Repair>>,
     /// Held while the marker changes.
     marking: Mutex<Marking>,
@@ -87,11 +88,15 @@ impl Journal {
         let bytes = fs::read(dir.join(REPAIRS)).unwrap_or_default();
         let repairs = String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect();
         Self {
-            dir: Some(dir.to_path_buf()),
+            dir: Some(OpenDirectory::at(dir)),
             repairs: Mutex::new(repairs),
             origin: OriginFile::open(dir),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn directory(&self) -> Option<&OpenDirectory> {
+        self.dir.as_ref()
     }
 
     /// Returns the latest repairs, oldest first.
@@ -113,21 +118,22 @@ impl Journal {
     /// Writes the marker of a repair that the running node performs. Blocks.
     pub(crate) fn begin(&self, marker: &Marker) -> Result<()> {
         let _marking = lock(&self.marking);
-        self.dir.as_deref().filter(|_| !self.is_marked()).map_or(Ok(()), |dir| marker.write(dir))
+        self.dir.as_ref().filter(|_| !self.is_marked()).map_or(Ok(()), |dir| dir.within(|dir| marker.write(dir)))
     }
 
     /// Records the repair that `marker` stands for, and removes the marker unless new damage has replaced it. Blocks.
     pub(crate) fn finish(&self, marker: &Marker, method: Method) -> Result<()> {
         let _marking = lock(&self.marking);
         self.add(Repair { at_s: marker.at_s, method, reason: marker.why.clone() });
-        self.dir.as_deref().filter(|_| !self.is_marked()).map_or(Ok(()), Marker::remove)
+        self.dir.as_ref().filter(|_| !self.is_marked()).map_or(Ok(()), |dir| dir.within(Marker::remove))
     }
 
     /// Makes the next start repair `damage`. The first call counts, unless a later one reports damage that cannot pass. Blocks.
     pub(crate) fn mark(&self, damage: Damage, why: &str) {
         let mut marking = lock(&self.marking);
         let counts = marking.damage.is_none_or(|earlier| earlier.may_pass() && !damage.may_pass());
-        let Some(dir) = self.dir.as_deref().filter(|_| counts) else { return };
+        let Some(open) = self.in_place().filter(|_| counts) else { return };
+        let dir = open.path();
         let mut marker = Marker::found(dir, damage, why);
         // A node that does not vote yet must go on asking, which only a rejoin does.
         if let Ok(earlier @ Some(Marker { stage: Stage::Rejoining, .. })) = Marker::read(dir) {
@@ -141,7 +147,9 @@ impl Journal {
             let advice = is_disk_full(&error).then(|| space_advice(dir));
             tracing::error!(%error, advice, "cannot mark the data directory for repair; will retry");
             // A restart must not forget this damage. An empty marker fits on a full disk, and demands a rejoin.
-            if !damage.may_pass() && create(&dir.join(REPAIR)).is_ok() && sync_dir(dir).is_ok() {
+            let mark_empty =
+                |dir: &Path| create(&dir.join(REPAIR)).map_err(io_error("marking", dir)).and_then(|_| sync_dir(dir));
+            if !damage.may_pass() && open.within(mark_empty).is_ok() {
                 self.is_marked.store(true, Ordering::Release);
             }
         }
@@ -154,7 +162,7 @@ impl Journal {
 
     fn write_marker(&self, marking: &mut Marking) -> Result<()> {
         let (Some(dir), Some(marker)) = (&self.dir, &marking.unwritten) else { return Ok(()) };
-        marker.write(dir)?;
+        dir.within(|dir| marker.write(dir))?;
         marking.unwritten = None;
         self.is_marked.store(true, Ordering::Release);
         reached("marked");
@@ -164,9 +172,9 @@ impl Journal {
     /// Makes the next start rebuild a damaged state with which the node keeps running. Blocks.
     pub(crate) fn defer_rebuild(&self, why: &str) -> Result<()> {
         let mut marking = lock(&self.marking);
-        let Some(dir) = self.dir.as_deref() else { return Ok(()) };
-        if marking.damage.is_none() && Marker::read(dir)?.is_none() {
-            Marker::found(dir, Damage::State, why).write(dir)?;
+        let Some(dir) = self.in_place() else { return Ok(()) };
+        if marking.damage.is_none() && dir.within(Marker::read)?.is_none() {
+            dir.within(|dir| Marker::found(dir, Damage::State, why).write(dir))?;
             marking.is_deferred = true;
         }
         Ok(())
@@ -176,12 +184,17 @@ impl Journal {
     pub(crate) fn cancel_rebuild(&self) -> Result<()> {
         let mut marking = lock(&self.marking);
         let is_due = std::mem::take(&mut marking.is_deferred) && marking.damage.is_none();
-        self.dir.as_deref().filter(|_| is_due).map_or(Ok(()), Marker::remove)
+        self.dir.as_ref().filter(|_| is_due).map_or(Ok(()), |dir| dir.within(Marker::remove))
     }
 
     /// Whether damage was marked since the journal was opened.
     pub(crate) fn is_marked(&self) -> bool {
         self.is_marked.load(Ordering::Acquire)
+    }
+
+    /// Returns the directory unless another one has taken its path. A finding may then stem from the other one's files.
+    fn in_place(&self) -> Option<&OpenDirectory> {
+        self.dir.as_ref().filter(|dir| dir.check().is_ok())
     }
 
     fn add(&self, repair: Repair) {
@@ -190,13 +203,14 @@ impl Journal {
             return;
         }
         let Repair { at_s, method, reason } = &repair;
-        if let Some(dir) = &self.dir {
+        let append = |dir: &Path| {
             let (path, line) = (dir.join(REPAIRS), format!("{at_s} {} {reason}\n", method.name()));
             let file = private().append(true).create(true).open(&path);
             let written = file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
-            if let Err(error) = written.map_err(io_error("writing", &path)).and_then(|()| sync_dir(dir)) {
-                tracing::warn!(%error, "cannot record a repair");
-            }
+            written.map_err(io_error("writing", &path)).and_then(|()| sync_dir(dir))
+        };
+        if let Some(Err(error)) = self.dir.as_ref().map(|dir| dir.within(append)) {
+            tracing::warn!(%error, "cannot record a repair");
         }
         tracing::warn!(method = method.name(), reason, "this replica was repaired");
         lock(&self.repairs).push(repair);

@@ -5,9 +5,10 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Membership, Result};
 use tokio::sync::watch;
 
@@ -21,7 +22,7 @@ const UNKNOWN: u128 = 0;
 /// The origin of a node's state, and its file. The default one has no file.
 #[derive(Debug, Default)]
 pub(crate) struct OriginFile {
-    path: Option<PathBuf>,
+    dir: Option<OpenDirectory>,
     origin: watch::Sender<Origin>,
     writing: Mutex<()>,
 }
@@ -42,7 +43,7 @@ impl OriginFile {
             text => text.ok().and_then(|text| Origin::decode(&text)),
         };
         let origin = origin.unwrap_or(Origin { copied_from: Some(UNKNOWN), index: 0 });
-        Self { path: Some(path), origin: watch::Sender::new(origin), writing: Mutex::default() }
+        Self { dir: Some(OpenDirectory::at(dir)), origin: watch::Sender::new(origin), writing: Mutex::default() }
     }
 
     pub(crate) fn get(&self) -> Origin {
@@ -68,7 +69,7 @@ impl OriginFile {
         let _writing = lock(&self.writing);
         let next = change(self.get());
         if next != self.get() {
-            self.path.as_deref().map_or(Ok(()), |path| replace(path, &next.encode()))?;
+            self.dir.as_ref().map_or(Ok(()), |dir| dir.within(|dir| replace(&dir.join(ORIGIN), &next.encode())))?;
             self.origin.send_replace(next);
         }
         Ok(())

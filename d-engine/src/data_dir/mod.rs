@@ -1,9 +1,12 @@
 //! The labels and markers at the top of a data directory, which identify its owner and whether a node may start on it.
 
+pub(crate) mod cluster_id;
 pub(crate) mod contents;
 pub(crate) mod engine_name;
+pub(crate) mod identity_file;
 pub(crate) mod machine_name;
 pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;
 pub(crate) mod restore_marker;
+pub(crate) mod second_cluster;

@@ -104,8 +104,11 @@ impl Disk {
                 }
             }
         }
-        // Everything acknowledged is durable already; this only spares the next start a recovery.
-        if let Err(error) = self.runtime.block_on(self.log.flush()).and_then(|()| self.meta.flush()) {
+        // Everything acknowledged is durable already; this only spares the next start a recovery. A custom store may write by
+        // path, and so into a directory that has taken the place of the node's.
+        if self.snapshots.check_place().is_ok()
+            && let Err(error) = self.runtime.block_on(self.log.flush()).and_then(|()| self.meta.flush())
+        {
             tracing::warn!(%error, "the final flush of the log failed");
         }
     }

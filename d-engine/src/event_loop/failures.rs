@@ -40,9 +40,9 @@ impl EventLoop {
         self.report(Input::StorageFailed { why });
     }
 
-    /// Stops the node because an older process runs from a copy of its data directory.
-    pub(crate) fn report_duplicate(&self, why: String) {
-        self.failures.fatal.get_or_init(|| FailureKind::Duplicate);
+    /// Stops the node for a reason that needs an operator.
+    pub(crate) fn report_failure(&self, kind: FailureKind, why: String) {
+        self.failures.fatal.get_or_init(|| kind);
         self.report(Input::StorageFailed { why });
     }
 
@@ -60,6 +60,11 @@ impl EventLoop {
     /// The kind of failure of a node whose writes are blocked.
     pub(crate) fn shortage(&self) -> FailureKind {
         if self.failures.is_disk_full.load(Ordering::Acquire) { FailureKind::DiskFull } else { FailureKind::Other }
+    }
+
+    /// Whether the node has stopped because its state is not that of its cluster.
+    pub(crate) fn has_wrong_state(&self) -> bool {
+        self.has_diverged() || self.fatal_failure() == FailureKind::SecondCluster
     }
 
     /// Whether a check has found that this node's state differs from the majority's.

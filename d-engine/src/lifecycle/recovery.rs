@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d_engine_api::PartNames;
+use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, StateMachine};
 use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
 use tokio::runtime::Handle;
 
+use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
-use crate::data_dir::machine_name;
+use crate::data_dir::{cluster_id, machine_name};
 use crate::error::StartupStep;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
@@ -62,7 +64,9 @@ pub(crate) fn recover(
             names.backend = engine.to_string();
         }
         let recorded = if stores.is_volatile { None } else { machine_name::check(dir, &names)? };
-        let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, hard_state)?);
+        let cluster = hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
+        claim_state(dir, stores.machine, cluster).map_err(StartupStep::StartingMachine.failed())?;
+        let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, cluster)?);
         let is_name_missing = match recorded {
             Some(recorded) => recorded != names.state_machine,
             None if stores.is_volatile => false,
@@ -71,14 +75,16 @@ pub(crate) fn recover(
         let mut restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupStep::RestoringState.failed())?;
         let mut raft = config.raft_config();
-        if stage == Some(Stage::Rejoining) {
+        if stage == Some(Stage::Rejoining) || config.cluster.id.is_some() {
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }
         let access_floor =
             Arc::new(super::access_replay::restore(config, stores, &mut restored, &names, stage, runtime));
         let applied = label(&restored);
-        let mut core = Driver::new(raft, restored, boot()?, clock.now())?;
+        let mut boot = boot()?;
+        boot.cluster = cluster_id::founded(boot.cluster, unix_time_ms());
+        let mut core = Driver::new(raft, restored, boot, clock.now())?;
         if stores.log.is_in_doubt() {
             tracing::warn!(
                 "the log is in doubt, because a damaged tail was discarded; this node stays out of elections for now"
@@ -94,16 +100,11 @@ pub(crate) fn recover(
     })
 }
 
-fn open_snapshots(
-    config: &NodeConfig,
-    is_volatile: bool,
-    hard_state: Option<HardState>,
-) -> Result<SnapshotStore, StartupError> {
+fn open_snapshots(config: &NodeConfig, is_volatile: bool, cluster: u128) -> Result<SnapshotStore, StartupError> {
     let kept = config.snapshot.kept;
     if is_volatile {
         return Ok(SnapshotStore::temporary(volatile::place(boot()?.seed), kept));
     }
-    let cluster = hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
     let dir: PathBuf = config.node.data_dir.join("snapshots");
     SnapshotStore::open(&dir, kept, cluster).map_err(StartupStep::ReadingSnapshots.failed())
 }

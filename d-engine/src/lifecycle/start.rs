@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 
 use d_engine_api::{Hello, PartNames};
 use d_engine_core::StateMachine;
+use d_engine_core::directory::OpenDirectory;
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, NodeTls};
 use d_engine_raft::Input;
@@ -15,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::belonging;
 use super::recovery::{Stores, recover};
 use super::shutdown::Shutdown;
 use crate::apply::checks::Checks;
@@ -25,6 +27,7 @@ use crate::apply::{Applier, ApplyQueue};
 use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
 use crate::damage::{Journal, Marker, Method, Stage};
+use crate::data_dir::identity_file::Expected;
 use crate::disk::delay::DiskDelay;
 use crate::disk::hard_state::RememberedMeta;
 use crate::disk::writer::Writer;
@@ -46,6 +49,9 @@ use crate::{NodeConfig, StartupError};
 /// What a node is started with, checked.
 pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
+    /// The data directory in which the stores were opened. A volatile node has none.
+    pub(crate) dir: Option<OpenDirectory>,
+    pub(crate) expected: Option<Expected>,
     pub(crate) shutdown: watch::Receiver<()>,
     pub(crate) storage: Storage,
     pub(crate) machine: Arc<dyn StateMachine>,
@@ -65,10 +71,11 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 }
 
 async fn run(setup: Setup) -> Started {
-    let Setup { mut config, shutdown, storage, machine, router, clock, disk_delay } = setup;
+    let Setup { mut config, dir, expected, shutdown, storage, machine, router, clock, disk_delay } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     let remembered = Arc::new(RememberedMeta::new(meta));
     let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
+    let dir = dir.filter(|_| !is_volatile);
     config.fit_to_memory(crate::host::memory::limit());
     if !is_volatile {
         crate::data_dir::restore_marker::check(&config.node.data_dir)?;
@@ -77,14 +84,20 @@ async fn run(setup: Setup) -> Started {
     let (recovered, journal, machine) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
+        let (dir, expected) = (dir.clone(), expected.clone());
         // Reads the log, which may take a while.
         let recover = move || {
+            let check_dir = || dir.as_ref().map_or(Ok(()), StartupError::if_replaced);
+            check_dir()?;
+            belonging::admit(&config.node.data_dir, &*meta, expected.as_ref())?;
             let stores = Stores { log: &*log, meta: &*meta, machine: &*machine, is_volatile };
             let recovered = recover(&config, stores, &*clock, &runtime)?;
+            let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
+            // This also proves that the snapshots and the journal were opened in the same directory as the stores.
+            check_dir().inspect_err(|_| drop(machine.stop()))?;
             if recovered.is_name_missing {
                 crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
             }
-            let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
             finish_repair(&journal, recovered.repair.as_ref());
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine))
@@ -187,7 +200,7 @@ async fn run(setup: Setup) -> Started {
         StartupError::system("starting the node's threads")(error)
     })?;
     let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
-    threads.extend(tasks::start(&node, Startup { stores, is_networked, has_restarted, rejoin }));
+    threads.extend(tasks::start(&node, Startup { stores, dir, expected, is_networked, has_restarted, rejoin }));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
     Ok((node, ending))
@@ -208,6 +221,7 @@ fn finish_repair(journal: &Journal, marker: Option<&Marker>) {
 /// The handshake with peers, but for the identity.
 pub(crate) fn hello(config: &NodeConfig) -> Hello {
     Hello {
+        cluster: config.cluster_id().unwrap_or(0),
         address: config.advertised(),
         is_advertised: config.node.advertise.is_some(),
         feature_level: node_core::FEATURE_LEVEL,

@@ -9,6 +9,7 @@ use d_engine_raft::StartError;
 use super::Parts;
 use crate::config::Engine;
 use crate::data_dir::engine_name::name_of;
+use crate::data_dir::identity_file::{Expected, check_cluster};
 use crate::error::StartupStep;
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
@@ -27,8 +28,12 @@ pub(crate) fn problems(parts: &Parts, config: &NodeConfig) -> Vec<StartupError> 
 fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     let dir = &config.node.data_dir;
     crate::data_dir::restore_marker::check(dir)?;
+    let expected = Expected::of(config, parts.is_volatile(config))?;
     if !parts.is_volatile(config) {
         crate::data_dir::repair_marker::check_allowed(config)?;
+        if let Some(file) = config.node.identity_file.as_ref().filter(|file| !file.exists()) {
+            is_writable(parent(file)).map_err(StartupError::storage("creating node.identity_file"))?;
+        }
     }
     if parts.is_complete() {
         return Ok(());
@@ -61,7 +66,8 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         Some(identity) if identity.node != config.node.id => {
             Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into())
         }
-        _ => Ok(()),
+        Some(identity) => check_cluster(dir, identity.cluster, expected.as_ref()),
+        None => Ok(()),
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use d_engine_api::PartNames;
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Error, KEY_VALUE_MACHINE, StateMachine};
 use d_engine_kv::KvStateMachine;
 
@@ -37,6 +38,8 @@ pub(crate) struct Parts {
     pub(crate) may_replace_machine: bool,
     /// Adds an application to the built-in machine.
     pub(crate) extend: Option<Extend>,
+    /// The data directory, as of the first time that it was found. A volatile node has none.
+    pub(crate) dir: Option<OpenDirectory>,
     built_in: Option<KvStateMachine>,
     /// The name of the backend that has opened the missing stores.
     opened_by: Option<&'static str>,
@@ -66,10 +69,23 @@ impl Parts {
             open_machine: self.open_machine.clone(),
             may_replace_machine: self.may_replace_machine,
             extend: self.extend.clone(),
+            dir: self.dir.clone(),
             built_in: None,
             opened_by: None,
             is_storage_given: self.is_storage_given,
         }
+    }
+
+    /// Holds the data directory open if it exists, and fails if its path has named another directory since the first call.
+    pub(crate) fn hold_dir(&mut self, config: &NodeConfig) -> Result<(), StartupError> {
+        if !self.dir.as_ref().is_some_and(OpenDirectory::is_open) && !self.is_volatile(config) {
+            self.dir = Some(OpenDirectory::at(&config.node.data_dir));
+        }
+        self.check_dir()
+    }
+
+    pub(crate) fn check_dir(&self) -> Result<(), StartupError> {
+        self.dir.as_ref().map_or(Ok(()), StartupError::if_replaced)
     }
 
     /// Returns the subdirectory in which the node opens the state machine, if it does.
@@ -155,6 +171,7 @@ impl Parts {
             return Ok(());
         }
         let backend = self.admit(config)?;
+        self.hold_dir(config)?;
         let memory = crate::host::memory::limit();
         let mut config = config.clone();
         config.fit_to_memory(memory);
@@ -170,9 +187,12 @@ impl Parts {
         } else if !backend.is_volatile {
             label(dir, backend.name).map_err(StartupStep::CreatingDirectory.failed())?;
         }
+        self.hold_dir(&config)?;
         if self.storage.is_none() {
             self.storage = Some(Self::open_log(backend, &config, repairs)?);
         }
+        // Reading a long log leaves time for a mount.
+        self.hold_dir(&config)?;
         self.opened_by = Some(backend.name);
         if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);

@@ -292,6 +292,7 @@ impl Survivor {
         let making = Making { dir, stores, node: self.identity.node, membership, runtime };
         let machine = Arc::clone(&making.stores.machine);
         machine.start()?;
+        machine.set_cluster(membership.cluster);
         if self.applied.index > 0 {
             let handover = dir.join("handover");
             create_dir(&handover).map_err(io_error("creating", &handover))?;

@@ -1,17 +1,14 @@
 //! Restores one node of a new cluster from an archive.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{
-    Error, KEY_VALUE_MACHINE, LogId, Member, MemberKind, Membership, SnapshotChecksum, UNNAMED_MACHINE,
-};
+use d_engine_core::{Error, KEY_VALUE_MACHINE, LogId, Member, MemberKind, Membership, UNNAMED_MACHINE};
 use tokio::runtime::Handle;
 
 use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
+use crate::data_dir::cluster_id::{Facts, restored_incarnation};
 use crate::data_dir::machine_name::{self, is_in_memory_snapshot, is_key_value_snapshot};
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::snapshots::archive::Archive;
@@ -124,38 +121,10 @@ impl Restore {
         }
         let cluster = facts.id();
         let member = |(node, address): &(NodeId, String)| {
-            let mut facts = Facts::new("d-engine: id of a restored directory, version 1");
-            facts.add(&cluster.to_le_bytes());
-            facts.add(&node.to_le_bytes());
-            Member::new(*node, facts.id(), address, MemberKind::Voter)
+            Member::new(*node, restored_incarnation(cluster, *node), address, MemberKind::Voter)
         };
         let settings = archive.head().metadata.membership.settings;
         Membership::new(cluster, self.members.iter().map(member).collect(), settings)
-    }
-}
-
-/// An id that follows from facts, and from nothing else.
-struct Facts(ChecksumWriter<std::io::Sink>);
-
-impl Facts {
-    fn new(subject: &str) -> Self {
-        let mut facts = Self(ChecksumWriter::new(std::io::sink()));
-        facts.add(subject.as_bytes());
-        facts
-    }
-
-    /// With its length, so that no two lists of facts are the same bytes.
-    fn add(&mut self, fact: &[u8]) {
-        let len = (fact.len() as u64).to_le_bytes();
-        let written = self.0.write_all(&len).and_then(|()| self.0.write_all(fact));
-        debug_assert!(written.is_ok(), "writing to a sink cannot fail");
-    }
-
-    fn id(self) -> u128 {
-        let sum: SnapshotChecksum = self.0.finish().1;
-        let bytes = sum.as_ref().first_chunk::<16>().copied().unwrap_or_default();
-        // 0 means no cluster.
-        u128::from_le_bytes(bytes).max(1)
     }
 }
 
@@ -210,6 +179,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
         return Err(failed(Error::invalid("cannot restore into a storage engine that is not persistent")));
     }
     machine.start().map_err(failed)?;
+    machine.set_cluster(making.membership.cluster);
     let names = machine_name::of(making.dir, &**machine)?;
     let found = match archive.head().names.clone() {
         Some(names) => names.state_machine,

@@ -31,10 +31,12 @@ pub(crate) async fn listen(config: &NodeConfig) -> Result<Vec<String>, StartupEr
     let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
     let (listener, _) = bind(address).await?;
     let (members, (heard, mut hearing)) = (Arc::new(Mutex::new(BTreeSet::new())), watch::channel(()));
-    let noted = Arc::clone(&members);
+    let (noted, listed) = (Arc::clone(&members), config.cluster.peers.clone());
     let sink: PeerSink = Arc::new(move |event| {
         if let PeerEvent::Hello { hello } = event
             && hello.cluster != 0
+            // Those are asked directly, and may be empty themselves: a node with `cluster.id` names that cluster from the start.
+            && !listed.iter().any(|(node, address)| (*node, address) == (hello.node, &hello.address))
         {
             lock(&noted).insert(hello.address);
             heard.send_replace(());

@@ -24,6 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Error, Identity};
 use d_engine_raft::StartError;
 use tokio::time::{Instant, sleep};
@@ -57,6 +58,7 @@ pub(crate) async fn open(
     }
     let mut attempts = Attempts::default();
     loop {
+        parts.hold_dir(config)?;
         if !parts.is_volatile(config)
             && let Some(marker) = read_marker(config)?.filter(|marker| is_due(&config.node.data_dir, marker))
         {
@@ -89,6 +91,8 @@ pub(crate) async fn after(
     router: Option<&LocalRouter>,
     attempts: &mut Attempts,
 ) -> Result<(), StartupError> {
+    // Files of two directories do not fit together, but neither is damaged.
+    closed.check_dir()?;
     if closed.is_volatile(config) {
         return Err(error);
     }
@@ -125,6 +129,7 @@ pub(crate) async fn after(
     if !attempts.confirm(&error, &marker, &config.node.data_dir).await {
         return Ok(());
     }
+    closed.check_dir()?;
     attempts.count_repair();
     match Repair::new(config, router, marker)?.run(closed, true).await {
         Err(StartupError::Damaged { .. }) => Err(error),
@@ -202,7 +207,8 @@ pub(crate) async fn check_founder(
     router: Option<&LocalRouter>,
 ) -> Result<(), StartupError> {
     // Only the lowest initial member founds a cluster.
-    let founds = config.cluster.join.is_none() && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
+    let may_found = config.cluster.join.is_none() && config.cluster.id.is_none();
+    let founds = may_found && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
     let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(()) };
     if !founds || !config.repair.automatic || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
         return Ok(());
@@ -220,8 +226,10 @@ pub(crate) async fn check_founder(
         is_member = listen_for_members(&mut others, config).await?;
     }
     if is_member {
-        let (marker, dir) = (Marker::emptied(others.addresses()), config.node.data_dir.clone());
-        on_disk(move || crate::util::fs::make_dir_all(&dir).and_then(|()| marker.write(&dir))).await?;
+        let marker = Marker::emptied(others.addresses());
+        let dir = parts.dir.clone().unwrap_or_else(|| OpenDirectory::at(&config.node.data_dir));
+        let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| marker.write(dir));
+        on_disk(move || dir.within(mark)).await?;
     }
     Ok(())
 }
@@ -238,6 +246,8 @@ fn is_due(dir: &Path, marker: &Marker) -> bool {
 /// One repair. Its methods fail with `Damaged` if no other node is known, and with `RepairPending` if none can help now.
 struct Repair<'a> {
     config: &'a NodeConfig,
+    /// The directory in which the damage was found.
+    dir: OpenDirectory,
     marker: Marker,
     others: Others,
     has_listened: bool,
@@ -249,7 +259,14 @@ impl<'a> Repair<'a> {
         let lock = quarantine::lock(&config.node.data_dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
-        Ok(Self { config, marker, others, has_listened: false, _lock: lock })
+        Ok(Self {
+            config,
+            dir: OpenDirectory::at(&config.node.data_dir),
+            marker,
+            others,
+            has_listened: false,
+            _lock: lock,
+        })
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
@@ -360,8 +377,11 @@ impl<'a> Repair<'a> {
             tracing::warn!(why = self.marker.why, "this replica is damaged; repairing it");
         }
         let next = Marker { stage, peers: self.others.addresses(), ..self.marker.clone() };
-        let written = next.clone();
-        self.on_disk(move |dir, marker| quarantine::prepare(dir, marker).and_then(|_| written.write(dir))).await?;
+        let (written, dir) = (next.clone(), self.dir.clone());
+        self.on_disk(move |_, marker| {
+            dir.within(|dir| quarantine::prepare(dir, marker).and_then(|_| written.write(dir)))
+        })
+        .await?;
         self.marker = next;
         Ok(())
     }
@@ -406,8 +426,9 @@ impl<'a> Repair<'a> {
         &self,
         work: impl FnOnce(&Path, &Marker) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, StartupError> {
-        let (dir, marker) = (self.config.node.data_dir.clone(), self.marker.clone());
-        on_disk(move || work(&dir, &marker)).await.map_err(|error| self.or_wait_for_space(error))
+        StartupError::if_replaced(&self.dir)?;
+        let (dir, marker) = (self.dir.clone(), self.marker.clone());
+        on_disk(move || work(dir.path(), &marker)).await.map_err(|error| self.or_wait_for_space(error))
     }
 
     fn or_wait_for_space(&self, error: StartupError) -> StartupError {

@@ -1,7 +1,5 @@
 //! Checks whether the damage that a running node has marked is still there, and drops the marker if it is not.
 
-use std::path::Path;
-
 use d_engine_core::{Error, Result, Scrubber};
 use tokio::runtime::Handle;
 
@@ -50,8 +48,8 @@ impl Repair<'_> {
             let scrubbed = match damage {
                 Damage::State => scrub_state(parts, storage, &config)?,
                 _ => unless_panic(dir, || {
-                    storage.meta.scrub(&mut Recorder(dir))?;
-                    runtime.block_on(storage.log.scrub(&mut Recorder(dir)))
+                    storage.meta.scrub(&mut Recorder(Journal::open(dir)))?;
+                    runtime.block_on(storage.log.scrub(&mut Recorder(Journal::open(dir))))
                 }),
             };
             scrubbed.map_err(StartupStep::RepairingDirectory.failed())
@@ -75,19 +73,19 @@ fn scrub_state(mut parts: Parts, storage: Storage, config: &NodeConfig) -> Resul
     let ((_storage, machine), dir) = (parts.finish(config)?, &config.node.data_dir);
     Ok(unless_panic(dir, || {
         machine.start()?;
-        machine.scrub(&mut Recorder(dir)).and(machine.stop())
+        machine.scrub(&mut Recorder(Journal::open(dir))).and(machine.stop())
     }))
 }
 
 /// Scrubs at full speed, and records what the stores repair.
-struct Recorder<'a>(&'a Path);
+struct Recorder(Journal);
 
-impl Scrubber for Recorder<'_> {
+impl Scrubber for Recorder {
     fn pace(&mut self, _: usize) -> Result<()> {
         Ok(())
     }
 
     fn repaired(&mut self, damage: Error) {
-        Journal::open(self.0).record(Method::Rebuild, damage.to_string());
+        self.0.record(Method::Rebuild, damage.to_string());
     }
 }

@@ -13,6 +13,7 @@
 
 pub(crate) mod check;
 mod files;
+mod place;
 mod receiving;
 pub(crate) mod volatile;
 
@@ -26,9 +27,10 @@ use tokio::sync::oneshot;
 
 use files::DATA;
 pub(crate) use files::{Record, settle_data};
+use place::Place;
 use receiving::Receiving;
 
-use crate::util::fs::{create_dir, io_error, make_dir_all, sync_dir};
+use crate::util::fs::{create_dir, io_error};
 use crate::util::sync::lock;
 
 const BUILDING: &str = "building";
@@ -47,8 +49,7 @@ pub(crate) struct SnapshotStore {
     shelf: Mutex<Shelf>,
     /// Beside the shelf, because a chunk is written under this lock.
     receiving: Mutex<Event>,
-    /// The directory, open since something was put there: its names are synced without a new file descriptor.
-    held: Mutex<Option<File>>,
+    place: Place,
     is_loading: AtomicBool,
 }
 
@@ -105,7 +106,7 @@ impl SnapshotStore {
     /// # Errors
     /// The directory cannot be read, or the snapshot that was being installed is damaged.
     pub(crate) fn open(dir: &Path, kept_max: usize, cluster: u128) -> Result<Self> {
-        let mut shelf = Shelf::default();
+        let (mut shelf, place) = (Shelf::default(), Place::open(dir));
         let entries = match fs::read_dir(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             entries => entries
@@ -114,8 +115,14 @@ impl SnapshotStore {
         };
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {
-                Some(BUILDING | RECEIVING | DISCARDED) => files::remove(&path)?,
-                Some(INSTALLING) => shelf.marked = Some(Marked::new(files::load(&path)?)),
+                Some(BUILDING | RECEIVING | DISCARDED) => place.remove(&path)?,
+                Some(INSTALLING) => match files::load(&path)? {
+                    // Without a cluster, the start discards the snapshot.
+                    record if cluster == 0 || record.metadata.cluster == cluster => {
+                        shelf.marked = Some(Marked::new(record));
+                    }
+                    _ => tracing::warn!(path = %path.display(), "ignoring a snapshot from another cluster"),
+                },
                 Some(name) => shelf.kept.extend(load_named(&path, name, cluster)),
                 None => {}
             }
@@ -130,15 +137,15 @@ impl SnapshotStore {
             kept_max,
             shelf: Mutex::new(shelf),
             receiving: Mutex::default(),
-            held: Mutex::default(),
+            place,
             is_loading: AtomicBool::new(false),
         })
     }
 
     /// An empty store that goes with the node.
     pub(crate) fn temporary(dir: PathBuf, kept_max: usize) -> Self {
-        let (shelf, receiving, held, is_loading) = Default::default();
-        Self { dir, is_temporary: true, kept_max, shelf, receiving, held, is_loading }
+        let ((shelf, receiving, is_loading), place) = (Default::default(), Place::temporary(&dir));
+        Self { dir, is_temporary: true, kept_max, shelf, receiving, place, is_loading }
     }
 
     // Poisoned locks are used on: what is under them is consistent wherever their holders could panic.
@@ -150,43 +157,9 @@ impl SnapshotStore {
         lock(&self.receiving)
     }
 
-    /// Makes the directory if it is missing, and holds it open; a temporary one is locked, so that no other node takes it for one that
-    /// was left.
-    #[cfg(unix)]
-    fn hold(&self) -> Result<()> {
-        use std::os::unix::fs::MetadataExt as _;
-        let mut held = lock(&self.held);
-        let is_there = |dir: &File| match (fs::metadata(&self.dir), dir.metadata()) {
-            (Ok(named), Ok(open)) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
-            _ => false,
-        };
-        // Again if it is removed in between; three times at most, since some file systems number a file anew each time.
-        for _ in 0..3 {
-            if held.as_ref().is_some_and(is_there) {
-                break;
-            }
-            make_dir_all(&self.dir)?;
-            let dir = File::open(&self.dir).map_err(io_error("opening", &self.dir))?;
-            if self.is_temporary {
-                // Where files cannot be locked, unlocked ones are not removed.
-                let _ = dir.try_lock();
-            }
-            *held = Some(dir);
-        }
-        Ok(())
-    }
-
-    #[cfg(not(unix))]
-    fn hold(&self) -> Result<()> {
-        make_dir_all(&self.dir)
-    }
-
-    /// Makes the names in the directory durable.
-    fn sync(&self) -> Result<()> {
-        match &*lock(&self.held) {
-            Some(dir) => dir.sync_all().map_err(io_error("syncing", &self.dir)),
-            None => sync_dir(&self.dir),
-        }
+    /// Fails if another directory has taken the path of this store or of the data directory. This may block.
+    pub(crate) fn check_place(&self) -> std::io::Result<()> {
+        self.place.check()
     }
 
     /// The newest snapshot of this node's state.
@@ -203,7 +176,7 @@ impl SnapshotStore {
         }
         let Some(record) = shelf.kept.last().cloned() else { return Ok(None) };
         let path = self.dir_of(record.at()).join(DATA);
-        let file = File::open(&path).map_err(io_error("opening", &path))?;
+        let file = self.place.with(&path, |path| File::open(path).map_err(io_error("opening", path)))?;
         Ok(Some((record, file)))
     }
 
@@ -225,10 +198,10 @@ impl SnapshotStore {
 
     /// An empty directory for the state machine to write a snapshot into.
     pub(crate) fn begin_build(&self) -> Result<PathBuf> {
-        self.hold()?;
+        self.place.hold()?;
         let dir = self.dir.join(BUILDING);
-        files::remove(&dir)?;
-        create_dir(&dir).map_err(io_error("making", &dir))?;
+        self.place.remove(&dir)?;
+        self.place.with(&dir, |dir| create_dir(dir).map_err(io_error("making", dir)))?;
         Ok(dir)
     }
 
@@ -243,11 +216,11 @@ impl SnapshotStore {
             return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
         }
         let dir = self.dir.join(BUILDING);
-        let (digest, size) = files::digest(&files::settle_data(&dir)?)?;
+        let (digest, size) = self.place.with(&dir, |dir| files::digest(&files::settle_data(dir)?))?;
         let metadata = SnapshotMetadata::new(at, configuration.membership.clone(), checksum, size);
         let record = Record { metadata, digest };
-        files::save_index(&dir, configuration.index)?;
-        files::save(&dir, &record)?;
+        self.place
+            .with(&dir, |dir| files::save_index(dir, configuration.index).and_then(|()| files::save(dir, &record)))?;
         let old = self.keep(&mut self.shelf(), &dir, Arc::new(record))?;
         self.remove_old(old);
         Ok(())
@@ -266,7 +239,7 @@ impl SnapshotStore {
 
     /// Gives up what was being built.
     pub(crate) fn abandon_build(&self) {
-        if let Err(error) = files::remove(&self.dir.join(BUILDING)) {
+        if let Err(error) = self.place.remove(&self.dir.join(BUILDING)) {
             tracing::warn!(%error, "failed to remove an incomplete snapshot; it will remain on disk until the next snapshot is taken");
         }
     }
@@ -277,9 +250,9 @@ impl SnapshotStore {
         if shelf.damaged.iter().any(|damaged| damaged.at() == record.at()) {
             self.set_aside(record.at());
         }
-        files::remove(&named)?;
-        fs::rename(dir, &named).map_err(io_error("naming", dir))?;
-        self.sync()?;
+        self.place.remove(&named)?;
+        self.place.rename(dir, &named).map_err(io_error("naming", dir))?;
+        self.place.sync()?;
         shelf.damaged.drain(..).filter(|other| other.at() != record.at()).for_each(|other| self.set_aside(other.at()));
         shelf.kept.retain(|other| other.at() != record.at());
         shelf.kept.push(record);
@@ -298,7 +271,7 @@ impl SnapshotStore {
 
     fn remove_old(&self, old: Vec<Arc<Record>>) {
         for record in old {
-            if let Err(error) = files::remove(&self.dir_of(record.at())) {
+            if let Err(error) = self.place.remove(&self.dir_of(record.at())) {
                 tracing::warn!(%error, "failed to remove an old snapshot");
             }
         }
@@ -312,13 +285,13 @@ impl SnapshotStore {
         if let Some(at) = self.settle_marked().map(|marked| marked.at()) {
             return Err(Error::invalid(format!("another snapshot (at entry {at}) is still being installed")));
         }
-        self.hold()?;
+        self.place.hold()?;
         let mut inbound = self.receiving();
         inbound.turns += 1;
         let turn = inbound.turns;
         match &mut inbound.current {
             Some(current) if current.record.is_same_file(&record) => current.turn = turn,
-            current => *current = Some(Receiving::begin(&self.dir.join(RECEIVING), record, turn)?),
+            current => *current = Some(Receiving::begin(&self.place, self.dir.join(RECEIVING), record, turn)?),
         }
         let written = inbound.current.as_ref().map_or(0, |current| current.written);
         Ok((turn, written))
@@ -349,15 +322,17 @@ impl SnapshotStore {
         let Some(current) = inbound.current.take_if(|current| current.turn == turn) else {
             return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
         };
-        let record = Arc::new(current.verify()?);
+        let record = Arc::new(current.verify(&self.place)?);
         let mut shelf = self.shelf();
         if shelf.marked.is_some() {
             return Err(Error::invalid("another snapshot is being installed"));
         }
         // Left by a removal that failed; nothing stands for it any more.
         self.remove_installing()?;
-        fs::rename(self.dir.join(RECEIVING), self.dir.join(INSTALLING)).map_err(io_error("marking", &self.dir))?;
-        self.sync()?;
+        self.place
+            .rename(&self.dir.join(RECEIVING), &self.dir.join(INSTALLING))
+            .map_err(io_error("marking", &self.dir))?;
+        self.place.sync()?;
         let (receipt, outcome) = oneshot::channel();
         let marked = Marked { receipt: Some(receipt), ..Marked::of(Arc::clone(&record)) };
         shelf.marked = Some(marked);
@@ -386,10 +361,10 @@ impl SnapshotStore {
         if !marked.exists() {
             return Ok(());
         }
-        files::remove(&discarded)?;
-        fs::rename(&marked, &discarded).map_err(io_error("discarding", &marked))?;
-        self.sync()?;
-        files::remove(&discarded)
+        self.place.remove(&discarded)?;
+        self.place.rename(&marked, &discarded).map_err(io_error("discarding", &marked))?;
+        self.place.sync()?;
+        self.place.remove(&discarded)
     }
 
     /// Until the guard is dropped, the state machine is loading the marked snapshot, and a read may block its thread.

@@ -77,6 +77,12 @@ pub(crate) trait Transport: Send + Sync {
         None
     }
 
+    /// The members of other clusters that have asked for this node in the last few seconds.
+    #[cfg(feature = "server")]
+    fn foreign_callers(&self) -> Vec<d_engine_api::Hello> {
+        Vec::new()
+    }
+
     /// The connection for requests to a member.
     #[cfg(feature = "server")]
     fn connection_to(&self, _node: NodeId) -> Option<d_engine_net::Connection> {

@@ -80,6 +80,7 @@ impl Others {
         }
         loop {
             found.retain(|other| other.status().cluster != 0 && other.status().node != id);
+            found.retain(|other| self.config.cluster_id().is_none_or(|cluster| cluster == other.status().cluster));
             let members = found.iter().flat_map(|other| &other.status().members).filter(|member| member.node != id);
             self.add(members.map(|member| member.address.clone()));
             let new: Vec<String> = self.addresses.difference(&asked).cloned().collect();

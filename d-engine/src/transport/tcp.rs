@@ -168,6 +168,10 @@ impl Transport for Tcp {
         self.peers.reached_at(node)
     }
 
+    fn foreign_callers(&self) -> Vec<d_engine_api::Hello> {
+        self.peers.foreign_callers()
+    }
+
     fn tls(&self) -> Option<&NodeTls> {
         self.tls.as_ref()
     }

@@ -63,6 +63,8 @@ impl View {
     /// `hello` holds what the handshake with peers contains beyond the identity.
     pub(crate) fn new(status: Status, hello: Hello) -> Self {
         let identity = status.identity;
+        // A node that expects a cluster names it from the start, so that the handshake refuses all others.
+        let cluster = if identity.cluster == 0 { hello.cluster } else { identity.cluster };
         Self {
             leadership: watch::Sender::new(leadership(&status)),
             has_failed: watch::Sender::new(status.role == Role::Failed),
@@ -72,7 +74,7 @@ impl View {
             holds: Holds::new(&status),
             promotions: Arc::default(),
             events: Events::new(&status),
-            hello: watch::Sender::new(Hello { cluster: identity.cluster, incarnation: identity.incarnation, ..hello }),
+            hello: watch::Sender::new(Hello { cluster, incarnation: identity.incarnation, ..hello }),
             status: Mutex::new(status),
             stall: Mutex::default(),
             maintenance: Mutex::default(),

@@ -46,5 +46,6 @@ mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
 mod typed_apps;
+mod volumes;
 mod watches;
 mod wrapped_machines;

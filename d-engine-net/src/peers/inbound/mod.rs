@@ -161,6 +161,7 @@ impl Inbound {
     fn check(&mut self, wire: &v1::Hello) -> Result<(Hello, Hello), Refused> {
         let hello = hello_from_wire(wire)?;
         let local = self.hello.borrow_and_update().clone();
+        self.peers.foreign.note(&hello, wire.to, &local);
         if let Some(why) = hello.objection(&local).or_else(|| self.peers.objection_to_names(local.node, wire)) {
             return Err(Refused::because(why));
         }

@@ -104,6 +104,9 @@ impl NodeCore {
         if self.view.leader().is_none() && self.view.failure().is_some() {
             return Err(self.ended());
         }
+        if self.config.cluster.id.is_some() && !self.has_state() && !self.view.status().identity.formed {
+            return Err(ClientError::unavailable(self.situation()));
+        }
         if self.config.cluster.join.is_none() || self.has_state() {
             return Ok(());
         }

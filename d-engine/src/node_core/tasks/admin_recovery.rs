@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use d_engine_api::admission::Audited;
 use d_engine_api::{AccessToken, ClientError, KvCalls, Reason, Result};
 use d_engine_core::KvCommand;
 use d_engine_core::command::{AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, unix_time_ms};
+use d_engine_core::directory::OpenDirectory;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -65,11 +66,11 @@ pub async fn recover_admin(dir: &Path, token: &AccessToken, timeout: Duration) -
 }
 
 /// Serves the requests in the node's data directory until the node stops.
-pub(crate) async fn serve(node: Weak<NodeCore>, dir: PathBuf) {
+pub(crate) async fn serve(node: Weak<NodeCore>, dir: OpenDirectory) {
     loop {
         sleep(REQUEST_POLL).await;
-        let path = dir.join(REQUEST);
-        let request = spawn_blocking(move || take_request(&path)).await;
+        let open = dir.clone();
+        let request = spawn_blocking(move || take_request(&open.locate(&open.path().join(REQUEST)).ok()?)).await;
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let Ok(Some((user, sha256))) = request else { continue };
         let audited = Audited::recovery(&user);
@@ -81,9 +82,9 @@ pub(crate) async fn serve(node: Weak<NodeCore>, dir: PathBuf) {
             Err(error) => error.to_string().into_bytes(),
         };
         drop(node);
-        let path = dir.join(RESPONSE);
+        let (open, response) = (dir.clone(), [&sha256[..], &result].concat());
         // Without a response, the caller reports an unknown outcome.
-        let _ = spawn_blocking(move || publish(&path, &[&sha256[..], &result].concat())).await;
+        let _ = spawn_blocking(move || publish(&open.locate(&open.path().join(RESPONSE))?, &response)).await;
     }
 }
 

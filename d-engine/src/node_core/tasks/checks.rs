@@ -209,7 +209,7 @@ async fn sleep_in_real_time(time: Duration) {
 pub(super) async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
     view.failed().await;
-    if let Some(node) = node.upgrade().filter(|node| node.events.has_diverged()) {
+    if let Some(node) = node.upgrade().filter(|node| node.events.has_wrong_state()) {
         node.end_watches();
         // Releasing waits for the reads in flight. An error means that the runtime is shutting down.
         let _ = tokio::task::spawn_blocking(move || node.release_machine()).await;

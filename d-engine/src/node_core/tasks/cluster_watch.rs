@@ -27,6 +27,8 @@ pub(crate) struct ClusterState {
     not_added: Option<(FailureKind, String)>,
     /// Why this node has not replaced its former incarnation yet.
     pub(crate) not_rejoined: Option<String>,
+    /// Why this node, which expects a cluster, has an empty directory and founds none.
+    pub(crate) awaited: Option<String>,
     /// This node is replacing its former incarnation, whose kind it keeps.
     pub(crate) is_replacing: bool,
     pub(crate) addresses: Addresses,
@@ -86,7 +88,8 @@ impl NodeCore {
     pub(crate) fn trouble(&self) -> Option<(FailureKind, String)> {
         self.in_cluster(|cluster| {
             let not_rejoined = cluster.not_rejoined.clone().map(|why| (FailureKind::Rejoining, why));
-            cluster.exclusion().or(not_rejoined).or_else(|| cluster.not_added.clone())
+            let awaited = || cluster.awaited.clone().map(|why| (FailureKind::Other, why));
+            cluster.exclusion().or(not_rejoined).or_else(|| cluster.not_added.clone()).or_else(awaited)
         })
     }
 
@@ -124,7 +127,7 @@ pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         if let Some(why) = node.transport.refused_as_duplicate().filter(|_| !node.view.has_failed()) {
             tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
-            node.events.report_duplicate(why);
+            node.events.report_failure(FailureKind::Duplicate, why);
         }
         problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
         let status = node.view.status();
@@ -153,6 +156,15 @@ pub(super) async fn join(node: Weak<NodeCore>, address: String, every: Duration)
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         if node.view.status().identity.cluster != 0 {
             return node.in_cluster(|cluster| cluster.not_added = None);
+        }
+        // Another cluster would add a learner that can never connect.
+        if let Some(expected) = node.config.cluster_id()
+            && !node.transport.ask_status(0, &address).await.is_ok_and(|theirs| theirs.cluster == expected)
+        {
+            node.in_cluster(|cluster| cluster.not_added = None);
+            drop(node);
+            tokio::time::sleep(every).await;
+            continue;
         }
         let promote = !node.in_cluster(|cluster| cluster.is_replacing);
         let operation =

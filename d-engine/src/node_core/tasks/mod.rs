@@ -8,6 +8,10 @@ pub(super) mod checks;
 pub(super) mod clocks;
 pub(super) mod cluster_watch;
 mod credentials;
+mod directory;
+mod identity;
+#[cfg(feature = "server")]
+mod older_cluster;
 mod priority;
 mod problems;
 mod promotion;
@@ -26,10 +30,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use d_engine_core::Error;
+use d_engine_core::directory::OpenDirectory;
 
 use super::NodeCore;
 use super::requests::availability;
 use crate::damage::Marker;
+use crate::data_dir::identity_file::Expected;
 use crate::transport::others::Others;
 use crate::util::sync::lock;
 pub(crate) use scrub::Scrubbed;
@@ -38,6 +44,9 @@ pub(crate) use scrub::Scrubbed;
 pub(crate) struct Startup {
     /// The stores in the node's data directory. A volatile node has no directory.
     pub(crate) stores: Option<Scrubbed>,
+    /// That directory. Tasks write only through it.
+    pub(crate) dir: Option<OpenDirectory>,
+    pub(crate) expected: Option<Expected>,
     pub(crate) is_networked: bool,
     /// The node started with a log, or may have lost one.
     pub(crate) has_restarted: bool,
@@ -47,7 +56,7 @@ pub(crate) struct Startup {
 
 /// Starts every background task. Returns the scrub's thread, which the caller must join.
 pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
-    let Startup { stores, is_networked, has_restarted, rejoin } = startup;
+    let Startup { stores, dir, expected, is_networked, has_restarted, rejoin } = startup;
     let (weak, config) = (|| Arc::downgrade(node), &node.config);
     let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
     node.in_cluster(|cluster| cluster.is_replacing = matches!(rejoin, Some((_, Some(_)))));
@@ -81,6 +90,18 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(rejoin::rejoin(weak(), others, marker));
     }
 
+    if let Some(dir) = &dir {
+        node.spawn(directory::watch(weak(), dir.clone()));
+    }
+    #[cfg(feature = "server")]
+    if is_networked && !expected.as_ref().is_some_and(Expected::is_declared) {
+        node.spawn(older_cluster::watch(weak(), dir.clone()));
+    }
+    let identity_file = config.node.identity_file.clone().filter(|_| dir.is_some());
+    if expected.is_some() || identity_file.is_some() {
+        node.spawn(identity::record(node, weak(), expected, identity_file));
+    }
+
     node.spawn(checks::conduct_checks(weak()));
     node.spawn(checks::stop_reads_if_diverged(weak()));
     node.spawn(repair_stop::watch_unreadable_state(weak()));
@@ -99,8 +120,8 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     if let Some(control) = node.access_control() {
         node.spawn(access_floor::establish(weak()));
         node.spawn(credentials::expire_tokens(Arc::downgrade(&control)));
-        if stores.is_some() {
-            node.spawn(admin_recovery::serve(weak(), config.node.data_dir.clone()));
+        if let Some(dir) = &dir {
+            node.spawn(admin_recovery::serve(weak(), dir.clone()));
         }
     }
     node.start_scrubs(stores?)

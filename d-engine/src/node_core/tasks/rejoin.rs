@@ -83,6 +83,11 @@ impl Rejoin {
             }
             _ => {}
         }
+        if node.config.cluster.id.is_some() {
+            // Only that cluster's members pass the handshake, and the configuration may list none of them.
+            let callers: Vec<_> = node.in_cluster(|cluster| cluster.versions.keys().copied().collect());
+            self.others.add(callers.into_iter().filter_map(|caller| node.transport.reached_at(caller)));
+        }
         let found = self.others.survey().await;
         if self.marker.is_none() {
             let mut members = found.iter().flat_map(|other| &other.status().members);

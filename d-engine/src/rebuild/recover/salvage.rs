@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
+use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored, verify};
@@ -120,7 +121,7 @@ impl Salvage {
         let mut log = self.log().map_err(failed)?;
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
-        let (stores, dir) = self.state().map_err(failed)?;
+        let (stores, dir) = self.state(identity.map_or(0, |identity| identity.cluster)).map_err(failed)?;
         let (machine, names) = (Arc::clone(&stores.machine), machine_name::of(&dir, &*stores.machine)?);
         // A name that is not text is damaged, and proves nothing.
         if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
@@ -197,8 +198,8 @@ impl Salvage {
         Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))
     }
 
-    /// Opens a copy of the stored state if all of it is readable, and an empty state machine otherwise.
-    fn state(&self) -> Result<(NodeStores, PathBuf), Error> {
+    /// Opens a copy of the stored state if all of it is readable and belongs to `cluster`, and an empty state machine otherwise.
+    fn state(&self, cluster: u128) -> Result<(NodeStores, PathBuf), Error> {
         let is_state = |name: &str| {
             let is_label = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
             !is_label
@@ -208,7 +209,8 @@ impl Salvage {
         };
         if let Some((stores, dir)) = self.open_copy("state", is_state)? {
             let machine = &stores.machine;
-            if unless_damaged(&dir, || machine.start().and_then(|()| machine.scrub(&mut ())))?.is_some() {
+            let check = || machine.scrub(&mut ()).and_then(|()| claim_state(&self.dir, &**machine, cluster));
+            if unless_damaged(&dir, || machine.start().and_then(|()| check()))?.is_some() {
                 return Ok((stores, dir));
             }
         }

@@ -31,9 +31,9 @@ impl SnapshotStore {
     /// Verifies a snapshot. After `Corrupt`, it is no longer among those kept.
     pub(crate) fn check(&self, record: &Arc<Record>, scrubber: &mut dyn Scrubber) -> Result<()> {
         let dir = self.dir_of(record.at());
-        let verified = match verify(&dir, scrubber) {
+        let verified = match self.place.with(&dir, |dir| verify(dir, scrubber)) {
             Err(Error::Corrupt { .. }) if self.kept().contains(record) => {
-                scrubber.pause().and_then(|()| verify(&dir, scrubber))
+                scrubber.pause().and_then(|()| self.place.with(&dir, |dir| verify(dir, scrubber)))
             }
             verified => verified,
         };
@@ -69,7 +69,7 @@ impl SnapshotStore {
     /// Gives a damaged snapshot a name under which it is neither loaded nor removed.
     pub(super) fn set_aside(&self, at: LogId) {
         let (path, aside) = (self.dir_of(at), self.dir.join(format!("damaged_{}_{}", at.index, unix_time_ms())));
-        match fs::rename(&path, &aside) {
+        match self.place.rename(&path, &aside) {
             Ok(()) => tracing::warn!(kept = %aside.display(), "a damaged snapshot was set aside"),
             Err(error) => tracing::warn!(path = %path.display(), %error, "failed to set a damaged snapshot aside"),
         }

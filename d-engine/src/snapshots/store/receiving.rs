@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use d_engine_core::snapshot::{ChecksumWriter, Steady};
 use d_engine_core::{Error, Result};
 
 use super::files::{self, DATA, Record};
+use super::place::Place;
 use crate::util::fs::{create, create_dir, io_error};
 
 /// What has arrived of one snapshot. It stays when its sender goes, so that the next one may go on; a restart forgets it.
@@ -23,13 +24,15 @@ pub(super) struct Receiving {
 }
 
 impl Receiving {
-    pub(super) fn begin(dir: &Path, record: Record, turn: u64) -> Result<Self> {
-        files::remove(dir)?;
-        create_dir(dir).map_err(io_error("making", dir))?;
-        let path = dir.join(DATA);
-        let file = Steady::new(create(&path).map_err(io_error("creating", &path))?);
+    pub(super) fn begin(place: &Place, dir: PathBuf, record: Record, turn: u64) -> Result<Self> {
+        let file = place.with(&dir, |dir| {
+            files::remove(dir)?;
+            create_dir(dir).map_err(io_error("making", dir))?;
+            let path = dir.join(DATA);
+            create(&path).map(Steady::new).map_err(io_error("creating", &path))
+        })?;
         let sum = ChecksumWriter::new(io::sink());
-        Ok(Self { dir: dir.to_path_buf(), file, record, written: 0, sum, turn })
+        Ok(Self { dir, file, record, written: 0, sum, turn })
     }
 
     /// Appends a chunk, which must begin where the last one ended.
@@ -56,14 +59,14 @@ impl Receiving {
     }
 
     /// Verifies that every byte has arrived as announced, and makes file and metadata durable. Another file is removed.
-    pub(super) fn verify(self) -> Result<Record> {
+    pub(super) fn verify(self, place: &Place) -> Result<Record> {
         let Self { dir, file, record, written, sum, .. } = self;
         let file = file.into_inner();
         file.sync_all().map_err(io_error("syncing", &dir))?;
         let size = file.metadata().map_err(io_error("reading the metadata of", &dir))?.len();
         let (_, digest) = sum.finish();
         if (digest, size) != (record.digest, record.metadata.size) {
-            files::remove(&dir)?;
+            place.remove(&dir)?;
             return Err(Error::corrupt(format!(
                 "the snapshot received for entry {} is {written} bytes with SHA-256 {digest}, \
                  expected {} bytes with SHA-256 {}",
@@ -72,7 +75,7 @@ impl Receiving {
                 record.digest
             )));
         }
-        files::save(&dir, &record)?;
+        place.with(&dir, |dir| files::save(dir, &record))?;
         Ok(record)
     }
 }

@@ -1,0 +1,47 @@
+//! Verifies at startup that the data directory, its stores and the configuration all belong to one cluster.
+
+use std::path::Path;
+
+use d_engine_core::{Error, MetaStore, Remedy, StateMachine};
+
+use crate::StartupError;
+use crate::damage::unless_panic;
+use crate::data_dir::identity_file::{Expected, check_cluster};
+use crate::data_dir::second_cluster;
+
+const REBUILD: Remedy = Remedy(
+    "move the subdirectory kv out of the data directory, or start the node with repair.automatic = true. The node then \
+     rebuilds its state from its snapshot and log",
+);
+
+/// Refuses the directory of an unexpected cluster, or of one that was founded next to an older one. Blocks.
+pub(super) fn admit(dir: &Path, meta: &dyn MetaStore, expected: Option<&Expected>) -> Result<(), StartupError> {
+    if expected.is_none() && !second_cluster::is_marked(dir) {
+        return Ok(());
+    }
+    // The recovery that follows reports an unreadable hard state.
+    let Ok(state) = unless_panic(dir, || meta.load_hard_state()) else { return Ok(()) };
+    let cluster = state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
+    check_cluster(dir, cluster, expected)?;
+    if expected.is_some_and(Expected::is_declared) {
+        second_cluster::clear(dir);
+    }
+    Ok(())
+}
+
+/// Refuses the state of another cluster than `cluster`, which is 0 if the node has none yet. Blocks.
+///
+/// Such a state counts as damaged, because the log can rebuild the right one.
+pub(crate) fn claim_state(dir: &Path, machine: &dyn StateMachine, cluster: u128) -> Result<(), Error> {
+    if cluster == 0 {
+        return Ok(());
+    }
+    if let Some(other) = unless_panic(dir, || machine.recorded_cluster())?.filter(|other| *other != cluster) {
+        return Err(Error::corrupt(format!(
+            "{}: the key-value data belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD}",
+            dir.display()
+        )));
+    }
+    machine.set_cluster(cluster);
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! Stops the node when the path of its data directory no longer names the directory that it opened.
+//!
+//! The stores keep writing into the open directory, but the next start would not find those writes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::FailureKind;
+use d_engine_core::directory::OpenDirectory;
+use tokio::task::spawn_blocking;
+
+use crate::node_core::NodeCore;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the task that watches `dir`, and the subdirectories that may be volumes of their own. A custom state machine's is not
+/// among them, because it may rename that itself.
+pub(super) fn watch(node: Weak<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> {
+    let opened = Arc::new((["log", "kv"].map(|name| OpenDirectory::at(dir.path().join(name))), dir));
+    async move {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let Some(snapshots) = node.upgrade().map(|node| Arc::clone(&node.snapshots)) else { return };
+            let opened = Arc::clone(&opened);
+            let checked = spawn_blocking(move || {
+                let (stores, dir) = &*opened;
+                dir.check()?;
+                // A store reports its own deleted files.
+                stores.iter().filter(|store| !store.is_deleted()).try_for_each(OpenDirectory::check)?;
+                snapshots.check_place()
+            });
+            let Ok(Err(error)) = checked.await else { continue };
+            let Some(node) = node.upgrade() else { return };
+            let why = format!(
+                "{error}. Put the node's volume or directory at that path, and restart the node. If its data is lost, \
+                 restart it with repair.automatic = true, or replace it (`d-engine member replace`)"
+            );
+            tracing::error!(
+                node = node.id(),
+                why,
+                "this node has stopped, so that it does not use the wrong directory"
+            );
+            return node.events.report_failure(FailureKind::DirectoryReplaced, why);
+        }
+    }
+}
