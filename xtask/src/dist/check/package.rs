@@ -27,7 +27,7 @@ impl Unit {
     /// What systemd does before it starts the service.
     fn prepare(&self, root: &Path) -> Result<(), String> {
         let (user, mode) = (self.get("User"), self.get("StateDirectoryMode"));
-        let state = format!("/var/lib/{}", self.get("StateDirectory"));
+        let state = format!("/var/lib/{}", self.get("StateDirectory").replace(' ', " /var/lib/"));
         let make = format!("install -d -o {user} -g {} -m {mode} {state}", self.get("Group"));
         output(Command::new("chroot").arg(root).args(["sh", "-euc", &make])).map(drop)
     }
@@ -40,6 +40,7 @@ impl Unit {
         command.args(["--init-groups", "--no-new-privs", "--bounding-set=-all", "sh", "-euc"]);
         let (directory, mask, start) = (self.get("WorkingDirectory"), self.get("UMask"), self.get("ExecStart"));
         command.arg(format!("cd {directory} && umask {mask} && exec {start}"));
+        command.envs(self.get("Environment").split_once('='));
         command.env("NOTIFY_SOCKET", "/run/notify").env("WATCHDOG_USEC", format!("{}000000", self.get("WatchdogSec")));
         command
     }
@@ -122,6 +123,7 @@ pub(super) fn check(package: &Path, network: &Network) -> Result<(), String> {
         wait_until_ready(&machines[host - 1].1).map_err(|why| cluster.report(&why))?;
     }
     cluster.prove()?;
+    inside(&machines[0].0, "test -s /var/lib/d-engine-identity/cluster")?;
     passed("three machines with the package make a cluster by the command of d-engine.service");
     for (procedure, location) in [("Restore with systemd", "prod"), ("Recover with systemd", "prod-2")] {
         let before = runbook::put(&cluster, "before")?;
@@ -214,7 +216,7 @@ mod tests {
         let one = read("systemd/d-engine.service").unwrap();
         let several = read("systemd/d-engine@.service").unwrap();
         let several = several.replace(" (node %i)", "").replace("/etc/d-engine/%i.toml", "/etc/d-engine/d-engine.toml");
-        assert_eq!(several.replace("d-engine/instances/%i", "d-engine"), one);
+        assert_eq!(several.replace("/instances/%i", ""), one);
     }
 
     #[test]
