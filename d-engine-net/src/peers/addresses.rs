@@ -22,6 +22,8 @@ struct Announced {
     is_advertised: bool,
     /// The peer has a connection to this node.
     is_connected: bool,
+    /// A newer membership than this node's lists the peer.
+    is_successor: bool,
 }
 
 impl Addresses {
@@ -39,17 +41,23 @@ impl Addresses {
     pub(super) fn announce(&mut self, hello: &Hello) -> bool {
         let Hello { node, incarnation, is_advertised, .. } = *hello;
         let address = host_and_port(&hello.address).to_owned();
-        let announced = Announced { address, incarnation, is_advertised, is_connected: true };
+        let is_successor = self.announced.get(&node).is_some_and(|it| it.is_successor && it.incarnation == incarnation);
+        let announced = Announced { address, incarnation, is_advertised, is_connected: true, is_successor };
         let is_new = self.announced.get(&node) != Some(&announced);
         self.announced.insert(node, announced);
         is_new
+    }
+
+    /// Prefers the data directory that `node` has announced to the configured one, while it is connected.
+    pub(super) fn prefer_announced(&mut self, node: u64) {
+        self.announced.entry(node).and_modify(|announced| announced.is_successor = true);
     }
 
     /// A peer's connection to this node has ended. Says whether its address is dialled no more: the last address of a
     /// member is kept, since the member may come back there.
     pub(super) fn disconnected(&mut self, node: u64) -> bool {
         if let (Some(configured), Some(announced)) = (self.configured.get(&node), self.announced.get_mut(&node)) {
-            announced.is_connected = false;
+            (announced.is_connected, announced.is_successor) = (false, false);
             return !configured.is(announced.incarnation);
         }
         self.announced.remove(&node).is_some()
@@ -67,6 +75,11 @@ impl Addresses {
                     } else if !configured.addresses.contains(&announced.address) {
                         configured.addresses.push(announced.address.clone());
                     }
+                }
+                Some(configured) if announced.is_successor => {
+                    configured.incarnation = announced.incarnation;
+                    configured.addresses.retain(|address| *address != announced.address);
+                    configured.addresses.insert(0, announced.address.clone());
                 }
                 // Another data directory uses a member's id. It may have replaced the member while this node was away, and lead
                 // now: only by answering it can this node learn that. The link prefers the member wherever it finds it.

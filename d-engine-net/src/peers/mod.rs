@@ -103,6 +103,8 @@ pub(crate) struct PeersInner {
     part_names: OnceLock<PartNames>,
     /// See [`Peers::set_leadership`].
     leads: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// See [`Peers::set_membership_index`].
+    membership_index: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// A random id that tells this process from others with the same data directory.
     process: u64,
     started: Instant,
@@ -155,6 +157,7 @@ impl Peers {
             on_progress: OnceLock::new(),
             part_names: OnceLock::new(),
             leads: OnceLock::new(),
+            membership_index: OnceLock::new(),
             // Without an id, this process is treated like a version that sends none.
             process: getrandom::u64().unwrap_or(0),
             started: Instant::now(),
@@ -204,6 +207,14 @@ impl Peers {
     #[doc(hidden)]
     pub fn set_leadership(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
         self.shared.leads.get_or_init(|| Box::new(leads));
+    }
+
+    /// Sets the source of the log index of this node's newest membership, which is 0 unless that lists this node's data directory.
+    ///
+    /// `index` must not block. Only the first call of this method has an effect.
+    #[doc(hidden)]
+    pub fn set_membership_index(&self, index: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.shared.membership_index.get_or_init(|| Box::new(index));
     }
 
     /// Closes all connections between peers and refuses new ones with the reason `why`, until it is called with `None`.
@@ -357,7 +368,25 @@ impl PeersInner {
     /// Encodes the first Hello of a connection with node `to`.
     pub(crate) fn first_hello(&self, local: &Hello, to: u64) -> v1::Hello {
         let PartNames { backend, state_machine, .. } = self.part_names.get().cloned().unwrap_or_default();
-        v1::Hello { backend, state_machine, process: self.process, ..hello_to_wire(local, to) }
+        let (process, membership_index) = (self.process, self.membership_index());
+        v1::Hello { backend, state_machine, process, membership_index, ..hello_to_wire(local, to) }
+    }
+
+    fn membership_index(&self) -> u64 {
+        self.membership_index.get().map_or(0, |index| index())
+    }
+
+    /// A data directory that is listed in a membership above this index counts for more than the one that this node knows as `node`.
+    /// A leader's membership is current.
+    fn successors_above(&self, node: u64) -> u64 {
+        let is_known = lock(&self.addresses).incarnation_of(node).is_some();
+        if is_known && !self.leads() { self.membership_index() } else { u64::MAX }
+    }
+
+    /// Dials the data directory that has connected as `node`, instead of the one in this node's outdated membership.
+    fn prefer(self: &Arc<Self>, node: u64) {
+        lock(&self.addresses).prefer_announced(node);
+        self.dial();
     }
 
     fn leads(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Keeps a node off the network between peers while another process has its identity.
+//! Keeps a node off the network between peers while another process has its identity, or after it has failed.
 
 use std::sync::{Arc, Mutex};
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -259,6 +260,90 @@ async fn a_leader_refuses_a_superseded_directory_but_not_an_empty_one() {
     empty.connected().await;
     for node in [one, old, empty] {
         node.server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_lagging_node_prefers_the_directory_of_a_newer_membership_whichever_connects_first() {
+    for is_member_first in [true, false] {
+        let (mut lagging, mut member) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+        let mut old = Node::start(Hello { incarnation: 77, ..facts(2) }).await;
+        for (node, index) in [(&lagging, 5), (&old, 5), (&member, 9)] {
+            node.server.peers.set_membership_index(move || index);
+        }
+        let listed = PeerAddress { incarnation: 77, ..PeerAddress::new(2, &old.server.address) };
+        lagging.server.peers.set_members(vec![listed]);
+        lagging.connected().await;
+        member.hello.send_modify(|hello| hello.address.clone_from(&member.server.address));
+        let (first, second) = if is_member_first { (&mut member, &old) } else { (&mut old, &member) };
+        first.knows(1, &lagging);
+        first.connected().await;
+        second.knows(1, &lagging);
+        old.unreachable().await;
+        if !is_member_first {
+            member.connected().await;
+        }
+        old.server.peers.send([(1, probe(1))]);
+        member.server.peers.send([(1, probe(2))]);
+        assert_eq!(lagging.message().await.1.term, 2);
+        while lagging.server.peers.reached_at(2).as_ref() != Some(&member.server.address) {
+            lagging.connected().await;
+        }
+        for node in [lagging, member, old] {
+            node.server.stop().await;
+        }
+    }
+}
+
+/// Moves the clock beyond the probation of a process.
+async fn outlast_probation() {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(11)).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn an_older_process_that_returns_after_its_copy_is_established_is_stopped_only_by_a_leader() {
+    let (one, mut older) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+    let leads = Arc::new(AtomicBool::new(false));
+    let is_leader = Arc::clone(&leads);
+    one.server.peers.set_leadership(move || is_leader.load(Ordering::SeqCst));
+    outlast_probation().await;
+    let mut copy = Node::start(facts(2)).await;
+    copy.knows(1, &one);
+    copy.connected().await;
+    outlast_probation().await;
+    older.knows(1, &one);
+    let why = older.unreachable().await;
+    assert!(why.contains("two processes run as node 2"), "{why}");
+    assert_eq!(older.server.peers.refused_as_duplicate(), None);
+    leads.store(true, Ordering::SeqCst);
+    refused_as_duplicate(&older).await;
+    assert_eq!(copy.server.peers.refused_as_duplicate(), None);
+    for node in [one, older, copy] {
+        node.server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_process_past_its_probation_is_not_stopped_because_a_rival_has_just_connected_first() {
+    for is_older_first in [true, false] {
+        let mut older = Node::start(facts(2)).await;
+        outlast_probation().await;
+        let mut younger = Node::start(facts(2)).await;
+        outlast_probation().await;
+        let restarted = Node::start(facts(1)).await;
+        restarted.server.peers.set_leadership(|| true);
+        let (first, second) = if is_older_first { (&mut older, &mut younger) } else { (&mut younger, &mut older) };
+        first.knows(1, &restarted);
+        first.connected().await;
+        second.knows(1, &restarted);
+        let why = second.unreachable().await;
+        assert!(why.contains("two processes run as node 2"), "{why}");
+        assert_eq!(second.server.peers.refused_as_duplicate(), None);
+        for node in [restarted, older, younger] {
+            node.server.stop().await;
+        }
     }
 }
 

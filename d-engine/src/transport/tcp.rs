@@ -72,6 +72,14 @@ impl Tcp {
         peers.set_part_names(names);
         let (node, own_view) = (view.node(), Arc::clone(view));
         peers.set_leadership(move || own_view.leader() == Some(node));
+        let own_view = Arc::clone(view);
+        peers.set_membership_index(move || {
+            let d_engine_raft::Status { membership, membership_index, identity, .. } = own_view.status();
+            membership
+                .member(node)
+                .filter(|own| own.incarnation == identity.incarnation)
+                .map_or(0, |_| membership_index)
+        });
         Self {
             node,
             view: Arc::clone(view),

@@ -1,6 +1,7 @@
 //! Decides which connection speaks for a node id.
 //!
-//! Between two data directories, the one in the membership wins. Between two processes with one data directory, [`rivals`] decides.
+//! Between two data directories, the one in the newest membership wins. Between two processes with one data directory, [`rivals`]
+//! decides.
 //!
 //! [`rivals`]: super::rivals
 
@@ -9,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::rivals::Pong;
 use super::{PeersInner, Refused};
 use crate::sync::lock;
-use crate::wire::Hello;
+use crate::wire::{Hello, v1};
 
 /// The maximum number of node ids with a connection. The node dials each of them, and a cluster has only a few members.
 const NODES_MAX: usize = 256;
@@ -29,6 +31,9 @@ pub(super) struct Holder {
     incarnation: u128,
     /// The peer's process id, or 0 if its version sends none.
     process: u64,
+    /// The index of a membership that lists the peer's data directory, or 0.
+    membership_index: u64,
+    pub(super) since: Instant,
     pub(super) address: String,
     /// The number of the latest ping that the connection has to send.
     pub(super) ping: watch::Sender<u64>,
@@ -53,20 +58,25 @@ pub(super) enum Claimed {
 }
 
 impl Claims {
-    /// Claims the id in `hello`. `beaten` is a holder that has lost a contest with this process, and the refusal for it.
+    /// Claims the id in `hello`, which is decoded from `wire`. `beaten` is a holder that has lost a contest with this process, and the
+    /// refusal for it.
     pub(super) fn claim(
         peers: &Arc<PeersInner>,
         hello: &Hello,
-        process: u64,
+        wire: &v1::Hello,
         beaten: Option<(Arc<Holder>, Option<Refused>)>,
     ) -> Result<Claimed, Refused> {
-        let (node, incarnation) = (hello.node, hello.incarnation);
+        let (node, incarnation, process) = (hello.node, hello.incarnation, wire.process);
         let member = lock(&peers.addresses).incarnation_of(node);
         // Any other node's membership may be out of date, so that this peer is the member's successor. An empty directory may become
         // the successor.
         if let Some(member) = member.filter(|member| *member != incarnation && hello.cluster != 0 && peers.leads()) {
             return Err(superseded(node, incarnation, member));
         }
+        let known = peers.successors_above(node);
+        let rank = |incarnation, index| (if index > known { index } else { 0 }, member == Some(incarnation));
+        let outranks =
+            |held: &Holder| rank(incarnation, wire.membership_index) > rank(held.incarnation, held.membership_index);
         let mut of_node = lock(&peers.claims.of_node);
         // Checked under the lock, so that a withdrawal either refuses this connection or ousts it.
         if let Some(why) = peers.withdrawal.reason() {
@@ -77,7 +87,7 @@ impl Claims {
                 return Err(Refused::because(format!("too many nodes are connected; the maximum is {NODES_MAX}")));
             }
             None => {}
-            Some(held) if held.incarnation != incarnation && member == Some(incarnation) => {
+            Some(held) if held.incarnation != incarnation && outranks(held) => {
                 held.oust(Some(superseded(node, held.incarnation, incarnation)));
             }
             Some(held) if held.incarnation != incarnation => {
@@ -93,7 +103,7 @@ impl Claims {
                 _ => return Ok(Claimed::Contested(Arc::clone(held))),
             },
         }
-        let holder = Arc::new(Holder::new(hello, process));
+        let holder = Arc::new(Holder::new(hello, wire));
         of_node.insert(node, Arc::clone(&holder));
         Ok(Claimed::Won(Claim { node, holder, peers: Arc::clone(peers) }))
     }
@@ -112,10 +122,12 @@ fn superseded(node: u64, incarnation: u128, member: u128) -> Refused {
 }
 
 impl Holder {
-    fn new(hello: &Hello, process: u64) -> Self {
+    fn new(hello: &Hello, wire: &v1::Hello) -> Self {
         Self {
             incarnation: hello.incarnation,
-            process,
+            process: wire.process,
+            membership_index: wire.membership_index,
+            since: Instant::now(),
             address: hello.address.clone(),
             ping: watch::Sender::new(0),
             pong: watch::Sender::new(None),

@@ -40,7 +40,7 @@ struct Refused {
     why: String,
     /// Set if another running process has the peer's data directory.
     duplicate: Option<DuplicateReport>,
-    /// The peer is the younger of the two, and must not connect again.
+    /// The peer has lost the identity for good, and must not connect again.
     must_stop: bool,
 }
 
@@ -142,17 +142,20 @@ impl Inbound {
         let (local, hello) = self.check(wire)?;
         let mut beaten = None;
         let claim = loop {
-            let holder = match Claims::claim(&self.peers, &hello, wire.process, beaten)? {
+            let holder = match Claims::claim(&self.peers, &hello, wire, beaten)? {
                 Claimed::Won(claim) => break claim,
                 Claimed::Contested(holder) => holder,
             };
             writer.write_all(&std::mem::take(unsent)).await.map_err(|_| None)?;
-            beaten = match rivals::contest(&holder, &hello, reader, writer).await {
+            beaten = match rivals::contest(&self.peers, &holder, &hello, reader, writer).await {
                 Winner::Newcomer(refusal) => Some((holder, refusal)),
                 Winner::Holder(refusal) => return Err(refusal),
             };
         };
         self.peers.greeted_by(&hello);
+        if wire.membership_index > self.peers.successors_above(hello.node) {
+            self.peers.prefer(hello.node);
+        }
         self.peers.heard_from(&hello);
         Ok((self.peers.first_hello(&local, hello.node), hello, claim))
     }

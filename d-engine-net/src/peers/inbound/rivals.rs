@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::Refused;
 use super::claims::Holder;
 use crate::api::DuplicateReport;
+use crate::peers::PeersInner;
 use crate::sync::lock;
 use crate::wire::frame::{put_frame, read_greeting};
 use crate::wire::v1::peer_frame::Frame;
@@ -21,7 +22,7 @@ use crate::wire::{Hello, filled, v1};
 /// How long a process has to respond. A restart waits this long only if the old host neither responds nor resets the connection.
 const PONG_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long after its start, a process yields to an older one that was slow to connect or to respond. Later, the older one has
-/// missed too much: it may lack entries that the younger one has acknowledged.
+/// missed too much: it may lack entries that the younger one has acknowledged. A process that has held an id for this long is established.
 const PROBATION: Duration = Duration::from_secs(10);
 /// How long an alarm outlasts its cause. Longer than the pause between two attempts of a peer to connect.
 pub(super) const ALARM_LINGER: Duration = Duration::from_secs(3);
@@ -64,6 +65,7 @@ pub(super) enum Winner {
 
 /// Decides between `holder` and a newcomer with the Hello `hello`, whose connection is `reader` and `writer`.
 pub(super) async fn contest(
+    peers: &PeersInner,
     holder: &Holder,
     hello: &Hello,
     reader: &mut (impl AsyncRead + Unpin),
@@ -78,12 +80,17 @@ pub(super) async fn contest(
         let duplicate = filled!(DuplicateReport { node: hello.node, address, refused_address });
         Some(Refused { why: duplicate.to_string(), duplicate: Some(duplicate), must_stop })
     };
-    // Only the younger process is told to stop, so two nodes that choose different winners cannot stop both.
-    if new_age > held_age && held_age < PROBATION {
-        Winner::Newcomer(refusal(&hello.address, &holder.address, true))
-    } else {
-        Winner::Holder(refusal(&holder.address, &hello.address, new_age <= held_age))
+    let is_younger = new_age <= held_age;
+    if !is_younger && held_age < PROBATION {
+        return Winner::Newcomer(refusal(&hello.address, &holder.address, true));
     }
+    // Being first to connect, for example after this node's restart, is no evidence against a process that may have acknowledged
+    // entries. Only the leader knows that an older process has missed them; it must stop, or it would take the id at the next restart.
+    let must_stop = match holder.since.elapsed() >= PROBATION {
+        true => is_younger || peers.leads(),
+        false => is_younger && new_age < PROBATION,
+    };
+    Winner::Holder(refusal(&holder.address, &hello.address, must_stop))
 }
 
 async fn ping_holder(holder: &Holder) -> Option<Pong> {

@@ -5544,6 +5544,10 @@ pub struct Hello {
     /// A random id of the sender's process, which responds to pings; 0: not said. Only in a connection's first Hello.
     #[prost(fixed64, tag = "15")]
     pub process: u64,
+    /// The log index of the sender's newest membership, if that lists the sender's data directory; otherwise 0. Only in a connection's
+    /// first Hello.
+    #[prost(uint64, tag = "16")]
+    pub membership_index: u64,
 }
 /// Why a Hello was not accepted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5551,8 +5555,8 @@ pub struct Refusal {
     /// In plain words, with both values.
     #[prost(string, tag = "1")]
     pub why: ::prost::alloc::string::String,
-    /// An older process with the same data directory is running, so the receiver must not connect to any peer again. It keeps this
-    /// connection open while it runs.
+    /// Another process with the same data directory keeps the identity, so the receiver must not connect to any peer again. It keeps
+    /// this connection open while it runs.
     #[prost(bool, tag = "2")]
     pub is_duplicate: bool,
 }

@@ -129,6 +129,10 @@ pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
             tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
             node.events.report_failure(FailureKind::Duplicate, why);
         }
+        if node.view.has_failed() {
+            // Otherwise this process would keep the identity, and a healthy one on its data would be stopped as a duplicate.
+            node.transport.withdraw(Some(&format!("node {} has failed", node.id())));
+        }
         problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
         let status = node.view.status();
         if status.failure.is_some() {
