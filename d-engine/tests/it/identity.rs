@@ -3,10 +3,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine::cluster::FailureKind;
-use d_engine::{Node, NodeConfig, Operation, StartupError};
+use d_engine::file::{FileKvStore, FileStorageEngine};
+use d_engine::{Error, KvStateMachine, Node, NodeConfig, Operation, StartupError};
 
+use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::{OverTcp, WITHIN, builder, eventually, make_leader, purge_beyond, shut_down, until};
 
 /// Three founders with one acknowledged write, and a spare address.
@@ -185,6 +189,39 @@ async fn a_copy_of_a_running_member_stops_and_raises_an_alarm_while_it_runs() {
     shut_down(nodes).await;
 }
 
+/// Fails every fsync of the log once it is set.
+struct Broken(AtomicBool);
+
+impl Fault for Broken {
+    fn at(&self, step: Step) -> Result<(), Error> {
+        let fails = step == Step::SyncLog && self.0.load(Ordering::SeqCst);
+        if fails { Err(Error::backend("the disk is broken")) } else { Ok(()) }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_process_leaves_its_identity_to_a_healthy_one_on_its_data() {
+    let (three, mut nodes) = Three::start(false).await;
+    shut_down(nodes.pop()).await;
+    let (dir, fault) = (three.places.directory(3), Arc::new(Broken(AtomicBool::new(false))));
+    let engine = FaultyEngine { engine: FileStorageEngine::open(dir.join("log")).unwrap(), fault: Arc::clone(&fault) };
+    let machine = KvStateMachine::new(FileKvStore::open(dir.join("kv")).unwrap()).unwrap();
+    let failing = builder(three.config(3)).storage_engine(Arc::new(engine)).state_machine(Arc::new(machine));
+    let failing = failing.start().await.unwrap();
+    has_the_write(&failing).await;
+    fault.0.store(true, Ordering::SeqCst);
+    eventually(|| nodes[0].put("later", "yes")).await;
+    let has_reported = || failing.report().events.iter().any(|event| event.text.contains("the disk is broken"));
+    until("the node reports its failure", has_reported).await;
+
+    copy(&dir, &three.places.directory(4));
+    nodes.push(start(three.elsewhere(3)).await);
+    assert_eq!(eventually(|| nodes[2].get("later")).await.value.unwrap(), "yes");
+    assert!(nodes.iter().all(|node| node.report().duplicates.is_empty()));
+    assert!(failing.shutdown().await.is_err());
+    shut_down(nodes).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_is_emptied_while_it_rejoins_votes_again_after_all_nodes_have_restarted() {
     let (three, mut nodes) = Three::start(true).await;
@@ -237,5 +274,24 @@ async fn a_former_voter_that_was_added_back_as_a_learner_stays_one_when_it_is_em
         .await;
     has_the_write(&nodes[2]).await;
     assert!(lists(&nodes[2], &nodes[2], "learner"));
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_replays_an_old_promotion_does_not_promote_a_demoted_member() {
+    let (three, mut nodes) = Three::start(false).await;
+    three.supersede_third(&mut nodes).await;
+    let is_pending = |id| three.places.directory(id).join("PROMOTIONS").exists();
+    until("the promotion is forgotten", || !(1..=3).any(is_pending)).await;
+    operate(&nodes[0], Operation::Remove { node: 3 }).await;
+    let address = three.places.address(3).to_owned();
+    operate(&nodes[0], Operation::AddLearner { node: 3, address, promote: false }).await;
+    shut_down([nodes.remove(0)]).await;
+    // The state that a crash before the first checkpoint leaves.
+    fs::remove_dir_all(three.places.directory(1).join("kv")).unwrap();
+    nodes.insert(0, start(three.config(1)).await);
+    make_leader(&nodes[0], 1).await;
+    has_the_write(&nodes[0]).await;
+    assert!(!is_pending(1) && lists(&nodes[0], &nodes[2], "learner"));
     shut_down(nodes).await;
 }

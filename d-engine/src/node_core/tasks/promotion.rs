@@ -57,10 +57,8 @@ impl NodeCore {
             }
             _ => {}
         }
-        if !*promote && promotions.recorded_at(learner).is_none() {
-            return Ok(Attempt::Done(()));
-        }
-        // The change follows the record in the log, so it cannot commit without it.
+        // The change follows the record in the log, so it cannot commit without it. A learner that is not meant to vote needs one
+        // too, because a replica may still hold an earlier record, or apply it again after a crash.
         Ok(match self.record_promotion(learner, *promote, deadline).await? {
             Attempt::Done(_) => Attempt::Done(()),
             Attempt::NotLeader => Attempt::NotLeader,
@@ -79,9 +77,12 @@ impl NodeCore {
             return;
         }
         let (status, promotions) = (self.view.status(), Arc::clone(&self.view.promotions));
+        // Until then, a record may be cancelled by one that is not applied yet.
+        let is_current = self.applied() >= status.membership_index;
         for Record { learner, .. } in promotions.records() {
             let (node, index) = (learner.node, status.membership_index);
             if status.leader == Some(status.node)
+                && is_current
                 && is_listed(learner, &status)
                 && self.in_cluster(|cluster| {
                     cluster.promotions.iter().all(|(followed, _)| *followed != node)
