@@ -28,7 +28,7 @@ pub(crate) enum Floor {
     None,
     /// The state must include this committed entry of `cluster`.
     At { cluster: u128, entry: LogId },
-    /// The node started without data, so it may replace a replica that had applied any change.
+    /// The node started without data, or has not caught up since, so it may replace a replica that had applied any change.
     Empty,
     /// The file is unreadable.
     Lost,
@@ -78,6 +78,14 @@ impl AccessFloor {
 
     pub(crate) fn awaited(&self) -> Floor {
         *lock(&self.awaited)
+    }
+
+    /// Notes that the node is still catching up after a start without data, so that its file may lag behind its predecessor's.
+    pub(crate) fn resume_catch_up(&self) {
+        let mut awaited = lock(&self.awaited);
+        if *awaited != Floor::Lost {
+            *awaited = Floor::Empty;
+        }
     }
 
     /// Notes that the state has reached the floor. It does not go back while the node runs.

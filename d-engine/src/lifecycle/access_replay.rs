@@ -5,7 +5,7 @@
 
 use d_engine_api::PartNames;
 use d_engine_core::{EntryKind, Error, KEY_VALUE_MACHINE, LogId, LogStore, Result, StateMachine};
-use d_engine_raft::Restored;
+use d_engine_raft::{NodeId, Restored};
 use tokio::runtime::Handle;
 
 use super::recovery::Stores;
@@ -34,6 +34,9 @@ pub(super) fn restore(
     if cluster == 0 || restored.check(&config.raft_config()).is_err() {
         return floor;
     }
+    if !has_been_member(restored, config.node.id) {
+        floor.resume_catch_up();
+    }
     if let Floor::At { entry, .. } = floor.awaited() {
         replay(stores.log, stores.machine, entry, config.storage.read_chunk_bytes, runtime);
         restored.last_applied = stores.machine.last_applied();
@@ -41,6 +44,14 @@ pub(super) fn restore(
     // An older release may have applied changes without recording them.
     floor.follow(cluster, restored.last_applied, stores.machine.access_control());
     floor
+}
+
+/// Whether any stored membership lists this data directory.
+fn has_been_member(restored: &Restored, node: NodeId) -> bool {
+    let own = restored.hard_state.and_then(|state| state.identity).map(|identity| identity.incarnation);
+    let in_log = restored.log.memberships.iter().map(|(_, membership)| membership);
+    let mut stored = in_log.chain(restored.snapshot.iter().map(|(_, membership)| membership));
+    stored.any(|membership| membership.member(node).is_some_and(|member| Some(member.incarnation) == own))
 }
 
 /// Applies the log through `floor`, if it holds that entry. After a failure the node still starts: it refuses clients, and handles

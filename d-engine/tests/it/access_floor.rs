@@ -5,8 +5,10 @@ use std::fs;
 use std::time::Duration;
 
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
+use d_engine::file::FileStorageEngine;
 use d_engine::key_value::Watch;
-use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Reason};
+use d_engine::storage::MetaStore as _;
+use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Reason, StorageEngine as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -125,6 +127,24 @@ async fn a_node_whose_log_lacks_its_last_access_change_refuses_until_it_has_caug
     let other = stopped.start(1).await;
     stopped.assert_admin_reads().await;
     shut_down([node, other]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_node_that_restarts_before_it_has_caught_up_still_refuses_clients() {
+    let stopped = Stopped::new().await;
+    // As if a new data directory had received only the old snapshot and entries from before its own membership.
+    stopped.lose_state();
+    fs::remove_file(stopped.cluster.directory(3).join("ACCESS")).unwrap();
+    let meta = FileStorageEngine::open(stopped.cluster.directory(3).join("log")).unwrap().meta_store();
+    let mut state = meta.load_hard_state().unwrap().unwrap();
+    state.identity.as_mut().unwrap().incarnation ^= 1;
+    meta.save_hard_state(&state).unwrap();
+    drop(meta);
+    let node = stopped.start(3).await;
+    let refusal = http(stopped.cluster.address(3), "/status.json", stopped.former.reveal()).await;
+    assert!(refusal.contains("503") && refusal.contains("it started without data"), "{refusal}");
+    stopped.assert_closed().await;
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
