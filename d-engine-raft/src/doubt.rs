@@ -3,7 +3,7 @@
 //! The node then judges candidates by a *floor* as well as by its last entry, and does not campaign. Reports from other
 //! nodes lower the floor, and the doubt ends once the durable log reaches it. `DESIGN.md` has the safety argument.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d_engine_core::LogId;
@@ -11,7 +11,7 @@ use d_engine_core::LogId;
 use crate::progress::Progress;
 use crate::raft::{Raft, RoleState};
 use crate::status::Bad;
-use crate::{Action, Body, DoubtStatus, LastEntry, Mutant, NodeId};
+use crate::{Action, Body, DoubtStatus, LastEntry, Mutant, NodeId, Witness};
 
 /// The state of a node whose log is in doubt.
 #[derive(Debug, Clone)]
@@ -65,9 +65,9 @@ impl Raft {
     pub(crate) fn ask_for_last_entries(&mut self) {
         let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.ask_at <= self.now) else { return };
         doubt.ask_at = self.now + self.config.heartbeat_interval;
-        let nonce = doubt.nonce;
-        for to in self.leader.map_or_else(|| self.needed_reports(), |leader| BTreeSet::from([leader])) {
-            self.send(to, Body::LastEntryRequest { nonce });
+        let (nonce, doubt_term) = (doubt.nonce, doubt.term);
+        for to in self.leader.map_or_else(|| self.needed_reports().into_keys().collect(), |leader| vec![leader]) {
+            self.send(to, Body::LastEntryRequest { nonce, doubt_term });
         }
     }
 
@@ -83,7 +83,7 @@ impl Raft {
         true
     }
 
-    pub(crate) fn on_last_entry_request(&mut self, from: NodeId, incarnation: u128, nonce: u64) {
+    pub(crate) fn on_last_entry_request(&mut self, from: NodeId, incarnation: u128, nonce: u64, doubt_term: u64) {
         let last = self.log.last();
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(progress) = leader.peers.get_mut(&from)
@@ -99,14 +99,15 @@ impl Raft {
         // The response promises to accept no entries from older terms. The sender asks again.
         if self.writes.is_hard_state_durable() {
             let is_leader = matches!(self.role, RoleState::Leader(_));
-            let witnesses = self.witnesses().into_iter().collect();
-            self.send(from, Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses }));
+            let (witnesses, may_lead) = (self.witnesses(doubt_term).into_values().collect(), self.may_be_voter());
+            self.send(from, Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead }));
         }
     }
 
     pub(crate) fn on_last_entry(&mut self, from: NodeId, incarnation: u128, term: u64, report: LastEntry) {
         let is_member = (self.log.possible_memberships(self.commit))
-            .any(|(_, membership)| membership.member(from).is_some_and(|member| member.incarnation == incarnation));
+            .any(|(_, membership)| membership.member(from).is_some_and(|member| member.incarnation == incarnation))
+            || self.needed_reports().get(&from).is_some_and(|witness| witness.incarnation == incarnation);
         let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.nonce == report.nonce) else {
             return self.bad_message(Bad::Stale);
         };
@@ -121,11 +122,11 @@ impl Raft {
         }
     }
 
-    /// Once every witness has reported, lowers the floor to the most up-to-date log.
+    /// Once every witness has reported, lowers the floor to the most up-to-date log, even if that is a learner's.
     fn weigh_reports(&mut self) {
         let (needed, own) = (self.needed_reports(), self.log.last());
         let Some(doubt) = &mut self.doubt else { return };
-        let reports: Option<Vec<_>> = needed.iter().map(|node| doubt.reports.get(node)).collect();
+        let reports: Option<Vec<_>> = needed.keys().map(|node| doubt.reports.get(node)).collect();
         let Some(reports) = reports else { return };
         // Until a node has left the term of the doubt, it can still help to commit a lost entry.
         if reports.iter().all(|(term, _)| *term > doubt.term) {
@@ -139,32 +140,55 @@ impl Raft {
 
     /// The other nodes that must report: the witnesses of this log, and those of the most up-to-date one, which may
     /// have a configuration that this node has lost.
-    fn needed_reports(&self) -> BTreeSet<NodeId> {
-        let reports = self.doubt.iter().flat_map(|doubt| doubt.reports.values());
-        let best = reports.map(|(_, report)| report).max_by_key(|report| report.last);
-        let mut needed = self.witnesses();
-        needed.extend(best.filter(|best| best.last > self.log.last()).iter().flat_map(|best| &best.witnesses));
+    fn needed_reports(&self) -> BTreeMap<NodeId, Witness> {
+        let Some(doubt) = &self.doubt else { return BTreeMap::new() };
+        let mut needed = self.witnesses(doubt.term);
+        let best = doubt.best_report().filter(|(_, best)| best.last > self.log.last());
+        for witness in best.iter().flat_map(|(_, best)| &best.witnesses) {
+            needed.entry(witness.node).or_insert_with(|| witness.clone());
+        }
         needed.remove(&self.config.node);
         needed
     }
 
-    /// The nodes that may have formed a quorum with any one voter to commit an entry that this log lacks.
+    /// The nodes that may have formed a quorum with any one voter, in `term` or earlier, to commit an entry that this
+    /// log lacks.
     ///
-    /// Only the newest configuration can be uncommitted, so two are enough. With up to two voters, the next one may
-    /// have a quorum that consists of one of them and a promoted learner.
-    fn witnesses(&self) -> BTreeSet<NodeId> {
-        let mut witnesses = BTreeSet::new();
-        for (_, membership) in self.log.possible_memberships(self.commit).take(2) {
+    /// Only the newest configuration can be uncommitted, so two are enough. If the log has reached `term`, any such
+    /// entry follows its last one, so the newest is enough. With up to two voters, the next configuration may have a
+    /// quorum that consists of one of them and a promoted learner.
+    fn witnesses(&self, term: u64) -> BTreeMap<NodeId, Witness> {
+        let configurations = if self.log.last().term >= term { 1 } else { 2 };
+        let mut witnesses = BTreeMap::new();
+        for (_, membership) in self.log.possible_memberships(self.commit).take(configurations) {
             let is_small = membership.voters().count() <= 2;
-            let members = membership.members.iter().map(|member| member.node);
-            witnesses.extend(members.filter(|node| is_small || membership.is_voter(*node)));
+            for member in membership.members.iter().filter(|member| is_small || membership.is_voter(member.node)) {
+                let (node, incarnation) = (member.node, member.incarnation);
+                witnesses.entry(node).or_insert_with(|| Witness { node, incarnation, address: member.address.clone() });
+            }
         }
         witnesses
     }
 
     pub(crate) fn doubt_status(&self) -> Option<DoubtStatus> {
         let doubt = self.doubt.as_ref()?;
-        let silent = self.needed_reports().into_iter().filter(|node| !doubt.reports.contains_key(node));
-        Some(DoubtStatus { waiting_for: silent.collect() })
+        let needed = self.needed_reports();
+        let waiting_for: Vec<_> = needed.keys().copied().filter(|node| !doubt.reports.contains_key(node)).collect();
+        let stranded_on = doubt.stranded_on(self.log.last()).filter(|_| waiting_for.is_empty());
+        Some(DoubtStatus { waiting_for, witnesses: needed.into_values().collect(), stranded_on })
+    }
+}
+
+impl Doubt {
+    fn best_report(&self) -> Option<(NodeId, &LastEntry)> {
+        self.reports.iter().map(|(node, (_, report))| (*node, report)).max_by_key(|(_, report)| report.last)
+    }
+
+    /// The node with the most up-to-date log, if no node that can campaign has a log that would get this node's vote.
+    fn stranded_on(&self, own: LogId) -> Option<NodeId> {
+        let (node, best) = self.best_report()?;
+        let enough = self.floor.min(best.last);
+        let has_candidate = self.reports.values().any(|(_, report)| report.may_lead && report.last >= enough);
+        (own < enough && !has_candidate).then_some(node)
     }
 }

@@ -53,13 +53,15 @@ impl Raft {
         spread.max((spread * (1 << self.elections_begun.min(16))).min(min))
     }
 
+    /// A node whose log is in doubt never campaigns.
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.doubt.is_none() && self.may_be_voter()
+    }
+
     /// Whether this node is a voter in its latest configuration, or in an earlier one while the latest may be
     /// uncommitted (§4.2.2). A voter that has appended its own removal may hold the only log that the remaining voters
-    /// accept. A node whose log is in doubt never campaigns.
-    pub(crate) fn may_campaign(&self) -> bool {
-        if self.doubt.is_some() {
-            return false;
-        }
+    /// accept.
+    pub(crate) fn may_be_voter(&self) -> bool {
         let commit = if self.config.breaks(Mutant::RemovedNeverCampaigns) { u64::MAX } else { self.commit };
         self.log.possible_memberships(commit).any(|(_, membership)| {
             let member = membership.member(self.config.node);

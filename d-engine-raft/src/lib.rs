@@ -47,7 +47,7 @@ pub use config::{Config, ConfigError, FEATURE_LEVEL};
 pub use driver::{Command, Driver, Event};
 pub use input::Input;
 pub use membership::{has_quorum, quorum_value};
-pub use message::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest};
+pub use message::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest, Witness};
 pub use mutants::Mutant;
 pub use raft::Raft;
 pub use rejection::Rejection;

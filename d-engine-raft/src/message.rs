@@ -105,6 +105,8 @@ pub enum Body {
     LastEntryRequest {
         /// A random number chosen at startup, echoed in the response.
         nonce: u64,
+        /// The sender's term at startup. No lost entry has a higher one.
+        doubt_term: u64,
     },
     /// The response to [`Body::LastEntryRequest`]. Its term is durable.
     LastEntry(LastEntry),
@@ -120,7 +122,20 @@ pub struct LastEntry {
     /// Whether the sender is the leader.
     pub is_leader: bool,
     /// The nodes that may hold committed entries that the sender lacks.
-    pub witnesses: Vec<NodeId>,
+    pub witnesses: Vec<Witness>,
+    /// Whether the sender's own log lets it campaign.
+    pub may_lead: bool,
+}
+
+/// A member that must report its last entry. The node in doubt may have lost the configuration that lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Witness {
+    /// Its id.
+    pub node: NodeId,
+    /// The incarnation of its data directory.
+    pub incarnation: u128,
+    /// Its address.
+    pub address: String,
 }
 
 /// Arguments of RequestVote.

@@ -288,9 +288,9 @@ impl Raft {
         }
         let Message { term, incarnation, body, .. } = message;
         // A member whose log is still empty accepts entries and votes, because a candidate may need it for a majority
-        // (§3.4).
+        // (§3.4). It also reports its last entry, because a node in doubt may wait for that.
         let is_for_members = match &body {
-            Body::Append(_) => true,
+            Body::Append(_) | Body::LastEntryRequest { .. } => true,
             Body::PreVote { .. } | Body::RequestVote(_) => !self.config.breaks(crate::Mutant::EmptyMemberNeverVotes),
             _ => false,
         };
@@ -322,7 +322,9 @@ impl Raft {
             Body::Append(append) => self.on_append(from, term, append),
             Body::ReadIndex { nonce, counter } => self.on_read_index(from, nonce, counter, counts && term == self.term),
             Body::TimeoutNow { session } => self.on_timeout_now(from, term, session),
-            Body::LastEntryRequest { nonce } => self.on_last_entry_request(from, incarnation, nonce),
+            Body::LastEntryRequest { nonce, doubt_term } => {
+                self.on_last_entry_request(from, incarnation, nonce, doubt_term)
+            }
             Body::LastEntry(report) => self.on_last_entry(from, incarnation, term, report),
             // The requester's configuration decides which responses count (§4.1).
             _ if !counts && !self.config.breaks(crate::Mutant::CountStrangerIncarnation) => {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use d_engine_core::{Identity, LogId, Membership};
 
-use crate::NodeId;
 use crate::progress::Flow;
 use crate::raft::{Raft, RoleState};
+use crate::{NodeId, Witness};
 
 /// A replica's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +79,11 @@ pub struct Status {
 pub struct DoubtStatus {
     /// The nodes that have not reported their last entry. A leader can end the doubt without them.
     pub waiting_for: Vec<NodeId>,
+    /// Every node whose report is required. The runtime must connect to them even if they are not in the membership.
+    pub witnesses: Vec<Witness>,
+    /// A node that cannot campaign, but has entries that every candidate lacks. They may have been acknowledged, so only
+    /// an operator can end the wait.
+    pub stranded_on: Option<NodeId>,
 }
 
 /// Counts of dropped messages since startup, by reason. Some are normal, such as stale responses and messages from

@@ -138,3 +138,83 @@ fn a_voter_that_has_lost_a_promotion_waits_for_the_promoted_node() {
         world.settle().unwrap();
     }
 }
+
+/// Two voters and a learner. Returns the leader, the other voter and the learner.
+fn two_voters_and_a_learner(seed: u64) -> (World, [NodeId; 3]) {
+    let (mut world, leader) = formed(seed, 2);
+    let follower = others(&world, leader)[0];
+    let learner = add_learner(&mut world);
+    world.run_for(millis(500)).unwrap();
+    (world, [leader, follower, learner])
+}
+
+#[test]
+fn a_write_that_only_a_learner_still_holds_is_not_erased_and_the_learner_is_named() {
+    for seed in 0..10 {
+        let (mut world, [leader, follower, learner]) = two_voters_and_a_learner(seed);
+        let index = world.committed().len() as u64 + 1;
+        // The learner counts from the moment that the leader appends its promotion, which it never receives.
+        world.set_filter(move |_, to, message| match &message.body {
+            Body::Append(append) => append.entries.iter().all(|entry| to != follower && entry.index <= index),
+            _ => true,
+        });
+        let request = world.propose(leader).unwrap();
+        world.run_for(millis(100)).unwrap();
+        world.change(leader, Change::Promote { node: learner }).unwrap();
+        world.demand("Acknowledgement", FAILOVER, |world| done(world, request)).unwrap();
+
+        world.crash(leader, None).unwrap();
+        world.damage_tail(leader, index);
+        world.restart(leader).unwrap();
+        world.run_for(FAILOVER * 2).unwrap();
+        assert_eq!(world.leader(), None, "seed {seed}");
+        assert_eq!(world.status(leader).unwrap().doubt.unwrap().stranded_on, Some(learner), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_learner_is_not_named_if_a_voter_has_the_same_log() {
+    for seed in 0..10 {
+        let (mut world, [leader, ..]) = two_voters_and_a_learner(seed);
+        write(&mut world, MINUTE).unwrap();
+        world.run_for(millis(500)).unwrap();
+        world.set_filter(|_, _, message| !is_campaign(message));
+        restart_damaged(&mut world, leader);
+        world.run_for(FAILOVER).unwrap();
+        let doubt = world.status(leader).unwrap().doubt.unwrap();
+        assert_eq!((doubt.waiting_for, doubt.stranded_on), (vec![], None), "seed {seed}");
+        world.settle().unwrap();
+    }
+}
+
+#[test]
+fn a_learner_whose_addition_was_in_the_damaged_tail_can_report_even_with_an_empty_log() {
+    for (seed, is_empty) in (0..10).zip([false, true].into_iter().cycle()) {
+        let (mut world, leader) = formed(seed, 2);
+        world.set_filter(move |_, to, message| !(is_empty && to == 3 && entries_term(message).is_some()));
+        let learner = add_learner(&mut world);
+        world.run_for(millis(500)).unwrap();
+        assert_eq!(world.durable_log(learner).is_empty(), is_empty, "seed {seed}");
+        restart_damaged(&mut world, leader);
+        world.demand("Convergence", MINUTE, |world| !is_in_doubt(world, leader)).unwrap();
+        world.settle().unwrap();
+    }
+}
+
+#[test]
+fn a_node_in_doubt_does_not_wait_for_a_member_that_was_removed_earlier() {
+    for (seed, nodes) in (0..20).zip([2, 3].into_iter().cycle()) {
+        let (mut world, leader) = formed(seed, nodes);
+        let removed = others(&world, leader)[0];
+        change(&mut world, &Change::Remove { node: removed });
+        world.lose_for_good(removed).unwrap();
+        let stay = others(&world, removed);
+        let request = world.propose(leader).unwrap();
+        world.demand("Acknowledgement", FAILOVER, |world| done(world, request)).unwrap();
+        stay.iter().for_each(|node| world.crash(*node, None).unwrap());
+        // A sole voter has no other copy, so its tail holds nothing that was committed.
+        world.damage_tail(leader, world.durable_log(leader).len() as u64 + u64::from(nodes == 2));
+        stay.iter().for_each(|node| world.restart(*node).unwrap());
+        world.demand("Convergence", MINUTE, |world| !is_in_doubt(world, leader)).unwrap();
+    }
+}

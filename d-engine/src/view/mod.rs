@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use d_engine_api::metrics::Total;
 use d_engine_api::{Hello, TransferProgress};
-use d_engine_raft::{NodeId, Role, Status};
+use d_engine_raft::{NodeId, Role, Status, Witness};
 use tokio::sync::watch;
 
 use crate::util::sync::lock;
@@ -111,7 +111,8 @@ impl View {
         if moved || before.role != status.role {
             tracing::info!(node = status.node, term = now.term, role = ?status.role, leader = now.leader, "role or leader changed");
         }
-        (before.membership.members != status.membership.members).then(|| members(&status))
+        (before.membership.members != status.membership.members || witnesses(&before) != witnesses(&status))
+            .then(|| members(&status))
     }
 
     /// The node has failed.
@@ -223,5 +224,12 @@ fn leadership(status: &Status) -> Leadership {
 }
 
 fn members(status: &Status) -> Vec<(NodeId, String)> {
-    status.membership.members.iter().map(|member| (member.node, member.address.clone())).collect()
+    let members = status.membership.members.iter().map(|member| (member.node, member.address.clone()));
+    let others = witnesses(status).iter().filter(|witness| status.membership.member(witness.node).is_none());
+    members.chain(others.map(|witness| (witness.node, witness.address.clone()))).collect()
+}
+
+/// The nodes that a node in doubt must ask. It may have lost the configuration that lists them.
+fn witnesses(status: &Status) -> &[Witness] {
+    status.doubt.as_ref().map_or(&[], |doubt| &doubt.witnesses)
 }

@@ -1,7 +1,7 @@
 //! Conversions for the Hello handshake and Raft messages.
 
 use d_engine_core::Entry;
-use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest};
+use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest, Witness};
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire, log_id_from_wire, log_id_to_wire};
 use crate::wire::v1::raft_message as wire;
@@ -75,9 +75,17 @@ fn body_to_wire(body: Body) -> Option<wire::Body> {
         Body::Results { first, responses } => {
             wire::Body::Results(wire::Results { first: Some(log_id_to_wire(first)), responses })
         }
-        Body::LastEntryRequest { nonce } => wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce }),
-        Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses }) => {
-            wire::Body::LastEntry(wire::LastEntry { nonce, last: Some(log_id_to_wire(last)), is_leader, witnesses })
+        Body::LastEntryRequest { nonce, doubt_term } => {
+            wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce, doubt_term })
+        }
+        Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead }) => {
+            let witness = |Witness { node, incarnation, address }| wire::Witness {
+                node,
+                incarnation: id_to_wire(incarnation),
+                address,
+            };
+            let (last, witnesses) = (Some(log_id_to_wire(last)), witnesses.into_iter().map(witness).collect());
+            wire::Body::LastEntry(wire::LastEntry { nonce, last, is_leader, witnesses, may_lead })
         }
         // A kind that this crate does not know is sent as a message without a body, which receivers drop.
         _ => return None,
@@ -141,9 +149,16 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
         wire::Body::Results(wire::Results { first, responses }) => {
             Body::Results { first: log_id_from_wire(first.unwrap_or_default()), responses }
         }
-        wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce }) => Body::LastEntryRequest { nonce },
-        wire::Body::LastEntry(wire::LastEntry { nonce, last, is_leader, witnesses }) => {
-            Body::LastEntry(LastEntry { nonce, last: log_id_from_wire(last.unwrap_or_default()), is_leader, witnesses })
+        wire::Body::LastEntryRequest(wire::LastEntryRequest { nonce, doubt_term }) => {
+            Body::LastEntryRequest { nonce, doubt_term }
+        }
+        wire::Body::LastEntry(wire::LastEntry { nonce, last, is_leader, witnesses, may_lead }) => {
+            let witness = |wire::Witness { node, incarnation, address }| {
+                Ok(Witness { node, incarnation: id_from_wire(&incarnation, "the incarnation of a witness")?, address })
+            };
+            let witnesses = witnesses.into_iter().map(witness).collect::<Result<_, Malformed>>()?;
+            let last = log_id_from_wire(last.unwrap_or_default());
+            Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead })
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
@@ -229,17 +244,22 @@ mod tests {
         (any::<[u64; 2]>(), outcome).prop_map(|([session, round], outcome)| AppendReply { session, round, outcome })
     }
 
+    fn witness() -> impl Strategy<Value = Witness> {
+        any::<(u64, u128, String)>().prop_map(|(node, incarnation, address)| Witness { node, incarnation, address })
+    }
+
     fn body() -> impl Strategy<Value = Body> {
         prop_oneof![
             Just(Body::FormationProbe),
             Just(Body::FormationEmpty),
             entry().prop_map(Body::Formation),
             Just(Body::FormationRefused),
-            any::<u64>().prop_map(|nonce| Body::LastEntryRequest { nonce }),
-            any::<([u64; 3], bool, Vec<u64>)>().prop_map(|([nonce, term, index], is_leader, witnesses)| {
-                let last = d_engine_core::LogId::new(term, index);
-                Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses })
-            }),
+            any::<[u64; 2]>().prop_map(|[nonce, doubt_term]| Body::LastEntryRequest { nonce, doubt_term }),
+            (any::<(u64, [bool; 2])>(), log_id(), vec(witness(), 0..4)).prop_map(
+                |((nonce, [is_leader, may_lead]), last, witnesses)| {
+                    Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead })
+                }
+            ),
             any::<[u64; 2]>().prop_map(|[first, last]| Body::ResultsRequest { first, last }),
             (log_id(), vec(vec(any::<u8>(), 0..9).prop_map(Bytes::from), 0..4))
                 .prop_map(|(first, responses)| Body::Results { first, responses }),

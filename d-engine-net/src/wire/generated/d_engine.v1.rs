@@ -5583,7 +5583,7 @@ pub struct MessageBatch {
     pub messages: ::prost::alloc::vec::Vec<RaftMessage>,
 }
 /// One message of the consensus protocol. The sender is the node of the connection's Hello.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RaftMessage {
     /// The sender's term.
     #[prost(uint64, tag = "1")]
@@ -5757,8 +5757,11 @@ pub mod raft_message {
         /// A random number chosen at startup, echoed in the response.
         #[prost(uint64, tag = "1")]
         pub nonce: u64,
+        /// The sender's term at startup. No lost entry has a higher one.
+        #[prost(uint64, tag = "2")]
+        pub doubt_term: u64,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct LastEntry {
         #[prost(uint64, tag = "1")]
         pub nonce: u64,
@@ -5768,10 +5771,23 @@ pub mod raft_message {
         #[prost(bool, tag = "3")]
         pub is_leader: bool,
         /// The nodes that may hold committed entries that the sender lacks.
-        #[prost(uint64, repeated, tag = "4")]
-        pub witnesses: ::prost::alloc::vec::Vec<u64>,
+        #[prost(message, repeated, tag = "4")]
+        pub witnesses: ::prost::alloc::vec::Vec<Witness>,
+        /// Whether the sender's own log lets it campaign.
+        #[prost(bool, tag = "5")]
+        pub may_lead: bool,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Witness {
+        #[prost(uint64, tag = "1")]
+        pub node: u64,
+        /// 16 bytes.
+        #[prost(bytes = "bytes", tag = "2")]
+        pub incarnation: ::prost::bytes::Bytes,
+        #[prost(string, tag = "3")]
+        pub address: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "4")]
         FormationProbe(Empty),

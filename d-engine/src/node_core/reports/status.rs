@@ -132,17 +132,26 @@ impl NodeCore {
 
     /// Why this node stays out of elections, and what would end that, if its log is in doubt.
     fn doubt(&self, status: &Status) -> Option<String> {
-        let (node, waiting_for) = (status.node, &status.doubt.as_ref()?.waiting_for);
+        let (node, doubt) = (status.node, status.doubt.as_ref()?);
         let cause = format!("node {node} has discarded a damaged log tail that may have held acknowledged writes");
         if let Some(leader) = status.leader {
             return Some(format!(
                 "{cause}, and stays out of elections until the leader has brought it up to date. If node {leader} runs an \
-                 older version, transfer leadership to a third node with `d-engine leader transfer`"
+                 older version, upgrade it, or transfer leadership to a third node with `d-engine leader transfer`"
             ));
         }
-        let remedy = match waiting_for.as_slice() {
-            [] => "It waits for a member with a longer log to be elected".to_owned(),
-            silent => format!("Start the members that have not reported their last entry ({})", list(silent.to_vec())),
+        let remedy = match (doubt.stranded_on, doubt.waiting_for.as_slice()) {
+            (Some(holder), _) => format!(
+                "Node {holder} has the longest log, but is not a voter, so no leader can be elected. To keep its writes, stop \
+                 every member, and run `d-engine recover --force-new-cluster` on the data directory of node {holder}"
+            ),
+            (None, []) => "It waits for a member with a longer log to be elected".to_owned(),
+            (None, silent) => {
+                format!(
+                    "Start or upgrade the members that have not reported their last entry ({})",
+                    list(silent.to_vec())
+                )
+            }
         };
         Some(format!(
             "{cause}, and stays out of elections so that they are not lost. {remedy}. To continue without those writes, stop \
