@@ -65,10 +65,13 @@ struct Writer {
 }
 
 impl Writer {
-    /// The offset of the next batch: directly after the last one, or on a new page after a flush, so that a page with
-    /// acknowledged bytes is never rewritten.
-    fn next_start(&self) -> u64 {
-        if self.group_open { self.active.end } else { page_up(self.active.end) }
+    /// The offset of the next batch, which has `length` bytes: directly after the last one, or on a new page.
+    ///
+    /// After a flush it starts a new page, so that a page with acknowledged bytes is never rewritten. It also does if it
+    /// would overflow a shared page: if only the overflow reached the disk, that would look like a damaged header.
+    fn next_start(&self, length: u64) -> u64 {
+        let (end, next_page) = (self.active.end, page_up(self.active.end));
+        if self.group_open && end + length <= next_page { end } else { next_page }
     }
 }
 
@@ -129,11 +132,11 @@ impl FileLogStore {
                 batch::LENGTH_MAX
             )));
         }
-        if writer.next_start() + length > writer.active.room(change.has_command()) {
+        if writer.next_start(length) + length > writer.active.room(change.has_command()) {
             self.rotate(writer, length)?;
         }
+        let position = writer.next_start(length);
         let Writer { active, buffer, packer, .. } = writer;
-        let position = if writer.group_open { active.end } else { page_up(active.end) };
         let place = Place { position, previous_end: active.end, synced: self.files.synced() };
         let body = change.encode(&active.seed, place, packer.as_mut(), buffer);
         // Pad with zeros to the end of the page, so that the kernel need not read the page before writing it.

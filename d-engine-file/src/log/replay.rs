@@ -315,8 +315,8 @@ impl Scan<'_> {
         Ok(LastSegment { header: *self.header, file: Arc::clone(file), proven: proof, unproven, tail })
     }
 
-    /// Reads the batch that follows offset `end`: either at `end`, or on the next page if there was an fsync in
-    /// between. If there is none, the inner error gives the offset and the reason.
+    /// Reads the batch that follows offset `end`: either at `end`, or on the next page. If there is none, the
+    /// inner error gives the offset and the reason.
     fn next_batch(&self, bytes: &Bytes, end: u64) -> Result<Result<Batch, (u64, String)>> {
         let mut why = (end, String::from("the segment is full"));
         for offset in [end, page_up(end)] {

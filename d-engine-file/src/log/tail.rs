@@ -5,6 +5,8 @@
 //!
 //! An unchanged sector of a zero-filled segment is recognisable. In a recycled segment it can hold anything, so damage
 //! shows only if it is a single bit, or if every sector that it could be in is known to be written.
+//!
+//! An entry has one checksum, so a sector in it that only looks unwritten excuses any wider damage in that entry.
 
 use std::ops::Range;
 
@@ -35,7 +37,7 @@ pub(crate) fn classify(segment: &[u8], header: &SegmentHeader, end: u64, has_hea
             parts.failed.iter().any(|failed| !batch.is_torn(failed))
         })
     };
-    // The next batch follows directly, or starts a new page. In the first case, that page may hold the rest of it.
+    // The next batch follows directly, or starts a new page. In the first case, older versions let it run into that page.
     let is_padded = is_blank(rest(end..page_up(end)));
     if is_damaged(end, header.is_zero_filled) || is_damaged(page_up(end), header.is_zero_filled && is_padded) {
         Tail::Damaged

@@ -135,7 +135,7 @@ fn damage_in_a_sealed_segment_is_found_by_the_read_that_meets_it_and_by_verifyin
     let (dir, all) = sealed();
     let good = open(dir.path()).verify().unwrap();
     assert_eq!((good.segments, good.batches, good.entries), (all.len() as u64, 100, 100));
-    let first = 11;
+    let first = d_engine_file::inspect(dir.path()).unwrap().segments[1].base.unwrap();
     patch(&all[1], |bytes| bytes[2 * FIRST_BATCH + 500] ^= 1);
     let log = open(dir.path());
     assert_eq!(log.last_index(), 100);

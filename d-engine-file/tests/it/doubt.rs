@@ -12,6 +12,9 @@ use d_engine_file::{Compression, FileLogStore, FileStorageEngine, FileStorageOpt
 use crate::common::{now, tiny};
 
 const PAGE: usize = 4096;
+/// Whether the segment is recycled, and its compression.
+const KINDS: [(bool, Compression); 3] =
+    [(false, Compression::None), (true, Compression::None), (true, Compression::Lz4)];
 
 fn open(disk: &SimDisk, options: &FileStorageOptions) -> Result<Arc<FileLogStore>> {
     Ok(FileStorageEngine::open_on(Arc::new(disk.clone()), "data", options)?.log_store())
@@ -32,11 +35,18 @@ struct Killed {
     batch: Range<usize>,
     /// The last index before that batch.
     kept: u64,
+    /// The segment when it was last synced, and after each write since.
+    versions: Vec<Vec<u8>>,
 }
 
 impl Killed {
     /// The batch has entries of these lengths, and is not synced yet.
     fn new(is_recycled: bool, compression: Compression, lengths: &[usize]) -> Self {
+        Self::with_batches(is_recycled, compression, &[lengths])
+    }
+
+    /// None of the batches is synced yet. `batch` and `kept` refer to the first.
+    fn with_batches(is_recycled: bool, compression: Compression, batches: &[&[usize]]) -> Self {
         let (disk, mut options) = (SimDisk::new(), tiny());
         (options.segment_bytes_min, options.segment_bytes_max, options.compression) = (32 << 10, 32 << 10, compression);
         let log = open(&disk, &options).unwrap();
@@ -63,12 +73,31 @@ impl Killed {
         append(&[10]);
         now(log.flush()).unwrap();
         let (kept, (segment, before)) = (log.last_index(), last_segment());
-        append(lengths);
+        let mut versions = vec![before.clone()];
+        for lengths in batches {
+            append(lengths);
+            versions.push(last_segment().1);
+        }
         let (path, after) = last_segment();
         assert_eq!(path, segment);
         let start = before.iter().zip(&after).position(|(old, new)| old != new).unwrap() / PAGE * PAGE;
         let len = u64::from_le_bytes(after[start + 24..start + 32].try_into().unwrap()) as usize;
-        Self { disk: disk.after_kill(), options, segment, batch: start..start + len, kept }
+        Self { disk: disk.after_kill(), options, segment, batch: start..start + len, kept, versions }
+    }
+
+    /// Each sector or page is left in any of its versions, and one page may be left as noise.
+    fn interrupted(&self, seed: u64) -> SimDisk {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let unit = [512, PAGE][rng.usize(..2)];
+        self.damaged(|bytes| {
+            for (at, bytes) in (self.batch.start..).step_by(unit).zip(bytes.chunks_mut(unit)) {
+                bytes.copy_from_slice(&self.versions[rng.usize(..self.versions.len())][at..at + unit]);
+            }
+            if rng.u8(..4) == 0 {
+                let page = rng.usize(..2) * PAGE;
+                rng.fill(&mut bytes[page..page + PAGE]);
+            }
+        })
     }
 
     fn damaged(&self, change: impl FnOnce(&mut [u8])) -> SimDisk {
@@ -86,8 +115,7 @@ impl Killed {
 }
 
 fn every_kind(lengths: &[usize]) -> impl Iterator<Item = Killed> {
-    let kinds = [(false, Compression::None), (true, Compression::None), (true, Compression::Lz4)];
-    kinds.into_iter().map(|(is_recycled, compression)| Killed::new(is_recycled, compression, lengths))
+    KINDS.into_iter().map(|(is_recycled, compression)| Killed::new(is_recycled, compression, lengths))
 }
 
 #[test]
@@ -122,6 +150,33 @@ fn a_power_cut_during_a_write_leaves_no_doubt() {
         }
         assert!((100..300).contains(&torn), "kind {kind}: {torn} batches were lost");
     }
+}
+
+#[test]
+fn a_power_cut_with_several_unsynced_batches_leaves_no_doubt() {
+    let groups: [&[&[usize]]; 3] =
+        [&[&[20], &[6_000]], &[&[3_000], &[300], &[1_500], &[20]], &[&[5_000], &[3_500, 20]]];
+    for (kind, batches) in KINDS.into_iter().flat_map(|kind| groups.map(|batches| (kind, batches))) {
+        let killed = Killed::with_batches(kind.0, kind.1, batches);
+        let mut lengths = std::collections::BTreeSet::new();
+        for seed in 0..300 {
+            let log = open(&killed.interrupted(seed), &killed.options).unwrap();
+            assert!(!log.is_in_doubt(), "{kind:?}, {batches:?}, seed {seed}");
+            lengths.insert(log.last_index());
+        }
+        assert!(lengths.len() > 1, "{kind:?}, {batches:?}: every cut left the same entries");
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_detected_in_an_entry_that_holds_a_sector_of_zeros() {
+    let (disk, options) = (SimDisk::new(), tiny());
+    let log = open(&disk, &options).unwrap();
+    let data = [[7; 1024], [0; 1024]].concat();
+    now(log.persist_entries(vec![Entry::new(1, 1, EntryKind::Command, &data[..])])).unwrap();
+    let disk = disk.after_kill();
+    disk.damage("data/wal/0000000000000001.wal".as_ref(), |bytes| bytes[PAGE + 600] ^= 1).unwrap();
+    assert!(open(&disk, &options).unwrap().is_in_doubt());
 }
 
 #[test]
