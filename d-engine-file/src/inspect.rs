@@ -35,8 +35,8 @@ pub struct Inspection {
     pub segments: Vec<SegmentView>,
     /// The log as opening would show it; `None` if it would refuse.
     pub log: Option<LogSummary>,
-    /// Everything that is damaged, missing or of another format, each with its place and, where known, its entries. Empty:
-    /// every byte that counts was read and is sound.
+    /// Everything that is damaged, missing or of another format, each with its place and, where known, its entries.
+    /// A [damaged tail](SegmentView::has_damaged_tail) is not listed, because it does not prevent opening.
     pub damage: Vec<Error>,
 }
 
@@ -76,8 +76,11 @@ pub struct SegmentView {
     pub end: Option<u64>,
     /// The offset up to which it is proven to be durable; `None` like the end.
     pub synced: Option<u64>,
-    /// Whether a torn or damaged write follows, which opening discards.
+    /// Whether a write follows that a crash has interrupted. Opening discards it.
     pub torn: bool,
+    /// Whether a damaged batch follows that may have been acknowledged. Opening discards it, and the log is then
+    /// [in doubt](d_engine_core::LogStore::is_in_doubt).
+    pub has_damaged_tail: bool,
 }
 
 /// What a segment is to the log.
@@ -222,6 +225,7 @@ impl Inspection {
             end: None,
             synced: None,
             torn: false,
+            has_damaged_tail: false,
         };
         let read = wal.disk.open(&path).map_err(|error| Error::io(format!("opening {}", path.display()), error));
         let read = read.and_then(|file| {
@@ -301,7 +305,8 @@ fn read_segment(
             view.synced = view.end;
         }),
         None => scan.last_segment(&mut index, file, synced).and_then(|last| {
-            view.torn = last.tail != Tail::Clean && view.part == SegmentPart::Active;
+            let tail = if view.part == SegmentPart::Active { last.tail } else { Tail::Clean };
+            (view.torn, view.has_damaged_tail) = (tail == Tail::Torn, tail == Tail::Damaged);
             view.synced = Some(last.proven);
             view.end = Some(last.unproven.last().map_or(last.proven, |batch| batch.end));
             apply(&mut index, last.unproven)

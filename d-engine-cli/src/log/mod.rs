@@ -101,7 +101,7 @@ async fn read(target: &Target) -> Result<View, Failure> {
         Some(named) => named,
     };
     available(engine)?;
-    View::read(engine, &dir).await.map_err(|error| match error {
+    View::read(engine, &dir).await.map(View::with_damaged_tail).map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
             "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node, or \
              inspect a copy",

@@ -182,6 +182,7 @@ fn part(segment: &SegmentView) -> &'static str {
     match segment.part {
         SegmentPart::Purged => "purged",
         SegmentPart::Sealed => "sealed",
+        SegmentPart::Active if segment.has_damaged_tail => "active, damaged",
         SegmentPart::Active if segment.torn => "active, torn",
         SegmentPart::Active => "active",
         _ => "unknown",

@@ -31,6 +31,19 @@ impl View {
         }
     }
 
+    /// Counts a damaged last batch as damage, although the log opens without it.
+    pub(super) fn with_damaged_tail(mut self) -> Self {
+        for segment in self.segments.iter().filter(|segment| segment.has_damaged_tail) {
+            self.damage.push(Error::corrupt(format!(
+                "{} after offset {}: the last batch is damaged, and may have been acknowledged. At its next start, the \
+                 node discards the batch and stays out of elections until the other members have made up for it",
+                segment.path.display(),
+                segment.end.unwrap_or_default()
+            )));
+        }
+        self
+    }
+
     fn of_files(dir: &Path) -> Result<Self, Error> {
         let found = file::inspect(dir)?;
         Ok(Self {

@@ -107,14 +107,35 @@ fn a_directory_without_its_state_files_is_shown_as_far_as_it_goes() {
     }
 }
 
+/// Writes garbage at offset `at` of the page on which the next batch would begin.
+fn write_next_page(dir: &Path, at: usize) {
+    let mut segment = fs::read(first_segment(dir)).unwrap();
+    let next_batch = segment.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(4096);
+    segment[next_batch + at..][..100].fill(0xa5);
+    fs::write(first_segment(dir), segment).unwrap();
+}
+
+#[test]
+fn inspect_and_check_tell_a_damaged_tail_from_a_torn_one_as_opening_does() {
+    for (at, part, verdict) in [(0, "active, damaged", "votes again"), (512, "active, torn", "is not in doubt")] {
+        let dir = stopped();
+        write_next_page(dir.path(), at);
+        assert!(look("inspect", dir.path(), &["-o", "plain"]).out.contains(part), "{part}");
+        let check = look("check", dir.path(), &[]);
+        if at == 0 {
+            check.failed(1, "the last batch is damaged");
+        } else {
+            check.ok();
+        }
+        assert!(run(&["log", "accept-loss", dir.path().to_str().unwrap()]).ok().contains(verdict), "{part}");
+    }
+}
+
 #[test]
 fn accept_loss_ends_the_doubt_about_a_stopped_nodes_log_and_creates_nothing() {
     let dir = stopped();
     let accept = || run(&["log", "accept-loss", dir.path().to_str().unwrap()]);
-    let mut segment = fs::read(first_segment(dir.path())).unwrap();
-    let next_batch = segment.iter().rposition(|byte| *byte != 0).unwrap().next_multiple_of(4096);
-    segment[next_batch..][..100].fill(0xa5);
-    fs::write(first_segment(dir.path()), segment).unwrap();
+    write_next_page(dir.path(), 0);
     assert!(accept().ok().contains("votes again"));
     assert!(accept().ok().contains("is not in doubt"));
 
