@@ -11,10 +11,11 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getpgrp};
 use tokio::process::{ChildStdin, Command};
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::failure::{Exit, Failure};
 use super::job::Job;
+use super::output::print_error;
 use super::text::shown;
 
 /// The time between SIGTERM and SIGKILL.
@@ -23,6 +24,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const REAP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the remaining processes are checked after the command has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 /// Returns the exit code that a shell would report.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
@@ -34,6 +36,10 @@ pub(crate) fn exit_code(status: ExitStatus) -> u8 {
 pub(crate) struct Child {
     process: tokio::process::Child,
     job: Job,
+    /// When to tell the user that only background processes remain.
+    notice_at: Option<Instant>,
+    /// The user has pressed Ctrl-C, which the background processes of a script ignore.
+    is_interrupted: bool,
 }
 
 impl Child {
@@ -51,7 +57,7 @@ impl Child {
             let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed())).ok_or(io::ErrorKind::NotFound)?;
             Ok((process, pid))
         })?;
-        Ok(Self { process, job })
+        Ok(Self { process, job, notice_at: None, is_interrupted: false })
     }
 
     /// Takes the command's standard input, if that is a pipe.
@@ -67,19 +73,27 @@ impl Child {
                 Err(_) => self.job.reap(),
             }
         };
-        self.job.leader_exited();
+        if self.job.has_leader() {
+            self.job.leader_exited();
+            self.notice_at = Some(Instant::now() + NOTICE_AFTER);
+        }
         while self.job.is_running() {
+            if std::mem::take(&mut self.is_interrupted) {
+                self.job.signal(Signal::TERM);
+            }
+            if self.notice_at.take_if(|at| *at <= Instant::now()).is_some() {
+                print_error("the command has exited; waiting for the processes that it has started");
+            }
             sleep(POLL_INTERVAL).await;
         }
         Ok(status)
     }
 
-    /// Forwards a signal, unless the terminal has already sent it to the command.
-    pub(crate) fn pass_on(&self, signal: Signal) {
-        let is_from_terminal = !self.job.has_group() && [Signal::INT, Signal::QUIT].contains(&signal);
-        if !is_from_terminal {
-            self.job.signal(signal);
-        }
+    /// Forwards a signal to the processes that the terminal has not already sent it to.
+    pub(crate) fn pass_on(&mut self, signal: Signal) {
+        let is_interrupt = [Signal::INT, Signal::QUIT].contains(&signal);
+        self.is_interrupted |= is_interrupt;
+        if is_interrupt && !self.job.has_group() { self.job.signal_background(signal) } else { self.job.signal(signal) }
     }
 
     /// Terminates all processes with SIGTERM, and with SIGKILL if any of them remains after [`GRACE`].

@@ -39,6 +39,10 @@ impl Job {
         self.group.is_some()
     }
 
+    pub(super) fn has_leader(&self) -> bool {
+        self.leader.is_some()
+    }
+
     /// Notes that the leader has been waited for, after which its pid may be reused.
     pub(super) fn leader_exited(&mut self) {
         self.leader = None;
@@ -62,6 +66,18 @@ impl Job {
         for pid in self.leader.filter(|_| self.group.is_none()).into_iter().chain(others) {
             let _ = kill_process(pid, signal);
         }
+    }
+
+    /// Sends a signal to the processes that the terminal's Ctrl-C does not reach, because they have left the foreground group.
+    pub(super) fn signal_background(&self, signal: Signal) {
+        #[cfg(target_os = "linux")]
+        for (pid, group) in linux::members(&self.strangers) {
+            if group != Some(rustix::process::getpgrp()) {
+                let _ = kill_process(pid, signal);
+            }
+        }
+        #[cfg(not(target_os = "linux"))]
+        let _ = signal;
     }
 
     /// Reaps the orphans that have exited.

@@ -142,6 +142,17 @@ fn the_next_holder_waits_for_a_job_that_outlives_its_shell() {
     assert_eq!(log(), "working\nstopping\nstopped\nsecond\n");
 }
 
+#[test]
+fn an_interrupt_stops_background_processes_although_they_ignore_it() {
+    let (server, directory) = (Server::temporary(), tempfile::tempdir().unwrap());
+    let script = r#"(trap "" INT; : >"$0/ready"; exec sleep 600) &"#;
+    let holder = lock(&server, &["l"], &["sh", "-c", script, directory.path().to_str().unwrap()]);
+    eventually("it runs", || directory.path().join("ready").exists());
+    signal("INT", &[holder.id()]);
+    ended(holder);
+    assert_eq!(claims(&server), "0");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_lost_lock_kills_an_orphan_in_another_process_group_but_not_a_daemon() {

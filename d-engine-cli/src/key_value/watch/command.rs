@@ -74,7 +74,7 @@ pub(super) async fn run_for_each(arguments: WatchArguments) -> Result<(), Failur
                 Err(failure) => broken = Some(failure),
             },
             signal = signals.next() => {
-                if let Some(run) = &running {
+                if let Some(run) = &mut running {
                     run.child.pass_on(signal);
                 }
                 is_stopped |= asks_to_end(signal);
