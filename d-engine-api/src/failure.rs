@@ -6,6 +6,8 @@
 pub enum FailureKind {
     /// The node's disk, or its disk quota, is full.
     DiskFull,
+    /// The node has stopped because its file system is read-only.
+    ReadOnly,
     /// The node has stopped because stored data is unreadable.
     Damaged,
     /// The node has stopped because its state differs from the majority's.
@@ -36,6 +38,7 @@ pub enum FailureKind {
 
 const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::DiskFull, "disk_full"),
+    (FailureKind::ReadOnly, "read_only"),
     (FailureKind::Damaged, "damaged"),
     (FailureKind::Diverged, "diverged"),
     (FailureKind::NotAdmitted, "not_admitted"),

@@ -1,8 +1,9 @@
 //! `status`: shows the leader, each node's lag and the fault tolerance. It fails if the cluster cannot accept writes, or if a member
-//! is superseded or runs twice.
+//! cannot return without an operator.
 
 use std::time::{Duration, Instant};
 
+use d_engine::cluster::{FailureKind, NoteLevel};
 use d_engine_net::{ClientError, ClusterObserver, ClusterView, NodeView};
 
 use crate::common::client::ClientArguments;
@@ -10,7 +11,7 @@ use crate::common::failure::{Failure, after_refused_connection, after_wrong_dire
 use crate::common::output::{Format, print, print_error, print_table};
 use crate::common::text::{readable, shortened};
 
-/// During an election nobody leads, and a new leader has not heard every member yet: that is no failure.
+/// How long to wait for an election to finish, or for an automatic repair to begin.
 const ELECTION: Duration = Duration::from_secs(2);
 /// How often a cluster is asked that cannot be written to.
 const POLL: Duration = Duration::from_millis(200);
@@ -20,7 +21,8 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     let patient_until = Instant::now() + ELECTION;
     let view = loop {
         let view = observer.look(client.timeout()).await;
-        if view.summary().is_ok() || disagreement(&view).is_some() || Instant::now() >= patient_until {
+        let is_healthy = view.summary().is_ok() && lasting_problem(&view).is_none();
+        if is_healthy || disagreement(&view).is_some() || Instant::now() >= patient_until {
             break view;
         }
         tokio::time::sleep(POLL).await;
@@ -38,8 +40,8 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
         }
         return Err(Failure::new(why).next(format!("d-engine status --endpoints {address}")));
     }
-    if let Some(note) = view.identity_notes().first().filter(|_| summary.is_ok()) {
-        return Err(Failure::new(readable(note.text.as_bytes())).next("d-engine doctor"));
+    if let Some(why) = lasting_problem(&view).filter(|_| summary.is_ok()) {
+        return Err(Failure::new(readable(why.as_bytes())).next("d-engine doctor"));
     }
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),
@@ -48,6 +50,19 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
     Ok(())
+}
+
+/// Returns a problem with a member's data or identity that waiting will not solve. A member that is down may just be restarting.
+fn lasting_problem(view: &ClusterView) -> Option<String> {
+    let mut members = view.nodes.iter().filter(|node| node.kind.is_some()).flat_map(|node| &node.report);
+    let stopped = members.find_map(|report| match report.failure_kind? {
+        FailureKind::Damaged | FailureKind::Diverged | FailureKind::NotAdmitted => {
+            Some(format!("node {}: {}", report.status.node, report.status.failure.as_ref()?))
+        }
+        _ => None,
+    });
+    let mut notes = view.notes().into_iter().filter(|note| note.level == NoteLevel::Problem);
+    notes.find(|note| ["identity", "consistency", "scrub"].contains(&note.topic)).map(|note| note.text).or(stopped)
 }
 
 /// What looks at the cluster, once one of the endpoints has answered.

@@ -1,5 +1,6 @@
-//! Starts the node again until a repair has succeeded.
+//! Starts the node again when a repair or a restart can cure its failure.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use d_engine::cluster::FailureKind;
@@ -52,6 +53,12 @@ pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
         warn(format_args!("node {} restarts, because its empty data directory was replaced", node.id()));
         return None;
     }
+    if node.report().failure_kind == Some(FailureKind::ReadOnly) {
+        warn(format_args!("node {} will restart when its data directory is writable again", node.id()));
+        until_writable(node).await;
+        warn(format_args!("node {} restarts, because its data directory is writable again", node.id()));
+        return Some(node.data_directory());
+    }
     while !node.needs_repair() {
         tokio::time::sleep(POLL).await;
     }
@@ -61,4 +68,21 @@ pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
     }
     warn(format_args!("node {} needs a repair; restart it with --set repair.automatic=true", node.id()));
     std::future::pending().await
+}
+
+/// Completes once a write and an fsync succeed in the directory that the node has opened.
+async fn until_writable(node: &Node) {
+    loop {
+        tokio::time::sleep(RETRY_AFTER).await;
+        let dir = node.data_directory();
+        let probe = move || {
+            dir.check()?;
+            let mut file = tempfile::NamedTempFile::new_in(dir.path())?;
+            file.write_all(b"probe")?;
+            file.as_file().sync_all()
+        };
+        if matches!(tokio::task::spawn_blocking(probe).await, Ok(Ok(()))) {
+            return;
+        }
+    }
 }

@@ -26,6 +26,7 @@ fn an_empty_first_endpoint_denies_no_key_and_holds_up_no_command() {
     cluster.servers[0].wait_for_line("member replace 1 1");
     cluster.servers[0].run(&["get", "k", "--local", "--timeout", "1"]).failed(1, "data directory is empty");
     cluster.run(&["put", "k", "w", "--timeout", "30"]).ok();
+    cluster.run(&["status"]).failed(1, "node 1: this node's data directory is empty");
     assert!(cluster.run(&["doctor"]).out.contains("d-engine member replace 1 1"));
     cluster.run(&["member", "replace", "1", "1", "--timeout", "30"]).ok();
     assert_eq!(cluster.servers[0].run(&["get", "k", "--local"]).ok(), "w");

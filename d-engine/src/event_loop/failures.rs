@@ -76,6 +76,7 @@ impl EventLoop {
 fn kind_of(error: &Error) -> FailureKind {
     match error {
         _ if is_disk_full(error) => FailureKind::DiskFull,
+        Error::Io { source, .. } if source.kind() == std::io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
         Error::Corrupt { .. } => FailureKind::Damaged,
         _ => FailureKind::Other,
     }

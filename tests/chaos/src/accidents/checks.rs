@@ -34,6 +34,7 @@ const CAUSES: &[&str] = &[
     "superseded",
     "replaced",
     "clone",
+    "two processes",
     "copy of",
     "another cluster",
     "older cluster",
@@ -186,7 +187,10 @@ fn diagnose(site: &Site) -> Result<(), (&'static str, String)> {
         let (is_success, said) =
             site.run(&[command], &site.endpoints()).map_err(|error| (is_vague, error.to_string()))?;
         let last_line = said.lines().rfind(|line| !line.starts_with("try")).unwrap_or_default().to_owned();
-        if is_success {
+        if is_success && command == "status" && has_explained {
+            // To `status`, a member that refuses to start looks like one that is down for maintenance.
+            continue;
+        } else if is_success {
             return Err((succeeds, last_line));
         } else if !(names_cause(&said) || has_explained) || !said.contains("d-engine ") {
             return Err((is_vague, last_line));
