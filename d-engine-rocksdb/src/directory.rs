@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use d_engine_core::directory::{FORMAT, FileLock, create_durably, create_file, has_format, make_private, parent_of};
+use d_engine_core::directory::{
+    FORMAT, FileLock, OpenDirectory, create_durably, create_file, has_format, make_private, parent_of,
+};
 use d_engine_core::{Error, Result};
 
 const VERSION: u32 = 1;
@@ -39,7 +41,9 @@ impl Content {
 /// A locked directory.
 #[derive(Debug)]
 pub(crate) struct Directory {
+    /// Leads into `open`. RocksDB keeps this path, and creates and removes files below it at any time.
     path: PathBuf,
+    open: OpenDirectory,
     /// It has never been used: there is nothing in it that counts.
     is_new: bool,
     /// Open, so that syncing its names takes no new file descriptor.
@@ -48,9 +52,14 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Makes the directory if needed and locks it.
-    pub(crate) fn open(path: &Path, content: Content) -> Result<Self> {
+    /// Creates the directory if necessary, locks it, and passes it to `open_store`, whose errors then name `path`.
+    pub(crate) fn open<T>(path: &Path, content: Content, open_store: impl FnOnce(Self) -> Result<T>) -> Result<T> {
         create_durably(path).map_err(|error| Error::io(format!("creating the directory {}", path.display()), error))?;
+        let open = OpenDirectory::at(path);
+        open.within(|path| open_store(Self::lock(open.clone(), path, content)?))
+    }
+
+    fn lock(open: OpenDirectory, path: &Path, content: Content) -> Result<Self> {
         let lock = FileLock::of_directory(path)?;
         let is_new = !has_format(path, &content.format())?;
         if !is_new {
@@ -58,15 +67,20 @@ impl Directory {
             let _ = make_private(path);
         }
         let held = File::open(path).map_err(|error| Error::refused(format!("opening {}", path.display()), error))?;
-        Ok(Self { path: path.to_path_buf(), is_new, held, _lock: lock })
+        Ok(Self { path: path.to_path_buf(), open, is_new, held, _lock: lock })
     }
 
     /// Makes the names in the directory durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        let syncing = |error| Error::io(format!("syncing the directory {}", self.path.display()), error);
+        let syncing = |error| Error::io(format!("syncing the directory {}", self.open.path().display()), error);
         self.held.sync_all().map_err(syncing)
     }
 
+    pub(crate) fn opened(&self) -> &OpenDirectory {
+        &self.open
+    }
+
+    /// The path for file operations. Messages use that of [`opened`](Self::opened).
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -81,7 +95,7 @@ impl Directory {
             replace_file(&self.path, FORMAT, content.format().as_bytes())?;
         }
         sync_dir(&self.path)?;
-        sync_dir(parent_of(&self.path))
+        sync_dir(parent_of(self.open.path()))
     }
 
     /// `NoSpace` if a write of `bytes` would leave less than RocksDB itself may need. Nothing is written then; if the disk
@@ -94,16 +108,17 @@ impl Directory {
     /// takes no more until it is opened again.
     pub(crate) fn check_files(&self, doing: &str) -> Result<()> {
         let opened: io::Result<Vec<File>> = (0..FILES).map(|_| self.held.try_clone()).collect();
-        opened.map(drop).map_err(|error| Error::refused(format!("{doing} in {}", self.path.display()), error))
+        opened.map(drop).map_err(|error| Error::refused(format!("{doing} in {}", self.open.path().display()), error))
     }
 
     pub(crate) fn check_free(&self, doing: &str, bytes: u64) -> Result<()> {
-        let found = rustix::fs::statvfs(&self.path)
-            .map_err(|error| Error::io(format!("checking the free space in {}", self.path.display()), error.into()))?;
+        let found = rustix::fs::statvfs(&self.path).map_err(|error| {
+            Error::io(format!("checking the free space in {}", self.open.path().display()), error.into())
+        })?;
         if found.f_bavail.saturating_mul(found.f_frsize) >= bytes {
             return Ok(());
         }
-        Err(Error::NoSpace { doing: format!("{doing} in {}", self.path.display()) })
+        Err(Error::NoSpace { doing: format!("{doing} in {}", self.open.path().display()) })
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Error, Result};
 use rocksdb::ErrorKind;
 use rustix::io::Errno;
@@ -47,19 +47,19 @@ pub(crate) fn unchanged(error: Error) -> Error {
 /// One open store's failures. After the first failed write or sync it is not known what the disk holds, and every later
 /// write fails.
 pub(crate) struct Failures {
-    place: PathBuf,
+    place: OpenDirectory,
     first: OnceLock<String>,
 }
 
 impl fmt::Debug for Failures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Failures").field("place", &self.place).field("first", &self.first).finish()
+        f.debug_struct("Failures").field("place", &self.place.path()).field("first", &self.first).finish()
     }
 }
 
 impl Failures {
-    pub(crate) fn of(place: &Path) -> Self {
-        Self { place: place.to_path_buf(), first: OnceLock::new() }
+    pub(crate) fn of(place: &OpenDirectory) -> Self {
+        Self { place: place.clone(), first: OnceLock::new() }
     }
 
     /// An error if an earlier write or sync has failed.
@@ -72,6 +72,7 @@ impl Failures {
 
     /// From now on every write fails.
     pub(crate) fn poison(&self, error: Error) -> Error {
+        let error = self.place.explain(error);
         let _ = self.first.set(error.to_string());
         error
     }
@@ -93,16 +94,16 @@ impl Failures {
     /// The result of a read.
     pub(crate) fn read<T>(&self, doing: &str, result: Result<T, rocksdb::Error>) -> Result<T> {
         result.map_err(|error| {
-            let doing = format!("{doing} in {}", self.place.display());
+            let doing = format!("{doing} in {}", self.place.path().display());
             match SHORTAGES.iter().find(|(words, _)| error.as_ref().contains(words)) {
                 Some((_, code)) => Error::refused(doing, (*code).into()),
-                None => name_error(&doing, &error),
+                None => self.place.explain(name_error(&doing, &error)),
             }
         })
     }
 
     /// Damage that this crate noticed.
     pub(crate) fn damage(&self, what: &str) -> String {
-        format!("{}: {what}", self.place.display())
+        format!("{}: {what}", self.place.path().display())
     }
 }

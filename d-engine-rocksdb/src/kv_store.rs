@@ -66,8 +66,11 @@ impl RocksKvStore {
     /// # Errors
     /// As [`RocksKvStore::open`].
     pub fn open_with(dir: impl AsRef<Path>, options: &RocksKvOptions) -> Result<Self> {
-        let dir = dir.as_ref();
-        let directory = Directory::open(dir, Content::Data)?;
+        Directory::open(dir.as_ref(), Content::Data, |directory| Self::open_in(directory, options))
+    }
+
+    fn open_in(directory: Directory, options: &RocksKvOptions) -> Result<Self> {
+        let dir = directory.path();
         let cache = options::data_cache(options);
         let is_new = directory.is_new();
         let number = if is_new { first_generation(dir)? } else { read_pointer(dir)? };
@@ -87,7 +90,7 @@ impl RocksKvStore {
             cache: Cached(cache),
             writer: Mutex::new(()),
             flushing: Mutex::new(()),
-            failures: Failures::of(dir),
+            failures: Failures::of(directory.opened()),
             directory,
         })
     }
@@ -143,10 +146,12 @@ impl KvStore for RocksKvStore {
         let _writer = self.lock_writer()?;
         let old = self.current();
         let dir = self.directory.path();
-        let next = Generation::build(&self.directory, old.number() + 1, sorted, &self.cache.0).map_err(unchanged)?;
+        let opened = self.directory.opened();
+        let next = opened.within(|_| Generation::build(&self.directory, old.number() + 1, sorted, &self.cache.0));
+        let next = next.map_err(unchanged)?;
         if let Err(error) = replace_file(dir, GENERATION, pointer(next.number()).as_bytes()) {
             next.retire();
-            return Err(error);
+            return Err(opened.explain(error));
         }
         // After an error it is not known which of the two counts after a crash.
         self.directory.sync().map_err(|error| self.failures.poison(error))?;

@@ -65,8 +65,11 @@ impl LogDatabase {
     /// Opens or makes the directory. What it shows then is durable: RocksDB writes what it finds in its write-ahead log to
     /// files before it is open.
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let directory = Directory::open(path, Content::Log)?;
-        let own = path.join("rocksdb");
+        Directory::open(path, Content::Log, Self::open_in)
+    }
+
+    fn open_in(directory: Directory) -> Result<Self> {
+        let own = directory.path().join("rocksdb");
         if let Some(manifest) = Manifest::check(&own)? {
             log_file::check_beginning(&own, manifest.last_sequence)?;
             manifest.cut()?;
@@ -84,8 +87,8 @@ impl LogDatabase {
         let base = db.latest_sequence_number();
         Ok(Self {
             db,
+            failures: Failures::of(directory.opened()),
             directory,
-            failures: Failures::of(path),
             own,
             writer: Mutex::new(Unflushed { base, bytes: 0, witnessed: base }),
             syncing: Mutex::new(()),

@@ -542,3 +542,29 @@ fn a_garbled_format_file_is_damage() {
     fs::write(dir.path().join("FORMAT"), "d-engine-rocksdb dita 1\n").unwrap();
     assert!(matches!(RocksKvStore::open(dir.path()), Err(Error::Corrupt { .. })));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn flushes_and_replacements_stay_in_the_directory_that_was_opened() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, volume, hidden] = ["kv", "volume", "hidden"].map(|name| root.path().join(name));
+    let put = |store: &RocksKvStore, key: &'static str| {
+        let mut batch = WriteBatch::new();
+        batch.put(key, "");
+        store.write(batch).and_then(|()| store.flush()).unwrap();
+    };
+    let keys = |dir: &Path| {
+        let pairs = RocksKvStore::open(dir).unwrap().scan(KeyRange::ALL, 9, Direction::Forward).unwrap();
+        pairs.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
+    };
+    put(&RocksKvStore::open(&volume).unwrap(), "volume");
+    let store = RocksKvStore::open(&dir).unwrap();
+    fs::rename(&dir, &hidden).unwrap();
+    fs::rename(&volume, &dir).unwrap();
+    put(&store, "before");
+    store.replace_all(&mut std::iter::empty()).unwrap();
+    put(&store, "after");
+    drop(store);
+    assert_eq!(keys(&dir), ["volume"]);
+    assert_eq!(keys(&hidden), ["after"]);
+}

@@ -74,8 +74,7 @@ fn durable_engines() -> impl Iterator<Item = Engine> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stops_when_a_volume_is_mounted_over_it_and_never_writes_there() {
-    let is_protected =
-        |engine: &Engine| *engine == Engine::File || cfg!(target_os = "linux") && *engine == Engine::Sled;
+    let is_protected = |engine: &Engine| *engine == Engine::File || cfg!(target_os = "linux");
     for engine in durable_engines().filter(is_protected) {
         for part in ["", "kv", "log", "snapshots"] {
             let root = tempfile::tempdir().unwrap();
