@@ -168,6 +168,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
     let mut interrupted = std::pin::pin!(interrupted());
     let mut repaired = None;
+    let working_dir = std::env::current_dir().ok();
     loop {
         // A repair may take long. Clients try another node sooner if the port is closed meanwhile.
         let etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
@@ -214,6 +215,9 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         if !restarts || matches!(ended, Err(StartupError::StillRunning { .. })) {
             info(format_args!("node {id} has stopped"));
             return ended.or_try(RETRY);
+        }
+        if repaired.is_none() {
+            repair::follow_mount(working_dir.as_deref());
         }
     }
 }

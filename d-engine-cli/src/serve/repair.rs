@@ -1,6 +1,7 @@
 //! Starts the node again when a repair or a restart can cure its failure.
 
 use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use d_engine::cluster::FailureKind;
@@ -41,6 +42,15 @@ pub(super) async fn start(config: &NodeConfig, mut repaired: Option<OpenDirector
     tokio::select! {
         started = attempts => started,
         never = supervisor::report_life_while_starting(), if config.repair.automatic => match never {},
+    }
+}
+
+/// Enters the working directory again, so that relative paths lead into a volume that has been mounted over it.
+///
+/// The node must have shut down. If this fails, the next start refuses the hidden directory.
+pub(super) fn follow_mount(working_dir: Option<&Path>) {
+    if let Some(Err(error)) = working_dir.map(std::env::set_current_dir) {
+        warn(format_args!("cannot enter the working directory again: {error}"));
     }
 }
 

@@ -33,11 +33,13 @@ impl OpenDirectory {
     pub fn at(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         let absolute = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+        // Once a volume is mounted over the working directory, `absolute` leads elsewhere than a relative `path`. All other code
+        // follows `path`, so that is opened, and `check` reports the difference.
         // With the trailing dot, anything but a directory fails to open. A named pipe would block.
-        let file = File::open(absolute.join(".")).ok();
+        let file = File::open(path.join(".")).ok();
         let leads_here = |path: &Path| file.as_ref().is_some_and(|file| names(path, file).unwrap_or(false));
         let pinned = file.as_ref().and_then(descriptor_path).filter(|pinned| leads_here(pinned));
-        let is_comparable = leads_here(&absolute);
+        let is_comparable = leads_here(&path);
         let has_links = file.as_ref().is_some_and(|file| file.metadata().is_ok_and(|it| !is_unlinked(&it)));
         Self(Arc::new(Inner { path, absolute, file, pinned, is_comparable, has_links }))
     }
@@ -76,7 +78,9 @@ impl OpenDirectory {
                 "is no longer the directory that the node opened: a volume was mounted or unmounted there, or \
                 the directory was replaced"
             }
-            Err(_) => "is no longer the directory that the node opened: it was moved, or its volume was unmounted",
+            Err(_) => {
+                "is no longer the directory that the node opened: it was moved, or a volume was mounted or unmounted"
+            }
         };
         Err(io::Error::other(format!("{} {what}", self.0.path.display())))
     }
