@@ -12,14 +12,17 @@ use tokio::task::spawn_blocking;
 use crate::node_core::NodeCore;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// A path names nothing while a symbolic link in it is being recreated, so one failed check proves nothing.
+const CONFIRM_AFTER: Duration = Duration::from_millis(250);
 
 /// Returns the task that watches `dir`, and the subdirectories that may be volumes of their own. A custom state machine's is not
 /// among them, because it may rename that itself.
 pub(super) fn watch(node: Weak<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> {
     let opened = Arc::new((["log", "kv"].map(|name| OpenDirectory::at(dir.path().join(name))), dir));
     async move {
+        let mut is_suspected = false;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(if is_suspected { CONFIRM_AFTER } else { INTERVAL }).await;
             let Some(snapshots) = node.upgrade().map(|node| Arc::clone(&node.snapshots)) else { return };
             let opened = Arc::clone(&opened);
             let checked = spawn_blocking(move || {
@@ -29,7 +32,9 @@ pub(super) fn watch(node: Weak<NodeCore>, dir: OpenDirectory) -> impl Future<Out
                 stores.iter().filter(|store| !store.is_deleted()).try_for_each(OpenDirectory::check)?;
                 snapshots.check_place()
             });
-            let Ok(Err(error)) = checked.await else { continue };
+            let error = checked.await.ok().and_then(Result::err);
+            let was_suspected = std::mem::replace(&mut is_suspected, error.is_some());
+            let Some(error) = error.filter(|_| was_suspected) else { continue };
             let Some(node) = node.upgrade() else { return };
             let why = format!(
                 "{error}. Put the node's volume or directory at that path, and restart the node. If its data is lost, \
