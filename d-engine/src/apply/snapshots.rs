@@ -264,8 +264,9 @@ impl Snapshots {
             let _ = queue.push(ApplyJob::Built(Built { at, result }));
         };
         let events = Weak::clone(&self.events);
+        let is_key_value = self.machine.is_key_value();
         let write = move || {
-            let write = |view: Box<dyn SnapshotView>| view.write(&store.begin_build()?);
+            let write = |view: Box<dyn SnapshotView>| store.build(is_key_value, |dir| view.write(dir));
             let result = write(view).and_then(|sum| store.keep_built(at, configuration_of(&label)?, sum));
             if let Some(events) = events.upgrade().filter(|_| result.is_ok()) {
                 events.report(Input::SnapshotMade { last_included: at });
@@ -282,8 +283,9 @@ impl Snapshots {
 
     /// Writes the current state on this thread. No entries are applied meanwhile.
     fn write_now(&self, label: Label) -> Result<(), Error> {
-        let dir = self.store.begin_build()?;
-        let sum = self.runtime.block_on(self.machine.generate_snapshot_data(dir, label.at))?;
+        let sum = self.store.build(self.machine.is_key_value(), |dir| {
+            self.runtime.block_on(self.machine.generate_snapshot_data(dir.to_path_buf(), label.at))
+        })?;
         self.store.keep_built(label.at, configuration_of(&label)?, sum)
     }
 

@@ -115,8 +115,8 @@ async fn run(setup: Setup) -> Started {
     };
     let events = Arc::new(EventLoop::new(bounds).with_journal(journal));
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
-    if !is_volatile {
-        view.promotions.open(&config.node.data_dir);
+    if let Some(dir) = &dir {
+        view.promotions.open(dir);
     }
     let work = Arc::new(Work::default());
     let is_networked = listener.is_some();

@@ -205,6 +205,14 @@ impl SnapshotStore {
         Ok(dir)
     }
 
+    /// Begins a build, and calls `write` with its directory.
+    ///
+    /// Only the key-value machine gets a located path. Another one may pass the path to a child process, in which that is not valid.
+    pub(crate) fn build<T>(&self, is_key_value: bool, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let dir = self.begin_build()?;
+        if is_key_value { self.place.with(&dir, write) } else { write(&dir) }
+    }
+
     /// Verifies what the state machine has written and keeps it: the log may be purged up to `at` afterwards.
     pub(crate) fn keep_built(
         &self,

@@ -7,10 +7,10 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Entry, Reader, Result};
 use d_engine_raft::NodeId;
 
@@ -27,7 +27,7 @@ const RECORDS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Promotions {
     /// Unset on a volatile node.
-    dir: OnceLock<PathBuf>,
+    dir: OnceLock<OpenDirectory>,
     records: Mutex<Vec<Record>>,
     /// What the file holds. Locked while it is written.
     stored: Mutex<Vec<Record>>,
@@ -49,9 +49,9 @@ pub(crate) struct Record {
 
 impl Promotions {
     /// Reads the records of `dir`, and stores later ones there. An unreadable file loses only this replica's copy. Blocks.
-    pub(crate) fn open(&self, dir: &Path) {
-        let path = self.dir.get_or_init(|| dir.to_path_buf()).join(FILE);
-        let records = match fs::read_to_string(&path) {
+    pub(crate) fn open(&self, dir: &OpenDirectory) {
+        let path = self.dir.get_or_init(|| dir.clone()).path().join(FILE);
+        let records = match dir.locate(&path).and_then(fs::read_to_string) {
             Err(error) if error.kind() == ErrorKind::NotFound => return,
             text => text.ok().and_then(|text| parse(&text)),
         };
@@ -95,11 +95,13 @@ impl Promotions {
         let mut stored = lock(&self.stored);
         let records = self.records();
         let Some(dir) = self.dir.get().filter(|_| *stored != records) else { return };
-        let path = dir.join(FILE);
-        let written = match &records[..] {
-            [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
-            records => replace(&path, &format(records)),
-        };
+        let written = dir.within(|dir| {
+            let path = dir.join(FILE);
+            match &records[..] {
+                [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
+                records => replace(&path, &format(records)),
+            }
+        });
         match written {
             Ok(()) => *stored = records,
             Err(error) => tracing::warn!(%error, "cannot store the list of pending promotions"),
@@ -149,7 +151,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || {
             let promotions = Promotions::default();
-            promotions.open(dir.path());
+            promotions.open(&OpenDirectory::at(dir.path()));
             promotions
         };
         let learner = Learner { node: 3, incarnation: 0xab };
@@ -166,5 +168,20 @@ mod tests {
         assert!(!file.exists());
         fs::write(&file, text.replace('7', "?")).unwrap();
         assert_eq!(open().records(), []);
+    }
+
+    #[test]
+    fn a_directory_that_takes_the_path_keeps_its_own_records() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, promotions) = (root.path().join("data"), Promotions::default());
+        fs::create_dir(&dir).unwrap();
+        promotions.open(&OpenDirectory::at(&dir));
+        fs::rename(&dir, root.path().join("hidden")).unwrap();
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join(FILE), "theirs").unwrap();
+        for will_vote in [true, false] {
+            promotions.apply(&Entry::new(7, 1, EntryKind::Noop, Learner { node: 3, incarnation: 1 }.encode(will_vote)));
+            assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), "theirs");
+        }
     }
 }
