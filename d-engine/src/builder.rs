@@ -262,11 +262,12 @@ impl Assembled {
                 let engine = parts.backend.map(|backend| Engine::named(backend.name));
                 config.storage.engine = config.storage.engine.or(engine);
                 parts.hold_dir(&config)?;
-                let closed = parts.closed();
+                let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
                 let started = start(Setup {
                     config: config.clone(),
                     dir: closed.dir.clone(),
+                    store_dirs,
                     expected: expected.clone(),
                     shutdown: shutdown.clone(),
                     storage,

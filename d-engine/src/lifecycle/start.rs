@@ -51,6 +51,8 @@ pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
     /// The data directory in which the stores were opened. A volatile node has none.
     pub(crate) dir: Option<OpenDirectory>,
+    /// The subdirectories in which a built-in engine has opened the stores.
+    pub(crate) store_dirs: Vec<OpenDirectory>,
     pub(crate) expected: Option<Expected>,
     pub(crate) shutdown: watch::Receiver<()>,
     pub(crate) storage: Storage,
@@ -71,7 +73,7 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 }
 
 async fn run(setup: Setup) -> Started {
-    let Setup { mut config, dir, expected, shutdown, storage, machine, router, clock, disk_delay } = setup;
+    let Setup { mut config, dir, store_dirs, expected, shutdown, storage, machine, router, clock, disk_delay } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     let remembered = Arc::new(RememberedMeta::new(meta));
     let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
@@ -84,10 +86,11 @@ async fn run(setup: Setup) -> Started {
     let (recovered, journal, machine) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
-        let (dir, expected) = (dir.clone(), expected.clone());
+        let held: Vec<_> = dir.iter().flat_map(|dir| std::iter::once(dir).chain(&store_dirs)).cloned().collect();
+        let expected = expected.clone();
         // Reads the log, which may take a while.
         let recover = move || {
-            let check_dir = || dir.as_ref().map_or(Ok(()), StartupError::if_replaced);
+            let check_dir = || held.iter().try_for_each(StartupError::if_replaced);
             check_dir()?;
             belonging::admit(&config.node.data_dir, &*meta, expected.as_ref())?;
             let stores = Stores { log: &*log, meta: &*meta, machine: &*machine, is_volatile };
@@ -200,7 +203,10 @@ async fn run(setup: Setup) -> Started {
         StartupError::system("starting the node's threads")(error)
     })?;
     let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
-    threads.extend(tasks::start(&node, Startup { stores, dir, expected, is_networked, has_restarted, rejoin }));
+    threads.extend(tasks::start(
+        &node,
+        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin },
+    ));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
     Ok((node, ending))

@@ -40,6 +40,8 @@ pub(crate) struct Parts {
     pub(crate) extend: Option<Extend>,
     /// The data directory, as of the first time that it was found. A volatile node has none.
     pub(crate) dir: Option<OpenDirectory>,
+    /// The subdirectories in which a built-in engine has opened the stores.
+    pub(crate) store_dirs: Vec<OpenDirectory>,
     built_in: Option<KvStateMachine>,
     /// The name of the backend that has opened the missing stores.
     opened_by: Option<&'static str>,
@@ -70,6 +72,7 @@ impl Parts {
             may_replace_machine: self.may_replace_machine,
             extend: self.extend.clone(),
             dir: self.dir.clone(),
+            store_dirs: Vec::new(),
             built_in: None,
             opened_by: None,
             is_storage_given: self.is_storage_given,
@@ -188,8 +191,12 @@ impl Parts {
             label(dir, backend.name).map_err(StartupStep::CreatingDirectory.failed())?;
         }
         self.hold_dir(&config)?;
+        // Another backend may rename its directory while it opens it.
+        let is_built_in = Engine::ALL.contains(&Engine::named(backend.name));
         if self.storage.is_none() {
-            self.storage = Some(Self::open_log(backend, &config, repairs)?);
+            let (storage, held) = open_and_hold(&dir.join("log"), |_| Self::open_log(backend, &config, repairs))?;
+            self.storage = Some(storage);
+            self.store_dirs.extend(is_built_in.then_some(held));
         }
         // Reading a long log leaves time for a mount.
         self.hold_dir(&config)?;
@@ -198,12 +205,14 @@ impl Parts {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);
         }
         if !self.has_machine() {
-            let (kv, open) = (dir.join("kv"), |dir: &Path| (backend.open_data)(dir, &options));
-            let data = if repairs {
+            let (kv, open) =
+                (dir.join("kv"), |dir: &Path| open_and_hold(dir, |dir| (backend.open_data)(dir, &options)));
+            let (data, held) = if repairs {
                 unless_panic(&kv, || open(&kv)).map_err(StartupStep::OpeningKvStore.failed())?
             } else {
                 open_or_rebuild(&config, open)?
             };
+            self.store_dirs.extend(is_built_in.then_some(held));
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
@@ -276,4 +285,11 @@ impl Parts {
             None => Some(KEY_VALUE_MACHINE),
         }
     }
+}
+
+/// Opens the store in `dir`. The directory is held first if it exists, because reading a large store leaves time for a mount.
+fn open_and_hold<S, E>(dir: &Path, open: impl FnOnce(&Path) -> Result<S, E>) -> Result<(S, OpenDirectory), E> {
+    let held = OpenDirectory::at(dir);
+    let store = open(dir)?;
+    Ok((store, if held.is_open() && !held.is_deleted() { held } else { OpenDirectory::at(dir) }))
 }

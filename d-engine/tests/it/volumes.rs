@@ -271,3 +271,21 @@ async fn a_node_that_expects_a_cluster_is_not_added_to_another_one() {
     assert_eq!(stranger.status().cluster, 0);
     shut_down([stranger, leader]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_on_a_store_during_the_start_is_noticed() {
+    for part in ["log", "kv"] {
+        let root = tempfile::tempdir().unwrap();
+        let (volume, dir) = (root.path().join("volume"), root.path().join("data"));
+        found(NodeConfig::for_dir(&dir), "ours").await;
+        fs::create_dir(&volume).unwrap();
+        let path = dir.join(part);
+        // This runs after the stores are opened, and before the log is replayed.
+        let starting = Node::builder(NodeConfig::for_dir(&dir)).extend_machine(move |machine| {
+            mount(&volume, &path);
+            Ok(machine)
+        });
+        let error = starting.start().await.expect_err("the start is refused");
+        assert!(matches!(error, StartupError::DirectoryReplaced { .. }), "{part}: {error}");
+    }
+}

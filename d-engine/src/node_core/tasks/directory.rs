@@ -16,9 +16,18 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const CONFIRM_AFTER: Duration = Duration::from_millis(250);
 
 /// Returns the task that watches `dir`, and the subdirectories that may be volumes of their own. A custom state machine's is not
-/// among them, because it may rename that itself.
-pub(super) fn watch(node: Weak<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> {
-    let opened = Arc::new((["log", "kv"].map(|name| OpenDirectory::at(dir.path().join(name))), dir));
+/// among them, because it may rename that itself. Those that `stores` lacks are opened now.
+pub(super) fn watch(
+    node: Weak<NodeCore>,
+    dir: OpenDirectory,
+    mut stores: Vec<OpenDirectory>,
+) -> impl Future<Output = ()> {
+    for path in ["log", "kv"].map(|name| dir.path().join(name)) {
+        if !stores.iter().any(|store| store.path() == path) {
+            stores.push(OpenDirectory::at(path));
+        }
+    }
+    let opened = Arc::new((stores, dir));
     async move {
         let mut is_suspected = false;
         loop {

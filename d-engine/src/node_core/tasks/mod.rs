@@ -46,6 +46,8 @@ pub(crate) struct Startup {
     pub(crate) stores: Option<Scrubbed>,
     /// That directory. Tasks write only through it.
     pub(crate) dir: Option<OpenDirectory>,
+    /// Its subdirectories, as of the time when the stores were opened.
+    pub(crate) store_dirs: Vec<OpenDirectory>,
     pub(crate) expected: Option<Expected>,
     pub(crate) is_networked: bool,
     /// The node started with a log, or may have lost one.
@@ -56,7 +58,7 @@ pub(crate) struct Startup {
 
 /// Starts every background task. Returns the scrub's thread, which the caller must join.
 pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
-    let Startup { stores, dir, expected, is_networked, has_restarted, rejoin } = startup;
+    let Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin } = startup;
     let (weak, config) = (|| Arc::downgrade(node), &node.config);
     let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
     node.in_cluster(|cluster| cluster.is_replacing = matches!(rejoin, Some((_, Some(_)))));
@@ -91,7 +93,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     }
 
     if let Some(dir) = &dir {
-        node.spawn(directory::watch(weak(), dir.clone()));
+        node.spawn(directory::watch(weak(), dir.clone(), store_dirs));
     }
     #[cfg(feature = "server")]
     if is_networked && !expected.as_ref().is_some_and(Expected::is_declared) {
