@@ -63,21 +63,21 @@ async fn leader_of(node: &NodeCore, member: NodeStatus) -> Option<(NodeStatus, S
     (status.is_leader() && status.cluster == member.cluster).then(|| (status, leader.address.clone()))
 }
 
-/// Whether `theirs` is missing this node and at least half of our voters: it lists them as voters with the same IDs and addresses, and
-/// has not heard from them for `silent_ms_min`. A smaller overlap means that an address was reused.
+/// Whether `theirs` lists this node and at least half of our voters as voters with the same IDs and addresses, and has not heard from
+/// this node for `silent_ms_min`. The others may have returned to it. A smaller overlap means that an address was reused.
 fn shares_members(own: &NodeStatus, theirs: &NodeStatus, silent_ms_min: u64) -> bool {
-    let is_missed = |ours: &&MemberStatus| {
+    let is_shared = |ours: &&MemberStatus| {
         theirs.members.iter().any(|it| {
             (it.node, &it.address) == (ours.node, &ours.address)
                 && !it.is_learner()
-                && it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min)
+                && (it.node != own.node || it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min))
                 // A restore lists any address without asking the node there, and may be more recent than our cluster.
                 && it.incarnation != restored_incarnation(theirs.cluster, it.node)
         })
     };
     let voters = || own.members.iter().filter(|member| !member.is_learner());
-    own.members.iter().filter(is_missed).any(|member| member.node == own.node)
-        && 2 * voters().filter(is_missed).count() >= voters().count()
+    own.members.iter().filter(is_shared).any(|member| member.node == own.node)
+        && 2 * voters().filter(is_shared).count() >= voters().count()
 }
 
 fn explain(node: &NodeCore, own: &NodeStatus, older: u128, leader: &str) -> String {
@@ -121,6 +121,13 @@ mod tests {
             ..MemberStatus::default()
         };
         NodeStatus { node: 1, cluster, members: nodes.iter().map(member).collect(), ..NodeStatus::default() }
+    }
+
+    #[test]
+    fn voters_that_have_returned_to_the_older_cluster_count() {
+        let mut older = status(7, &[1, 2, 3]);
+        older.members[1..].iter_mut().for_each(|member| member.silent_for_ms = Some(0));
+        assert!(shares_members(&status(8, &[1, 2, 3]), &older, 1000));
     }
 
     #[test]
