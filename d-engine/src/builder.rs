@@ -254,6 +254,7 @@ impl Assembled {
         Box::pin(async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
+            let declared = config.cluster.clone();
             config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();
             loop {
@@ -277,7 +278,7 @@ impl Assembled {
                     disk_delay: disk_delay.clone(),
                 });
                 let error = match started.await {
-                    Ok((core, shutdown)) => return Ok(Node::new(core, shutdown)),
+                    Ok((core, shutdown)) => return Ok(Node::new(core, shutdown, declared)),
                     Err(error) => error,
                 };
                 attempts.is_last = closed.is_machine_given();

@@ -46,12 +46,16 @@ pub struct Node {
     core: Arc<NodeCore>,
     shutdown: Arc<Shutdown>,
     key_value: KeyValue,
+    /// The core's configuration, without what the node has learned about its cluster.
+    config: Arc<NodeConfig>,
 }
 
 impl Node {
-    pub(crate) fn new(core: Arc<NodeCore>, shutdown: Arc<Shutdown>) -> Self {
+    pub(crate) fn new(core: Arc<NodeCore>, shutdown: Arc<Shutdown>, declared: crate::ClusterSection) -> Self {
+        let mut config = core.config.clone();
+        config.cluster = declared;
         let key_value = KeyValue::new(core.clone());
-        Self { core, shutdown, key_value }
+        Self { core, shutdown, key_value, config: Arc::new(config) }
     }
 
     /// Returns the node id.
@@ -73,7 +77,7 @@ impl Node {
 
     /// Returns the configuration that the node is running with.
     pub fn config(&self) -> &NodeConfig {
-        &self.core.config
+        &self.config
     }
 
     /// The node as a server of another protocol calls it.

@@ -58,7 +58,9 @@ pub(super) fn follow_mount(working_dir: Option<&Path>) {
 pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
     let failure = node.failed().await;
     // Such a node has stored nothing and never founds a cluster, so it can safely move to the volume that it was waiting for.
-    let was_waiting = node.status().cluster == 0 && node.config().cluster.id.is_some();
+    let config = node.config();
+    let expects_cluster = config.cluster.id.is_some() || config.node.identity_file.as_deref().is_some_and(Path::exists);
+    let was_waiting = node.status().cluster == 0 && expects_cluster;
     if was_waiting && node.report().failure_kind == Some(FailureKind::DirectoryReplaced) {
         warn(format_args!("node {} restarts, because its empty data directory was replaced", node.id()));
         return None;

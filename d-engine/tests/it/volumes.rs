@@ -188,6 +188,7 @@ async fn an_identity_file_keeps_a_node_in_its_cluster_until_it_is_deleted() {
     let volume = root.path().join("volume");
     fs::rename(&dir, &volume).unwrap();
     let node = builder(config.clone()).start().await.unwrap();
+    assert_eq!(node.config().cluster.id, None, "a restart with this configuration declares no cluster");
     let status = node.status();
     assert!(status.cluster == 0 && status.failure.as_ref().is_some_and(|why| why.contains(&remedy)), "{status:?}");
     node.shutdown().await.unwrap();
