@@ -224,6 +224,7 @@ impl NodeBuilder {
     /// Opens the stores that the builder was not given.
     #[cfg(feature = "embedded")]
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
+        self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
         self.parts = repair::open(self.parts, &self.config, self.router.as_ref()).await?;
         Ok(self)
     }
@@ -254,6 +255,7 @@ impl Assembled {
         Box::pin(async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
+            parts.expected.clone_from(&expected);
             let declared = config.cluster.clone();
             config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();

@@ -15,7 +15,7 @@ const REBUILD: Remedy = Remedy(
 );
 
 /// Refuses the directory of an unexpected cluster, or of one that was founded next to an older one. Blocks.
-pub(super) fn admit(dir: &Path, meta: &dyn MetaStore, expected: Option<&Expected>) -> Result<(), StartupError> {
+pub(crate) fn admit(dir: &Path, meta: &dyn MetaStore, expected: Option<&Expected>) -> Result<(), StartupError> {
     if expected.is_none() && !second_cluster::is_marked(dir) {
         return Ok(());
     }

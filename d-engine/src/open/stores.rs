@@ -13,6 +13,7 @@ use crate::config::Engine;
 use crate::damage::unless_panic;
 use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
+use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
 use crate::error::StartupStep;
@@ -40,6 +41,8 @@ pub(crate) struct Parts {
     pub(crate) extend: Option<Extend>,
     /// The data directory, as of the first time that it was found. A volatile node has none.
     pub(crate) dir: Option<OpenDirectory>,
+    /// The cluster that the data directory must belong to.
+    pub(crate) expected: Option<Expected>,
     /// The subdirectories in which a built-in engine has opened the stores.
     pub(crate) store_dirs: Vec<OpenDirectory>,
     built_in: Option<KvStateMachine>,
@@ -72,6 +75,7 @@ impl Parts {
             may_replace_machine: self.may_replace_machine,
             extend: self.extend.clone(),
             dir: self.dir.clone(),
+            expected: self.expected.clone(),
             store_dirs: Vec::new(),
             built_in: None,
             opened_by: None,
@@ -200,6 +204,10 @@ impl Parts {
         }
         // Reading a long log leaves time for a mount.
         self.hold_dir(&config)?;
+        // Opening the state may rebuild it.
+        if let Some(storage) = &self.storage {
+            crate::lifecycle::belonging::admit(dir, &*storage.meta, self.expected.as_ref())?;
+        }
         self.opened_by = Some(backend.name);
         if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);

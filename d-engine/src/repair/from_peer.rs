@@ -18,6 +18,7 @@ use super::{Repair, diagnosis, labels, on_disk, quarantine, sources};
 use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
 use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
+use crate::data_dir::identity_file::check_cluster;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
@@ -48,7 +49,9 @@ impl Intact {
             let storage = match parts.storage.clone() {
                 Some(storage) => storage,
                 None if labels::is_engine_garbled(dir) => return Ok(None),
-                None => Parts::open_log(parts.select_backend(&config)?.0, &config, true)?,
+                None => Parts::open_log(parts.select_backend(&config)?.0, &config, true).or_else(|error| {
+                    check_cluster(dir, cluster_of_unopened(dir), parts.expected.as_ref()).and(Err(error))
+                })?,
             };
             let hard_state = unless_panic(dir, || storage.meta.load_hard_state());
             let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
@@ -58,6 +61,7 @@ impl Intact {
             if identity.node != config.node.id {
                 return Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into());
             }
+            check_cluster(dir, identity.cluster, parts.expected.as_ref())?;
             let summary = unless_panic(dir, || runtime.block_on(storage.log.summary()));
             let summary = summary.map_err(StartupStep::OpeningLog.failed())?;
             let agree = identity.formed && summary.last.index > 0 && hard_state.term >= summary.last.term;
@@ -226,6 +230,16 @@ impl Repair<'_> {
         })
         .await
     }
+}
+
+/// Returns the cluster in the hard state of a file log that cannot be opened, or 0 if that is unknown.
+fn cluster_of_unopened(dir: &Path) -> u128 {
+    #[cfg(feature = "embedded")]
+    if let Some(identity) = d_engine_file::inspect(dir.join("log")).ok().and_then(|found| found.hard_state?.identity) {
+        return identity.cluster;
+    }
+    let _ = dir;
+    0
 }
 
 /// Removes an unfinished download.

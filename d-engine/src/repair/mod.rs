@@ -279,6 +279,10 @@ impl<'a> Repair<'a> {
         if let Stage::Found(damage) = self.marker.stage {
             if !self.config.repair.automatic {
                 check_allowed(self.config)?;
+                if parts.expected.is_some() {
+                    // The marker of another cluster's directory stays as it is.
+                    self.open_intact(parts).await?;
+                }
                 if damage == Damage::State && self.marker.has_begun(&self.config.node.data_dir) {
                     let names = parts.machine_files();
                     return self.on_disk(move |dir, marker| begin_rebuild(dir, marker, &names)).await;

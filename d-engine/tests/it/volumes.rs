@@ -290,3 +290,20 @@ async fn a_mount_on_a_store_during_the_start_is_noticed() {
         assert!(matches!(error, StartupError::DirectoryReplaced { .. }), "{part}: {error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_damaged_volume_of_another_cluster_is_refused_before_any_repair() {
+    for (part, repairs) in [("kv", false), ("kv", true), ("log/wal", true)] {
+        let root = tempfile::tempdir().unwrap();
+        let config = NodeConfig::for_dir(root.path());
+        found(config.clone(), "theirs").await;
+        let damaged = root.path().join(part);
+        for (name, bytes) in files(&damaged) {
+            fs::write(damaged.join(name), vec![0xa5; bytes.len()]).unwrap();
+        }
+        let before = files(&damaged);
+        let error = builder(with_id(config.automatic_repair(repairs), 7)).start().await.expect_err("it is refused");
+        assert!(matches!(error, StartupError::OtherCluster { .. }), "{part}: {error}");
+        assert!(files(&damaged) == before && !root.path().join("damaged").exists(), "{part} was repaired");
+    }
+}
