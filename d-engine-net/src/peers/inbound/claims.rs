@@ -116,8 +116,8 @@ impl Claims {
 
 fn superseded(node: u64, incarnation: u128, member: u128) -> Refused {
     Refused::because(format!(
-        "node {node} has the data directory {incarnation:032x}, which is superseded: the member's data directory is \
-         {member:032x}"
+        "node {node} has the data directory {incarnation:032x}, which is superseded or not admitted yet: the member's \
+         data directory is {member:032x}"
     ))
 }
 
