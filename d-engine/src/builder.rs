@@ -261,7 +261,10 @@ impl Assembled {
             let mut attempts = repair::Attempts::default();
             loop {
                 parts = repair::open(parts, &config, router.as_ref()).await?;
-                repair::check_founder(&parts, &config, router.as_ref()).await?;
+                if let Some(member) = repair::check_founder(&parts, &config, router.as_ref()).await? {
+                    tracing::warn!(member, "an existing cluster lists this node, so it does not bootstrap a new one");
+                    config.cluster.join = Some(member);
+                }
                 let engine = parts.backend.map(|backend| Engine::named(backend.name));
                 config.storage.engine = config.storage.engine.or(engine);
                 parts.hold_dir(&config)?;

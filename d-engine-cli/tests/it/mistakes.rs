@@ -39,6 +39,8 @@ fn status_does_not_count_a_node_of_another_cluster() {
     let mut cluster = Cluster::start();
     cluster.servers.remove(2).kill();
     let alone = tempfile::tempdir().unwrap();
+    // At the address of a member, an empty node would not bootstrap a cluster.
+    Server::leading(alone.path(), 3, "127.0.0.1:0").kill();
     let _stranger = Server::leading(alone.path(), 3, &cluster.addresses[2]);
     eventually("two of three count", || {
         let status = cluster.run(&["status"]);

@@ -75,7 +75,7 @@ pub(crate) fn recover(
         let mut restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupStep::RestoringState.failed())?;
         let mut raft = config.raft_config();
-        if stage == Some(Stage::Rejoining) || config.cluster.id.is_some() {
+        if stage == Some(Stage::Rejoining) || config.cluster.id.is_some() || raft.join {
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }

@@ -201,25 +201,34 @@ pub async fn open_repaired<S: Send + 'static>(
 }
 
 /// Keeps an empty directory from founding a cluster while members of an earlier one are running.
+///
+/// Without `repair.automatic`, the node must not replace its former incarnation. Returns the address of a member in that case, through
+/// which it asks to join instead.
 pub(crate) async fn check_founder(
     parts: &Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
-) -> Result<(), StartupError> {
+) -> Result<Option<String>, StartupError> {
     // Only the lowest initial member founds a cluster.
     let may_found = config.cluster.join.is_none() && config.cluster.id.is_none();
     let founds = may_found && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
-    let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(()) };
-    if !founds || !config.repair.automatic || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
-        return Ok(());
+    let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(None) };
+    // Consensus itself stops a founder if another listed member has data.
+    let must_check = config.repair.automatic || config.node.listen.is_some() && config.cluster.peers.len() <= 1;
+    if !founds || !must_check || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
+        return Ok(None);
     }
     let (meta, dir) = (Arc::clone(&storage.meta), config.node.data_dir.clone());
     let state = on_disk(move || Ok(unless_panic(&dir, || meta.load_hard_state()).ok())).await?;
     // The start that follows reports an unreadable hard state.
     if state.is_none_or(|state| state.and_then(|state| state.identity).is_some_and(|identity| identity.cluster != 0)) {
-        return Ok(());
+        return Ok(None);
     }
     let mut others = Others::new(config, router.cloned())?;
+    if !config.repair.automatic {
+        listen_for_members(&mut others, config).await?;
+        return Ok(others.addresses().pop());
+    }
     let found = others.survey().await;
     let mut is_member = found.iter().flat_map(|other| &other.status().members).any(|it| it.node == config.node.id);
     if found.is_empty() {
@@ -228,10 +237,12 @@ pub(crate) async fn check_founder(
     if is_member {
         let marker = Marker::emptied(others.addresses());
         let dir = parts.dir.clone().unwrap_or_else(|| OpenDirectory::at(&config.node.data_dir));
-        let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| marker.write(dir));
-        on_disk(move || dir.within(mark)).await?;
+        let written = marker.clone();
+        let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
+        let marked = on_disk(move || dir.within(mark)).await;
+        marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &marker))?;
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Whether a step remains that needs the stores to be closed.

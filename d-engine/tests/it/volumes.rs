@@ -307,3 +307,18 @@ async fn the_damaged_volume_of_another_cluster_is_refused_before_any_repair() {
         assert!(files(&damaged) == before && !root.path().join("damaged").exists(), "{part} was repaired");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_repair_an_emptied_founder_waits_to_be_replaced_while_its_peers_run() {
+    let net = OverTcp::new(3);
+    let older = grow_and_lose_the_founder(&net).await;
+    let survivors = [builder(quick(&net, 2)).start().await.unwrap(), builder(quick(&net, 3)).start().await.unwrap()];
+    eventually(|| survivors[0].get("owner")).await;
+    let emptied = builder(quick(&net, 1)).start().await.unwrap();
+    until("node 1 is refused", || emptied.report().failure_kind == Some(FailureKind::NotAdmitted)).await;
+    assert_eq!((emptied.status().cluster, &emptied.config().cluster.join), (0, &None));
+    eventually(|| survivors[0].replace(1, 1, net.address(1))).await;
+    assert_eq!(eventually(|| emptied.get("owner")).await.value.unwrap(), "older");
+    assert_eq!(emptied.status().cluster, older);
+    shut_down(survivors.into_iter().chain([emptied])).await;
+}
