@@ -3,11 +3,11 @@
 //! Each repair has its own folder, named after the time at which the damage was found. It is laid out like a data directory, so
 //! `d-engine log` and `d-engine recover` can read it. Nothing in it is ever deleted.
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
-use d_engine_core::{Error, Result};
 
 use crate::damage::{DAMAGED, Marker, REPAIR, is_disk_full, reached, space_advice};
 use crate::data_dir::machine_name::MACHINE;
@@ -92,16 +92,6 @@ fn repairs_in_last_hour(dir: &Path, marker: &Marker, now_s: u64) -> usize {
     let folders = fs::read_dir(dir.join(DAMAGED)).into_iter().flatten().flatten();
     let times = folders.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
     times.filter(|at_s| *at_s != marker.at_s && at_s.abs_diff(now_s) < HOUR_S).count()
-}
-
-/// Keeps other processes from repairing `dir` until the result is dropped. The locks of the stores move with their files.
-pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
-    // Not every system can open or lock a directory.
-    let Ok(file) = File::open(dir) else { return Ok(None) };
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        _ => Ok(Some(file)),
-    }
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@
 //! | `.installing-ID` | The old data has been moved, and the new data is being moved up |
 
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
-use crate::util::fs::{exchange, io_error, make_dir_all, parent, rename_new, sync_dir, sync_file};
+use crate::util::fs::{exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
 
 const RECOVERING: &str = ".recovering-";
 const RECOVERED: &str = ".recovered-";
@@ -40,7 +40,7 @@ impl Replacement {
     /// Claims a new directory for `cluster`, and removes those that interrupted recoveries have left incomplete.
     pub(super) fn begin(dir: &Path, cluster: u128) -> Result<Self, RebuildError> {
         let failed = || RebuildError::storage("creating the new data directory");
-        let lock = lock(dir).map_err(failed())?;
+        let lock = lock(dir, dir).map_err(failed())?;
         remove_half_made(&dir.join(RECOVERING));
         remove_half_made(&next_to(dir, RECOVERING, ""));
         let id = format!("{:08x}", cluster >> 96);
@@ -86,7 +86,7 @@ pub(super) fn resume(dir: &Path) -> Result<(), Error> {
     for name in names(dir).unwrap_or_default() {
         let name = name.to_string_lossy();
         if let Some(id) = name.strip_prefix(RECOVERED).or_else(|| name.strip_prefix(INSTALLING)) {
-            let _lock = lock(dir)?;
+            let _lock = lock(dir, dir)?;
             move_contents(dir, id)?;
         }
     }
@@ -130,16 +130,6 @@ fn remove_half_made(prefix: &Path) {
         {
             abandon(&dir.join(name), false);
         }
-    }
-}
-
-/// Returns `None` where directories cannot be locked.
-fn lock(dir: &Path) -> Result<Option<File>, Error> {
-    let Ok(file) = File::open(dir) else { return Ok(None) };
-    match file.try_lock() {
-        Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        Err(TryLockError::Error(_)) => Ok(None),
     }
 }
 

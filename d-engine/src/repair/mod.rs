@@ -262,22 +262,17 @@ struct Repair<'a> {
     marker: Marker,
     others: Others,
     has_listened: bool,
+    /// Keeps other processes from repairing the directory. The locks of the stores move with their files.
     _lock: Option<std::fs::File>,
 }
 
 impl<'a> Repair<'a> {
     fn new(config: &'a NodeConfig, router: Option<&LocalRouter>, marker: Marker) -> Result<Self, StartupError> {
-        let lock = quarantine::lock(&config.node.data_dir).map_err(StartupStep::RepairingDirectory.failed())?;
+        let dir = &config.node.data_dir;
+        let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
-        Ok(Self {
-            config,
-            dir: OpenDirectory::at(&config.node.data_dir),
-            marker,
-            others,
-            has_listened: false,
-            _lock: lock,
-        })
+        Ok(Self { config, dir: OpenDirectory::at(dir), marker, others, has_listened: false, _lock: lock })
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.

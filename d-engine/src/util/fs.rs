@@ -1,6 +1,6 @@
 //! Creates files and directories that are durable, including their names, and readable only by their owner.
 
-use std::fs::{self, DirEntry, File};
+use std::fs::{self, DirEntry, File, TryLockError};
 use std::io;
 use std::path::Path;
 
@@ -64,6 +64,18 @@ pub(crate) fn sync_file(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(io_error("syncing", path))
 }
 
+/// Locks `path` until the result is dropped, and fails if another holder is using the data directory `dir`.
+///
+/// Returns `None` if `path` is missing or the system cannot lock it.
+pub(crate) fn lock(path: &Path, dir: &Path) -> Result<Option<File>> {
+    let Ok(file) = File::open(path) else { return Ok(None) };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
+        Err(TryLockError::Error(_)) => Ok(None),
+    }
+}
+
 /// Creates a directory and its missing ancestors durably.
 pub(crate) fn make_dir_all(dir: &Path) -> Result<()> {
     directory::create_durably(dir).map_err(io_error("making", dir))
@@ -124,6 +136,20 @@ mod tests {
         assert!(deep.is_dir());
         fs::write(dir.path().join("file"), b"").unwrap();
         assert!(make_dir_all(&dir.path().join("file/d")).is_err());
+    }
+
+    #[test]
+    fn a_lock_has_one_holder_at_a_time_and_its_refusal_names_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, file) = (dir.path(), dir.path().join("LOCK"));
+        assert!(lock(&file, dir).unwrap().is_none());
+        fs::write(&file, b"").unwrap();
+        for locked in [dir, &file] {
+            let held = lock(locked, dir).unwrap().unwrap();
+            assert!(matches!(lock(locked, dir), Err(Error::Locked { path }) if Path::new(&path) == dir));
+            held.unlock().unwrap();
+            assert!(lock(locked, dir).unwrap().is_some());
+        }
     }
 
     #[test]

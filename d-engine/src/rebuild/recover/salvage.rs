@@ -3,7 +3,7 @@
 //! The state starts from the stored state or the newest intact snapshot, and continues with the log up to its first gap. Opening a store
 //! may write to it, so only copies in a working directory are opened.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored, verify};
 use crate::snapshots::store::{Configuration, Record};
-use crate::util::fs::{io_error, parent};
+use crate::util::fs::{io_error, lock, parent};
 use crate::{NodeConfig, NodeId};
 
 const LOG: &str = "log";
@@ -71,7 +71,8 @@ impl Survivor {
         let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
         blocking(move || {
             let dir = Self::admit(&dir, options.allow_diverged)?;
-            let lock = lock(&dir).map_err(failed)?;
+            // The lock of the log keeps a node from starting in the directory.
+            let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(failed)?;
             let scratch = Scratch::create(parent(&dir)).or_else(|_| Scratch::create(&dir));
             let scratch = scratch.or_else(|_| Scratch::create(&std::env::temp_dir())).map_err(failed)?;
             Salvage { dir, open: Arc::new(open), runtime, scratch }.run(options, lock)
@@ -98,15 +99,6 @@ pub(super) fn check_not_diverged(dir: &Path) -> Result<(), RebuildError> {
 
 fn failed(error: Error) -> RebuildError {
     RebuildError::storage("salvaging the data directory")(error)
-}
-
-/// Keeps a node from starting in the directory.
-fn lock(dir: &Path) -> Result<Option<File>, Error> {
-    let Ok(file) = File::open(dir.join(LOG).join("LOCK")) else { return Ok(None) };
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        _ => Ok(Some(file)),
-    }
 }
 
 struct Salvage {
