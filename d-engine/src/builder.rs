@@ -278,6 +278,7 @@ impl Assembled {
                     shutdown: shutdown.clone(),
                     storage,
                     machine,
+                    is_machine_given: closed.is_machine_given(),
                     router: router.clone(),
                     clock: Arc::clone(&clock),
                     disk_delay: disk_delay.clone(),

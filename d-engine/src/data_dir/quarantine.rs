@@ -11,7 +11,7 @@ use d_engine_core::command::unix_time_ms;
 
 use crate::damage::{DAMAGED, Marker, REPAIR, is_disk_full, reached, space_advice};
 use crate::data_dir::machine_name::MACHINE;
-use crate::util::fs::{io_error, make_dir_all, sync_dir};
+use crate::util::fs::{free_bytes, io_error, make_dir_all, sync_dir};
 use crate::{NodeConfig, StartupError};
 
 /// The files that describe the stores.
@@ -74,6 +74,11 @@ pub(crate) fn check_limit(config: &NodeConfig, marker: &Marker) -> Result<(), St
          or raise repair.max_per_hour"
     );
     Err(StartupError::RepairPending { damage: marker.why.clone(), why })
+}
+
+/// Whether `dir` has room for a new snapshot and a new state next to the damaged files, judging by the size of the newest snapshot.
+pub(crate) fn has_room(dir: &Path, snapshot_bytes: u64) -> bool {
+    free_bytes(dir) > snapshot_bytes.saturating_mul(2)
 }
 
 /// Makes the repair of `marker` wait if `error` is a lack of disk space. Returns any other error unchanged.

@@ -57,6 +57,7 @@ pub(crate) struct Setup {
     pub(crate) shutdown: watch::Receiver<()>,
     pub(crate) storage: Storage,
     pub(crate) machine: Arc<dyn StateMachine>,
+    pub(crate) is_machine_given: bool,
     pub(crate) router: Option<LocalRouter>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
@@ -73,7 +74,19 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 }
 
 async fn run(setup: Setup) -> Started {
-    let Setup { mut config, dir, store_dirs, expected, shutdown, storage, machine, router, clock, disk_delay } = setup;
+    let Setup {
+        mut config,
+        dir,
+        store_dirs,
+        expected,
+        shutdown,
+        storage,
+        machine,
+        is_machine_given,
+        router,
+        clock,
+        disk_delay,
+    } = setup;
     let Storage { log, meta, is_volatile, never_waits, .. } = storage;
     let remembered = Arc::new(RememberedMeta::new(meta));
     let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
@@ -146,7 +159,8 @@ async fn run(setup: Setup) -> Started {
 
     let runtime = Handle::current();
     let (disk_queue, apply_queue) = (Arc::new(DiskQueue::new()), Arc::new(ApplyQueue::new()));
-    let scrubbed = Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine) };
+    let scrubbed =
+        Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine), is_machine_given };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk =
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);

@@ -352,7 +352,8 @@ impl<'a> Repair<'a> {
         let deadline = self.deadline();
         loop {
             let found = self.survey().await?;
-            let why = match self.others.leader(&found) {
+            // The stores that would be set aside may hold the only correct state.
+            let why = match Others::check_agreement(&found).and_then(|()| self.others.leader(&found)) {
                 Ok((leader, _)) if identity.is_some_and(|own| own.cluster != leader.status().cluster) => format!(
                     "node {} leads another cluster than the one in the data directory; check cluster.peers, \
                      cluster.join and node.data_dir",

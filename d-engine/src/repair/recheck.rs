@@ -1,4 +1,6 @@
 //! Checks whether the damage that a running node has marked is still there, and drops the marker if it is not.
+//!
+//! A node that can start without its repair never waits for it, because the others may need the node for a quorum.
 
 use d_engine_core::{Error, Result, Scrubber};
 use tokio::runtime::Handle;
@@ -7,40 +9,63 @@ use super::from_peer::Intact;
 use super::{Repair, diagnosis};
 use crate::backend::Storage;
 use crate::damage::{Damage, Journal, Marker, Method, is_damage, unless_panic};
+use crate::data_dir::quarantine::has_room;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
+use crate::snapshots::store::check::newest_bytes;
 use crate::{NodeConfig, StartupError};
+
+/// What a start finds in the stores that a marker concerns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Readable,
+    /// The state is damaged or cannot be checked, but the node can start with it.
+    Usable,
+    Unusable,
+}
 
 impl Repair<'_> {
     /// Like [`choose`](Repair::choose), for the marker of an earlier run.
     pub(super) async fn recheck(&mut self, damage: Damage, parts: &Parts) -> Result<(), StartupError> {
         let dir = &self.config.node.data_dir;
         let may_pass = damage.may_pass() && !self.marker.has_diverged && !self.marker.has_begun(dir);
-        if !may_pass || !self.is_readable(damage, parts).await? {
+        let finding = if may_pass { self.examine(damage, parts).await? } else { Finding::Unusable };
+        if finding == Finding::Unusable {
             return self.choose(damage, parts).await;
         }
-        if self.marker.recurs(dir) {
+        let reason = if finding == Finding::Readable && !self.marker.recurs(dir) {
+            "the damage is no longer found".to_owned()
+        } else if damage == Damage::State && !self.has_room().await? {
+            "the disk has no room for a second copy of the data".to_owned()
+        } else {
             match self.choose(damage, parts).await {
-                // A node whose files are readable does not wait for the others, which may need it for a quorum.
-                Err(StartupError::RepairPending { .. } | StartupError::Damaged { .. })
-                    if !self.marker.has_begun(dir) => {}
+                Err(error @ (StartupError::RepairPending { .. } | StartupError::Damaged { .. }))
+                    if !self.marker.has_begun(dir) =>
+                {
+                    error.to_string()
+                }
                 chosen => return chosen,
             }
-        }
-        tracing::warn!(
-            why = self.marker.why,
-            "the damage is no longer found; starting without a repair. Check the disk"
-        );
+        };
+        tracing::warn!(why = self.marker.why, reason, "starting without a repair. Check the disk");
         self.on_disk(|dir, _| Marker::dismiss(dir)).await
     }
 
+    /// A rebuild that runs out of space has already set the old state aside.
+    async fn has_room(&self) -> Result<bool, StartupError> {
+        self.on_disk(|dir, _| Ok(has_room(dir, newest_bytes(&dir.join("snapshots"))))).await
+    }
+
     /// Scrubs the stores that `damage` concerns.
-    async fn is_readable(&self, damage: Damage, parts: &Parts) -> Result<bool, StartupError> {
-        let Some(intact) = self.open_intact(parts).await? else { return Ok(false) };
-        let Intact { storage, .. } = intact;
+    async fn examine(&self, damage: Damage, parts: &Parts) -> Result<Finding, StartupError> {
+        let Some(Intact { storage, .. }) = self.open_intact(parts).await? else { return Ok(Finding::Unusable) };
         // Opening the log has discarded the damaged entries, which may have been acknowledged.
         if matches!(damage, Damage::Log { through } if through > storage.log.last_index()) {
-            return Ok(false);
+            return Ok(Finding::Unusable);
+        }
+        // The program's own state machine can be started only once, so it cannot be read here.
+        if damage == Damage::State && parts.is_machine_given() {
+            return Ok(Finding::Usable);
         }
         let (parts, config, runtime) = (parts.closed(), self.config.clone(), Handle::current());
         let scrubbed = blocking(StartupStep::RepairingDirectory.phrase(), move || {
@@ -52,22 +77,22 @@ impl Repair<'_> {
                     runtime.block_on(storage.log.scrub(&mut Recorder(Journal::open(dir))))
                 }),
             };
-            scrubbed.map_err(StartupStep::RepairingDirectory.failed())
+            match scrubbed {
+                Ok(()) => Ok(Finding::Readable),
+                Err(error) if damage == Damage::State && is_damage(&error) => Ok(Finding::Usable),
+                Err(error) => Err(StartupStep::RepairingDirectory.failed()(error)),
+            }
         });
         match scrubbed.await {
-            Err(StartupError::Storage { source, .. }) if is_damage(&source) => Ok(false),
-            Err(error) if diagnosis::of(&error).is_some() => Ok(false),
-            scrubbed => scrubbed.map(|()| true),
+            Err(StartupError::Storage { source, .. }) if is_damage(&source) => Ok(Finding::Unusable),
+            Err(error) if diagnosis::of(&error).is_some() => Ok(Finding::Unusable),
+            finding => finding,
         }
     }
 }
 
 /// Opens and scrubs the state machine. The inner result is that of the scrub.
 fn scrub_state(mut parts: Parts, storage: Storage, config: &NodeConfig) -> Result<Result<()>, StartupError> {
-    // The program's own state machine can be started only once. If it is damaged, the node marks it again.
-    if parts.is_machine_given() {
-        return Ok(Ok(()));
-    }
     parts.storage = Some(storage);
     parts.open_missing(config, true)?;
     let ((_storage, machine), dir) = (parts.finish(config)?, &config.node.data_dir);

@@ -130,8 +130,9 @@ impl Others {
         let checks = found.iter().filter_map(|other| other.report.check.as_ref());
         match checks.max_by_key(|check| check.index) {
             Some(check) if check.verdict == CheckVerdict::NoMajority => Err(format!(
-                "no member is known to have the correct state: {check}. Run `d-engine verify`. If they still differ, \
-                 restore a snapshot of the member that you trust as a new cluster"
+                "no member is known to have the correct state: {check}. Start the members that are down, and run \
+                 `d-engine verify`. If it fails, save the state of the member that you trust with `d-engine snapshot \
+                 save --local`, which needs no quorum, and restore it as a new cluster"
             )),
             _ => Ok(()),
         }

@@ -1,15 +1,18 @@
 //! Read errors that pass cause no repair, and lasting ones never cost a cluster its quorum.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 
+use d_engine::cluster::CheckVerdict::NoMajority;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::{Bytes, Result};
-use d_engine::storage::{Direction, Error, HardState, KeyRange, KvStore, MetaStore, StorageEngine as _, WriteBatch};
-use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig};
+use d_engine::storage::{
+    Direction, Error, HardState, KeyRange, KvStore, MetaStore, Scrubber, StorageEngine as _, WriteBatch,
+};
+use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::{builder, eventually, founder_in_process, ready, shut_down, until};
@@ -51,6 +54,12 @@ struct Disk {
     /// A save repairs the hard state.
     is_writable: AtomicBool,
     scans: Failures,
+    /// Damage to the state that only a scrub reads.
+    scrubs: Failures,
+    /// Scrubs miss the failures of `scans`.
+    is_cached: AtomicBool,
+    /// The state of the node's current run.
+    state: Mutex<MemKvStore>,
 }
 
 struct Meta(Arc<dyn MetaStore>, Arc<Disk>);
@@ -90,6 +99,11 @@ impl KvStore for Data {
     fn flush(&self) -> Result<()> {
         Ok(())
     }
+
+    fn scrub(&self, _: &mut dyn Scrubber) -> Result<()> {
+        self.1.scrubs.read()?;
+        if self.1.is_cached.load(SeqCst) { Ok(()) } else { self.1.scans.read() }
+    }
 }
 
 fn on_disk(config: NodeConfig, scrub_interval_ms: u64, disk: &Arc<Disk>) -> NodeBuilder {
@@ -97,16 +111,24 @@ fn on_disk(config: NodeConfig, scrub_interval_ms: u64, disk: &Arc<Disk>) -> Node
     config.repair.scrub_interval_ms = scrub_interval_ms;
     let engine = FileStorageEngine::open(config.node.data_dir.join("log")).unwrap();
     let (meta, disk) = (Meta(engine.meta_store(), Arc::clone(disk)), Arc::clone(disk));
-    builder(config)
-        .storage_parts(engine.log_store(), Arc::new(meta))
-        .open_state_machine(move |_| KvStateMachine::new(Data(MemKvStore::new(), Arc::clone(&disk))))
+    builder(config).storage_parts(engine.log_store(), Arc::new(meta)).open_state_machine(move |_| machine(&disk))
+}
+
+fn machine(disk: &Arc<Disk>) -> Result<KvStateMachine> {
+    let store = MemKvStore::new();
+    *disk.state.lock().unwrap() = store.clone();
+    KvStateMachine::new(Data(store, Arc::clone(disk)))
 }
 
 async fn three(root: &Path, scrub_interval_ms: u64) -> (Vec<Node>, [Arc<Disk>; 3]) {
-    let (router, disks, mut nodes) = (LocalRouter::new(), <[Arc<Disk>; 3]>::default(), Vec::new());
+    three_on(&LocalRouter::new(), root, scrub_interval_ms).await
+}
+
+async fn three_on(router: &LocalRouter, root: &Path, scrub_interval_ms: u64) -> (Vec<Node>, [Arc<Disk>; 3]) {
+    let (disks, mut nodes) = (<[Arc<Disk>; 3]>::default(), Vec::new());
     for (id, disk) in (1..).zip(&disks) {
         let config = founder_in_process(id, root.join(id.to_string()));
-        nodes.push(on_disk(config, scrub_interval_ms, disk).in_process(&router).start().await.unwrap());
+        nodes.push(on_disk(config, scrub_interval_ms, disk).in_process(router).start().await.unwrap());
     }
     for node in &nodes {
         eventually(|| node.put("key", "value")).await;
@@ -205,16 +227,127 @@ async fn of_two_damaged_voters_only_one_stops_and_the_other_recovers_when_the_fa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_node_keeps_serving_and_leaves_the_rebuild_to_its_next_start() {
+async fn a_node_that_the_quorum_needs_keeps_serving_and_leaves_the_rebuild_to_its_next_start() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut nodes, disks) = three(root.path(), 10).await;
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    disks[0].scrubs.set(LASTING);
+    until("the remedy is named", || damage_of(&nodes[0]).contains("restart the node")).await;
+    assert!(root.path().join("1/REPAIR").exists());
+    eventually(|| nodes[0].get("key")).await;
+    disks[0].scrubs.set(0);
+    until("the damage is no longer reported", || damage_of(&nodes[0]).is_empty()).await;
+    assert_untouched(&nodes[0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_correct_replica_neither_stops_for_a_repair_nor_copies_the_others() {
+    let (root, router) = (tempfile::tempdir().unwrap(), LocalRouter::new());
+    let (mut nodes, disks) = three_on(&router, root.path(), 10).await;
+    let start = |id: u64| {
+        let config = founder_in_process(id, root.path().join(id.to_string()));
+        on_disk(config, 10, &disks[id as usize - 1]).in_process(&router).start()
+    };
+    // Node 1 is correct, node 2 diverges, and node 3 copies node 2.
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    let (store, key, mut batch) = (disks[1].state.lock().unwrap().clone(), &b"\x01key"[..], WriteBatch::new());
+    eventually(|| nodes[1].get("key")).await;
+    batch.put(key, [&store.get(key).unwrap().unwrap()[..], b"!"].concat());
+    store.write(batch).unwrap();
+    let correct = nodes.remove(0);
+    correct.shutdown().await.unwrap();
+    drop(correct);
+    std::fs::write(root.path().join("3/REPAIR"), "d-engine repair 1\ndiverged\n1000\n\na test\n").unwrap();
+    nodes.push(start(3).await.unwrap());
+    let correct = start(1).await.unwrap();
+    for node in nodes.iter().chain([&correct]) {
+        eventually(|| node.get("key")).await;
+    }
+    assert_eq!(eventually(|| correct.verify()).await.verdict, NoMajority);
+    until("the node has the verdict", || correct.report().check.is_some_and(|it| it.verdict == NoMajority)).await;
+
+    disks[0].scrubs.set(LASTING);
+    until("the node says why it stays", || damage_of(&correct).contains("correct state")).await;
+    assert!(!correct.needs_repair() && !root.path().join("1/REPAIR").exists());
+    correct.shutdown().await.unwrap();
+    drop(correct);
+    disks[0].scrubs.set(0);
+
+    let check = eventually(|| nodes[0].verify()).await;
+    assert_eq!((check.verdict, check.unchecked), (NoMajority, vec![1]));
+    for stage in ["log 1000", "lost"] {
+        std::fs::write(root.path().join("1/REPAIR"), format!("d-engine repair 1\n{stage}\n1000\n\na test\n")).unwrap();
+        let refusal = start(1).await.unwrap_err();
+        assert!(
+            matches!(&refusal, StartupError::RepairPending { why, .. } if why.contains("correct state")),
+            "{refusal}"
+        );
+        assert!(!root.path().join("1/damaged").exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_node_stops_and_rebuilds_the_state_in_which_a_scrub_finds_damage() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
     let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
     node.put("key", "value").await.unwrap();
-    disk.scans.set(LASTING);
-    until("the remedy is named", || damage_of(&node).contains("restart the node")).await;
-    assert!(dir.path().join("REPAIR").exists() && node.get("key").await.is_ok());
-    disk.scans.set(0);
-    until("the damage is no longer reported", || damage_of(&node).is_empty()).await;
-    assert_untouched(&node);
+    disk.scrubs.set(LASTING);
+    until("the node stops", || node.needs_repair()).await;
+    drop((node.shutdown().await, node));
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 0, &disk)).await;
+    assert_eq!(node.get("key").await.unwrap().value.unwrap(), "value");
+    assert_eq!(node.report().repairs.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_node_keeps_serving_if_it_cannot_replace_the_programs_own_state_machine() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let mut config = NodeConfig::new(1, dir.path()).automatic_repair(true);
+    config.repair.scrub_interval_ms = 10;
+    let node = ready(builder(config).state_machine(Arc::new(machine(&disk).unwrap()))).await;
+    disk.scrubs.set(LASTING);
+    until("the remedy is named", || damage_of(&node).contains("snapshot save")).await;
+    assert!(!dir.path().join("REPAIR").exists() && node.get("key").await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_at_its_limit_of_repairs_is_not_marked_and_starts_despite_a_marker() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let mut config = NodeConfig::new(1, dir.path());
+    config.repair.max_per_hour = 1;
+    let node = ready(on_disk(config.clone(), 10, &disk)).await;
+    node.put("key", "value").await.unwrap();
+    let earlier_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 10;
+    std::fs::create_dir_all(dir.path().join(format!("damaged/{earlier_s}"))).unwrap();
+    disk.scrubs.set(LASTING);
+    until("the limit is named", || damage_of(&node).contains("max_per_hour")).await;
+    assert!(!dir.path().join("REPAIR").exists() && !damage_of(&node).contains("restart"));
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    std::fs::write(dir.path().join("REPAIR"), "d-engine repair 1\nstate\n1000\n\na test\n").unwrap();
+    let node = ready(on_disk(config, 10, &disk)).await;
+    assert_eq!(node.get("key").await.unwrap().value.unwrap(), "value");
+    assert!(node.report().repairs.is_empty() && !dir.path().join("REPAIR").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_keeps_a_state_that_opens_if_the_disk_has_no_room_to_rebuild_it() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+    let start = || ready(on_disk(NodeConfig::new(1, dir.path()), 0, &disk));
+    let node = start().await;
+    node.put("key", "value").await.unwrap();
+    node.shutdown().await.unwrap();
+    drop(node);
+    // A sparse file stands for a snapshot that is larger than the free space.
+    let snapshot = dir.path().join("snapshots/00000000000000000001-1");
+    std::fs::create_dir_all(&snapshot).unwrap();
+    std::fs::File::create(snapshot.join("snapshot.bin")).unwrap().set_len(15 << 40).unwrap();
+    std::fs::write(dir.path().join("REPAIR"), "d-engine repair 1\nstate\n1000\n\na test\n").unwrap();
+    disk.scrubs.set(LASTING);
+    let node = start().await;
+    assert_eq!(node.get("key").await.unwrap().value.unwrap(), "value");
+    assert!(!dir.path().join("damaged").exists() && !dir.path().join("REPAIR").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,12 +356,13 @@ async fn a_lone_node_without_an_intact_snapshot_is_not_marked_for_a_rebuild() {
     let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
     node.put("key", "value").await.unwrap();
     let at = node.snapshot().await.unwrap();
-    std::fs::create_dir(dir.path().join("REPAIR.tmp")).unwrap();
+    // No scrub may see only the damaged state.
+    disk.is_cached.store(true, SeqCst);
     disk.scans.set(LASTING);
     std::fs::write(dir.path().join(format!("snapshots/{:020}-{}/snapshot.bin", at.index, at.term)), "garbage").unwrap();
+    until("the snapshot is reported", || !damage_of(&node).is_empty()).await;
+    disk.is_cached.store(false, SeqCst);
     until("the remedy is named", || damage_of(&node).contains("snapshot save")).await;
-    // Until now, a scrub may have seen only the damaged state.
-    std::fs::remove_dir(dir.path().join("REPAIR.tmp")).unwrap();
     two_more_scrubs(&node).await;
     assert!(!dir.path().join("REPAIR").exists() && node.get("key").await.is_ok());
 }

@@ -210,6 +210,14 @@ async fn no_state_is_copied_while_the_only_two_sources_differ() {
     nodes.push(three.start(3).await);
     until("the node says why", || nodes[2].status().failure.is_some_and(|why| why.contains("correct state"))).await;
     drop(nodes.pop());
+
+    // Without a quorum no check can run, so the remedy must not depend on one.
+    until("the verdict is known", || nodes[0].report().check.is_some()).await;
+    stop_last(&mut nodes).await;
+    mark(&three.dir(2), "log 1000");
+    let refusal = three.builder(2).start().await.unwrap_err();
+    assert!(refusal.to_string().contains("snapshot save --local"), "{refusal}");
+    nodes[0].fetch_snapshot(true).await.unwrap();
     shut_down(nodes).await;
 }
 
@@ -348,10 +356,12 @@ async fn a_replica_with_the_programs_own_state_machine_is_repaired() {
     let mut nodes = vec![three.start(1).await, three.start(2).await, start(own).await];
     eventually(|| nodes[2].put("acknowledged", "yes")).await;
     let dir = three.dir(3);
-    let steps: [(&dyn Fn(), &[&str]); 3] = [
-        (&|| mark(&dir, "diverged"), &["snapshot"]),
-        (&|| damage(&dir.join("snapshots")), &["snapshot"; 2]),
-        (&|| damage(&dir.join("log")), &["snapshot", "snapshot", "rejoin"]),
+    let steps: [(&dyn Fn(), &[&str]); 4] = [
+        // The start cannot read this state machine, so nothing disproves the marker.
+        (&|| mark(&dir, "state"), &["snapshot"]),
+        (&|| mark(&dir, "diverged"), &["snapshot"; 2]),
+        (&|| damage(&dir.join("snapshots")), &["snapshot"; 3]),
+        (&|| damage(&dir.join("log")), &["snapshot", "snapshot", "snapshot", "rejoin"]),
     ];
     for (damage, expected) in steps {
         stop_last(&mut nodes).await;
@@ -360,6 +370,9 @@ async fn a_replica_with_the_programs_own_state_machine_is_repaired() {
         repaired(&nodes[2], expected).await;
     }
     shut_down(nodes).await;
+    // Without a peer, the node starts as it would with repair off.
+    mark(&dir, "state");
+    own().await.unwrap().shutdown().await.unwrap();
 }
 
 /// Fails with damage at one step, whatever is repaired.

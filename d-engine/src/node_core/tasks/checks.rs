@@ -65,8 +65,14 @@ impl NodeCore {
     async fn conduct_check(&self, term: u64) -> Option<()> {
         let at = self.append_mark(&Mark::Check, term).await?;
         let membership = self.view.status().membership;
-        let digests = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
+        let measured = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
+        let (digests, earlier): (Vec<_>, Vec<_>) = measured.into_iter().map(Option::unzip).unzip();
         let (mut report, majority) = verdict::judge(&membership, &digests);
+        // A restart may have erased this node's own record of the previous check.
+        let previous = earlier.into_iter().flatten().flatten().max_by_key(|check| check.index);
+        if let Some(previous) = previous.filter(|_| majority.is_none()) {
+            verdict::keep_dispute(&mut report, &previous);
+        }
         (report.index, report.at_ms) = (at.index, unix_time_ms());
         if let Some(digest) = votes::confirmed(&membership, &digests) {
             self.append_mark(&Mark::Confirmed { index: at.index, digest }, term).await?;
@@ -87,13 +93,14 @@ impl NodeCore {
         None
     }
 
-    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it.
-    async fn digest_of(&self, member: &Member, at: LogId) -> Option<DigestReport> {
+    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it. Also returns
+    /// the previous check that the member knows.
+    async fn digest_of(&self, member: &Member, at: LogId) -> Option<(DigestReport, Option<CheckReport>)> {
         let (mut pause, mut applied, mut progress_at) = (POLL_MIN, 0, Instant::now());
         while self.term_as_leader() == Some(at.term) && progress_at.elapsed() < self.config.request_timeout() {
             sleep(pause).await;
             pause = POLL_MAX.min(pause * 3 / 2);
-            let Some(NodeReport { status, digest, .. }) = self.report_from(member).await else {
+            let Some(NodeReport { status, digest, check, .. }) = self.report_from(member).await else {
                 let peers = self.view.status().peers;
                 let is_connected = self.in_cluster(|cluster| !cluster.unreachable.contains_key(&member.node));
                 if is_connected && peers.iter().any(|peer| peer.node == member.node && self.is_active(peer)) {
@@ -102,7 +109,7 @@ impl NodeCore {
                 return None;
             };
             let has_progressed = match digest.filter(|digest| digest.index == at.index) {
-                Some(digest) if !digest.is_running => return Some(digest),
+                Some(digest) if !digest.is_running => return Some((digest, check)),
                 Some(_) => status.failure.is_none(),
                 // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
                 None if status.applied >= at.index || status.has_failed() => return None,

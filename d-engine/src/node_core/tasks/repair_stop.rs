@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::NodeReport;
+use d_engine_api::{CheckVerdict, NodeReport};
 use d_engine_core::Member;
 use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
@@ -11,20 +11,35 @@ use tokio::time::{Instant, sleep};
 
 use super::checks::is_majority;
 use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
-use crate::data_dir::quarantine::check_limit;
+use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::node_core::NodeCore;
-use crate::util::fs::free_bytes;
 
 /// The longest time until damage that was left unrepaired is read again.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// Whether a node can repair its damage without another member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rebuild {
+    Impossible,
+    /// The state is damaged, and the files that would rebuild it have not been read.
+    Unverified,
+    /// Only the state is damaged, and the node can replace its files.
+    Verified,
+}
+
+/// Why a damaged node keeps running.
+enum Obstacle {
+    /// The cluster needs this node for its quorum. A restart at a time of the operator's choice can still rebuild the state.
+    Needed(&'static str),
+    /// The repair would have to wait, or could do harm.
+    Blocked(String),
+}
+
 impl NodeCore {
     /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
-    ///
-    /// If the node keeps running and `can_rebuild` its state alone, its next start does so.
-    pub(super) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, can_rebuild: bool) -> String {
+    pub(super) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, rebuild: Rebuild) -> String {
         let node = Arc::clone(self);
-        let Some(obstacle) = self.obstacle(damage, &why).await else {
+        let Some(obstacle) = self.obstacle(damage, &why, rebuild).await else {
             if let Some(to) = self.successor() {
                 // If this fails, the others elect a leader.
                 let _ = self.transfer(to, Instant::now() + self.election_timeout()).await;
@@ -32,16 +47,26 @@ impl NodeCore {
             let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
             return "The node stops, and repairs itself when it starts again".to_owned();
         };
-        let defer = move || can_rebuild && node.events.journal().defer_rebuild(&why).is_ok();
+        let (obstacle, defers) = match obstacle {
+            Obstacle::Needed(obstacle) => (obstacle.to_owned(), rebuild != Rebuild::Impossible),
+            Obstacle::Blocked(obstacle) => (obstacle, false),
+        };
+        let defer = move || defers && node.events.journal().defer_rebuild(&why).is_ok();
         let is_deferred = spawn_blocking(defer).await.unwrap_or(false) && self.config.repair.automatic;
         let restart = if is_deferred { ". To rebuild its state now, restart the node" } else { "" };
         format!("The node keeps running without a repair, because {obstacle}{restart}")
     }
 
-    async fn obstacle(self: &Arc<Self>, damage: Damage, why: &str) -> Option<String> {
+    async fn obstacle(self: &Arc<Self>, damage: Damage, why: &str, rebuild: Rebuild) -> Option<Obstacle> {
         let (node, cause) = (Arc::clone(self), why.to_owned());
         if let Ok(Some(obstacle)) = spawn_blocking(move || node.local_obstacle(damage, &cause)).await {
-            return Some(obstacle);
+            return Some(Obstacle::Blocked(obstacle));
+        }
+        let membership = self.view.status().membership;
+        if membership.voters().chain(membership.old_voters()).all(|voter| voter == self.id()) {
+            // Waiting gains nothing, because no other voter will ever take over.
+            let needed = (rebuild != Rebuild::Verified).then_some(Obstacle::Needed("it is the only voter"));
+            return self.dispute().or(needed);
         }
         // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
         if self.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
@@ -53,7 +78,14 @@ impl NodeCore {
         let others = membership.members.iter().filter(|member| member.node != self.id());
         let healthy = join_all(others.map(|member| self.if_healthy(member, commit))).await;
         let healthy: Vec<_> = healthy.into_iter().flatten().collect();
-        (!is_majority(&membership, &healthy)).then(|| "the other voters have no healthy majority".to_owned())
+        let needed = Obstacle::Needed("the other voters have no healthy majority");
+        self.dispute().or((!is_majority(&membership, &healthy)).then_some(needed))
+    }
+
+    /// While the replicas differ without a majority, this one may be the only correct one.
+    fn dispute(&self) -> Option<Obstacle> {
+        let check = self.view.maintenance().check.filter(|check| check.verdict == CheckVerdict::NoMajority)?;
+        Some(Obstacle::Blocked(format!("no other member is known to have the correct state: {check}")))
     }
 
     /// Returns why the repair would have to wait once the node has stopped. Blocks.
@@ -62,9 +94,8 @@ impl NodeCore {
         if check_limit(&self.config, &Marker::found(dir, damage, why)).is_err() {
             return Some("it has reached repair.max_per_hour".to_owned());
         }
-        // The damaged files stay, next to a new snapshot and a new state.
-        let needed = self.snapshots.newest().map_or(0, |record| record.metadata.size.saturating_mul(2));
-        (self.view.status().full.is_some() || free_bytes(dir) <= needed)
+        let snapshot_bytes = self.snapshots.newest().map_or(0, |record| record.metadata.size);
+        (self.view.status().full.is_some() || !has_room(dir, snapshot_bytes))
             .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
     }
 
@@ -95,7 +126,7 @@ pub(super) async fn watch_unreadable_state(node: Weak<NodeCore>) {
             let _ = node.verify().await;
             if let Some((_, error)) = view.unreadable_state().filter(|(index, _)| *index > seen_at) {
                 let why = format!("a consistency check cannot read the state: {error}");
-                let remedy = node.stop_for_repair(Damage::State, why.clone(), true).await;
+                let remedy = node.stop_for_repair(Damage::State, why.clone(), Rebuild::Unverified).await;
                 reported = Some(format!("{why}. {remedy}"));
                 view.note_damage(reported.clone());
             }

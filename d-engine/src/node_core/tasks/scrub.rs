@@ -20,7 +20,7 @@ use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, LogStore, MetaStore as _, Result, Scrubber, StateMachine};
 use tokio::runtime::Handle;
 
-use super::repair_stop::RETRY_MAX;
+use super::repair_stop::{RETRY_MAX, Rebuild};
 use crate::damage::{Damage, Method, is_damage, unless_panic};
 use crate::disk::hard_state::RememberedMeta;
 use crate::node_core::NodeCore;
@@ -39,6 +39,8 @@ pub(crate) struct Scrubbed {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) meta: Arc<RememberedMeta>,
     pub(crate) machine: Arc<dyn StateMachine>,
+    /// The program has opened the state machine, so only a peer's snapshot can repair it.
+    pub(crate) is_machine_given: bool,
 }
 
 impl NodeCore {
@@ -100,7 +102,7 @@ impl Scrub {
     }
 
     /// Scrubs everything once, and returns whether no damage is left. Fails only if the node has stopped.
-    fn run(&mut self, Scrubbed { log, meta, machine }: &Scrubbed) -> Result<bool> {
+    fn run(&mut self, Scrubbed { log, meta, machine, is_machine_given }: &Scrubbed) -> Result<bool> {
         (self.bytes, self.paced, self.has_skipped) = (0, Instant::now(), false);
         // The snapshots come first, because the other repairs rely on them.
         let snapshots = self.scrub_snapshots(&**log)?;
@@ -117,8 +119,9 @@ impl Scrub {
             tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
         }
         let mut report = ScrubReport::default();
+        let has_material = snapshots.is_none() && !is_machine_given;
         report.damage = match hard_state.or(entries).or(state) {
-            Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, snapshots.is_none())?)),
+            Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, has_material)?)),
             // A store that refuses all calls after finding damage is not repaired by that.
             None if self.has_skipped => snapshots.or_else(|| node.view.maintenance().scrub?.damage),
             None => snapshots,
@@ -134,14 +137,20 @@ impl Scrub {
     }
 
     /// Stops the node for a repair if that is allowed and harmless. Otherwise, this returns the remedy.
-    fn repair(&self, damage: Damage, error: &Error, has_intact_snapshots: bool) -> Result<String> {
+    ///
+    /// `has_material` means that the node's own snapshots can rebuild its state.
+    fn repair(&self, damage: Damage, error: &Error, has_material: bool) -> Result<String> {
         let (node, why) = (Arc::clone(&self.node), error.to_string());
         let has_peers = node.view.status().membership.members.len() > 1;
         // A node without peers can rebuild only its state. With any other damage, it might not start again.
-        let can_rebuild = damage == Damage::State && has_intact_snapshots;
+        let rebuild = match damage == Damage::State && has_material {
+            false => Rebuild::Impossible,
+            true if self.has_skipped => Rebuild::Unverified,
+            true => Rebuild::Verified,
+        };
         match (node.config.repair.automatic, has_peers) {
-            (true, _) if has_peers || can_rebuild => {
-                self.wait_for(async move { node.stop_for_repair(damage, why, can_rebuild).await })
+            (true, _) if has_peers || rebuild != Rebuild::Impossible => {
+                self.wait_for(async move { node.stop_for_repair(damage, why, rebuild).await })
             }
             (_, true) => {
                 Ok("Set repair.automatic = true and restart the node, or replace it with `d-engine member replace`"

@@ -87,6 +87,11 @@ pub(crate) fn stored(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Returns the size of the newest snapshot in `dir` without opening the store, or 0 if there is none.
+pub(crate) fn newest_bytes(dir: &Path) -> u64 {
+    stored(dir).last().and_then(|newest| fs::metadata(newest.join(DATA)).ok()).map_or(0, |file| file.len())
+}
+
 /// Reads the snapshot in `dir` from the disk, and returns its record and its file. A missing or unreadable file is `Corrupt`.
 pub(crate) fn verify(dir: &Path, scrubber: &mut dyn Scrubber) -> Result<(Record, PathBuf)> {
     let path = dir.join(DATA);

@@ -43,7 +43,16 @@ pub(super) const LIMITS: &[Limit] = &[
         name: "a majority loses data",
         reason: "the rest cannot know that it has every acknowledged write",
         outcome: NEEDS_OPERATOR,
-        applies: |trial, _| losses(trial) > 1,
+        applies: |trial, _| {
+            trial.victims(|accident| accident.harm.is_loss() && accident.harm != Harm::Diverged).len() > 1
+        },
+        allows: &[Operator],
+    },
+    Limit {
+        name: "a bit flips in one node, and another differs or loses data",
+        reason: "no majority can tell which of the remaining states is correct",
+        outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
+        applies: |trial, _| losses(trial) > 1 && !trial.harmed(Harm::Diverged).is_empty(),
         allows: &[Operator],
     },
     Limit {
@@ -124,6 +133,12 @@ mod tests {
         for trial in trials.iter().filter(|trial| losses(trial) == 0 && trial.harmed(Harm::Cloned).is_empty()) {
             assert!([false, true].iter().all(|repairs| Limits::of(trial, *repairs).names().is_empty()), "{trial}");
         }
+    }
+
+    #[test]
+    fn a_diverged_and_an_emptied_node_need_an_operator_although_a_majority_has_its_data() {
+        let limits = Limits::of(&"grown:flipped-state@leader+emptied@follower".parse().unwrap(), true);
+        assert!(limits.allow(Operator) && !limits.names().contains(&"a majority loses data"));
     }
 
     #[test]

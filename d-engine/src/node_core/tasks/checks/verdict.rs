@@ -39,6 +39,18 @@ pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -
     (report, majority)
 }
 
+/// Repeats a `previous` verdict of `NoMajority` in the `report` of a check that found no majority and missed one of the replicas that
+/// differed. That replica may be the only correct one.
+pub(super) fn keep_dispute(report: &mut CheckReport, previous: &CheckReport) {
+    let has_missed = previous.differing.iter().any(|node| report.unchecked.contains(node));
+    if previous.verdict == CheckVerdict::NoMajority && has_missed {
+        report.verdict = CheckVerdict::NoMajority;
+        report.differing.extend(&previous.differing);
+        report.differing.sort_unstable();
+        report.differing.dedup();
+    }
+}
+
 fn nodes<T>(values: &[(NodeId, T)], matches: impl Fn(&T) -> bool) -> Vec<NodeId> {
     values.iter().filter(|(_, value)| matches(value)).map(|(node, _)| *node).collect()
 }
@@ -71,6 +83,26 @@ mod tests {
         let (report, majority) = judge(&Membership::new(1, all, ClusterSettings::default()), &reports);
         let majority = majority.map_or('-', |digest| char::from(digest.sha256[0]));
         format!("{} {majority} {:?} {:?}", report.verdict.name(), report.differing, report.unchecked)
+    }
+
+    #[test]
+    fn a_dispute_lasts_while_one_of_its_replicas_is_unchecked() {
+        use CheckVerdict::{Diverged, Equal, Incomplete, NoMajority};
+        let report = |verdict, differing: &[NodeId], unchecked: &[NodeId]| {
+            let mut report = CheckReport::default();
+            (report.verdict, report.differing, report.unchecked) = (verdict, differing.into(), unchecked.into());
+            report
+        };
+        for (previous, mut new, expected) in [
+            (NoMajority, report(Incomplete, &[], &[1]), report(NoMajority, &[1, 2], &[1])),
+            (NoMajority, report(NoMajority, &[2, 3], &[1]), report(NoMajority, &[1, 2, 3], &[1])),
+            (NoMajority, report(Incomplete, &[], &[3]), report(Incomplete, &[], &[3])),
+            (NoMajority, report(Equal, &[], &[]), report(Equal, &[], &[])),
+            (Diverged, report(Incomplete, &[], &[1]), report(Incomplete, &[], &[1])),
+        ] {
+            keep_dispute(&mut new, &report(previous, &[1, 2], &[]));
+            assert_eq!(new, expected);
+        }
     }
 
     #[test]
