@@ -18,6 +18,8 @@ use super::syscalls::{Call, bytes, descriptor};
 /// The number of a file or directory. The store's directory is the first.
 type Id = usize;
 const ROOT: Id = 0;
+/// A store can reach a directory that it holds open through this one.
+const DESCRIPTORS: &str = "/proc/self/fd";
 const PAGE: usize = 4096;
 const ZEROS: [u8; PAGE] = [0; PAGE];
 
@@ -77,6 +79,8 @@ pub(crate) struct DiskModel {
     nodes: Vec<Node>,
     positions: Vec<Position>,
     descriptors: HashMap<i64, usize>,
+    /// The path at which each descriptor was opened, to resolve paths that start with [`DESCRIPTORS`].
+    opened: HashMap<i64, PathBuf>,
 }
 
 /// Why the system calls do not show what a process has written.
@@ -95,6 +99,7 @@ impl DiskModel {
             nodes: vec![empty],
             positions: Vec::new(),
             descriptors: HashMap::new(),
+            opened: HashMap::new(),
         }
     }
 
@@ -143,6 +148,7 @@ impl DiskModel {
         let position = Position { at: 0, appends: has("O_APPEND"), syncs: has("O_SYNC") || has("O_DSYNC") };
         self.positions.push(position);
         self.descriptors.insert(call.result, self.positions.len() - 1);
+        self.opened.insert(call.result, path.into());
         let Some(path) = self.inside(Path::new(path)) else { return };
         if self.find(&path).is_none() && (has("O_CREAT") || call.name == "creat") {
             self.add(call, &path, Content::File(Vec::new()));
@@ -161,6 +167,7 @@ impl DiskModel {
             && is_copy
         {
             self.descriptors.insert(call.result, position);
+            self.opened.extend(call.opened.map(|path| (call.result, path.into())));
         }
     }
 
@@ -314,8 +321,16 @@ impl DiskModel {
     }
 
     fn inside(&self, path: &Path) -> Option<PathBuf> {
+        let resolved = self.through_descriptor(path);
+        let path = resolved.as_deref().unwrap_or(path);
         let names = [Some(&self.root), self.link.as_ref()];
         names.into_iter().flatten().find_map(|name| path.strip_prefix(name).ok()).map(Path::to_owned)
+    }
+
+    fn through_descriptor(&self, path: &Path) -> Option<PathBuf> {
+        let mut rest = path.strip_prefix(DESCRIPTORS).ok()?.iter();
+        let number: i64 = rest.next()?.to_str()?.parse().ok()?;
+        Some(self.opened.get(&number)?.join(rest.as_path()))
     }
 
     /// The file that an argument names by a descriptor or path.
@@ -471,6 +486,20 @@ mod tests {
         );
         assert_eq!(power, files(&[("a", "one")]));
         assert_eq!(kill, files(&[("a", "onetwo"), ("b", "three")]));
+    }
+
+    #[test]
+    fn a_path_through_a_descriptor_leads_into_its_directory() {
+        let [power, _] = after(
+            r#"1  openat(AT_FDCWD</>, "/d/.", O_RDONLY) = 7</d>
+1  openat(AT_FDCWD</>, "/proc/self/fd/7/a.tmp", O_RDWR|O_CREAT, 0666) = 4</d/a.tmp>
+1  write(4</d/a.tmp>, "new", 3) = 3
+1  fsync(4</d/a.tmp>) = 0
+1  rename("/proc/self/fd/7/a.tmp", "/proc/self/fd/7/a") = 0
+1  fsync(7</d>) = 0
+"#,
+        );
+        assert_eq!(power, files(&[("a", "new")]));
     }
 
     #[test]
