@@ -40,16 +40,13 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
         }
         return Err(Failure::new(why).next(format!("d-engine status --endpoints {address}")));
     }
-    if let Some(why) = lasting_problem(&view).filter(|_| summary.is_ok()) {
-        return Err(Failure::new(readable(why.as_bytes())).next("d-engine doctor"));
-    }
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),
         Ok(_) => {}
         Err(why) if view.lost_majority().is_some() => return Err(Failure::new(why).next("d-engine recover --help")),
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
-    Ok(())
+    lasting_problem(&view).map_or(Ok(()), |why| Err(Failure::new(readable(why.as_bytes())).next("d-engine doctor")))
 }
 
 /// Returns a problem with a member's data or identity that waiting will not solve. A member that is down may just be restarting.

@@ -53,6 +53,7 @@ fn a_node_that_answers_and_takes_no_part_does_not_count() {
         let status = cluster.run(&["status"]);
         status.out.contains("does not belong to a cluster")
             && status.err.contains("one failure would stop writes: 2 of 3 voters available")
+            && status.code == 1
     });
     third.kill();
 }
