@@ -28,6 +28,7 @@ async function main(): Promise<void> {
     const [client, other] = [new Client(endpoints), new Client(endpoints)];
     await checkCalls(client);
     await checkRefusals(client);
+    await checkLargeIds(client, endpoints);
     await checkQuickstart(endpoints);
     await checkWatchAndWritesAcrossKill(client, other, endpoints);
     await checkLock(client, other);
@@ -141,8 +142,18 @@ async function checkRefusals(client: Client): Promise<void> {
 
   // Of so many bytes the first are not kept.
   for (let number = 0; number < 17; number++) await client.put("large", Buffer.alloc(1 << 20));
-  const changes = await client.watch(prefix("large"), 1);
+  const changes = await client.watch(prefix("large"), 1n);
   await rejects(changes.next(), Compacted);
+}
+
+/** A lease id that no `number` can hold goes to the cluster and back unchanged. */
+async function checkLargeIds(client: Client, endpoints: string): Promise<void> {
+  const lease = String(2n ** 53n + 1n);
+  await run(program, ["lease", "grant", "60", "--id", lease, "--endpoints", endpoints]);
+  await client.put("exact", "v", lease);
+  equal((await client.get("exact"))?.lease, lease);
+  await client.revokeLease(lease);
+  equal(await client.get("exact"), undefined);
 }
 
 async function checkQuickstart(endpoints: string): Promise<void> {
@@ -177,7 +188,7 @@ async function checkWatchAndWritesAcrossKill(client: Client, watcher: Client, en
       Array.from({ length: WRITES }, (_, number) => String(number)),
       key,
     );
-    equal((await client.get(key))?.version, WRITES);
+    equal((await client.get(key))?.version, String(WRITES));
   }
 }
 
@@ -197,7 +208,7 @@ async function killLeader(endpoints: string): Promise<void> {
 /** Turns under a lock do not overlap, and a holder that has lost it writes nothing. */
 async function checkLock(one: Client, other: Client): Promise<void> {
   await one.put("count", "0");
-  const tokens: number[] = [];
+  const tokens: bigint[] = [];
   const count = async (client: Client) => {
     for (let turn = 0; turn < 5; turn++) {
       const lock = await Lock.acquire(client, "count");
@@ -210,7 +221,7 @@ async function checkLock(one: Client, other: Client): Promise<void> {
   equal(await value(one, "count"), "20");
   deepEqual(
     tokens,
-    [...new Set(tokens)].sort((first, second) => first - second),
+    [...new Set(tokens)].sort((first, second) => Number(first - second)),
   );
 
   const late = await Lock.acquire(one, "l", 600);

@@ -34,8 +34,8 @@ const files = ["kv", "lease", "session", "watch", "error"].map((name) => `d_engi
 const definitions = loadSync([...files, "rpc_status.proto"], {
   // This file runs as build/client.js.
   includeDirs: ["../proto", ".."].map((path) => fileURLToPath(new URL(path, import.meta.url))),
-  // Revisions and ids stay below 2^53, also after a restore.
-  longs: Number,
+  // A number would round ids above 2^53. Compare and add these decimal strings with BigInt().
+  longs: String,
   enums: String,
   defaults: true,
   oneofs: true,
@@ -153,7 +153,7 @@ export class Client {
     }
   }
 
-  put(key: Bytes, value: Bytes, lease?: number): Promise<PutResponse> {
+  put(key: Bytes, value: Bytes, lease?: string): Promise<PutResponse> {
     return this.#write(v1.Kv.service.Put, { key: bytes(key), value: bytes(value), lease });
   }
 
@@ -168,14 +168,14 @@ export class Client {
   }
 
   /** All records of a span, page by page; the revision that was read, or for several pages that of the first. */
-  async range({ start, end }: Span): Promise<{ records: Record[]; revision: number }> {
+  async range({ start, end }: Span): Promise<{ records: Record[]; revision: bigint }> {
     const span = { start: bytes(start), end: end === undefined ? undefined : bytes(end) };
     const records: Record[] = [];
-    let revision = 0;
+    let revision = 0n;
     for (;;) {
       const page = await this.#call(v1.Kv.service.Range, { ...span, after: records.at(-1)?.key });
       records.push(...page.records);
-      revision ||= page.at!.revision;
+      revision ||= BigInt(page.at!.revision);
       if (!page.more) return { records, revision };
     }
   }
@@ -192,16 +192,16 @@ export class Client {
   }
 
   /** The id of a new lease. Keys that are put with it go away unless it is kept alive. */
-  async grantLease(ttlMs: number): Promise<number> {
+  async grantLease(ttlMs: number): Promise<string> {
     return (await this.#write(v1.Lease.service.Grant, { ttlMs })).id;
   }
 
   /** Milliseconds that the lease lasts from now on; 0: it has ended. */
-  async keepAlive(lease: number): Promise<number> {
-    return (await this.#call(v1.Lease.service.KeepAlive, { ids: [lease] })).ttlsMs[0];
+  async keepAlive(lease: string): Promise<number> {
+    return Number((await this.#call(v1.Lease.service.KeepAlive, { ids: [lease] })).ttlsMs[0]);
   }
 
-  async revokeLease(lease: number): Promise<void> {
+  async revokeLease(lease: string): Promise<void> {
     await this.#write(v1.Lease.service.Revoke, { id: lease });
   }
 
@@ -210,12 +210,12 @@ export class Client {
    *
    * since: the first revision that is wanted; without it, all that comes after this call. The watch ends with `signal`.
    */
-  async watch(span: Span, since?: number, signal?: AbortSignal): Promise<AsyncGenerator<{ revision: number; changes: Change[] }>> {
-    since ??= (await this.#call(v1.Kv.service.Get, { key: bytes("?") })).at!.revision + 1;
+  async watch(span: Span, since?: bigint, signal?: AbortSignal): Promise<AsyncGenerator<{ revision: bigint; changes: Change[] }>> {
+    since ??= BigInt((await this.#call(v1.Kv.service.Get, { key: bytes("?") })).at!.revision) + 1n;
     return this.#watch(span, since, signal);
   }
 
-  async *#watch({ start, end }: Span, since: number, signal?: AbortSignal) {
+  async *#watch({ start, end }: Span, since: bigint, signal?: AbortSignal) {
     const span = { start: bytes(start), end: end === undefined ? undefined : bytes(end) };
     const { path, requestSerialize, responseDeserialize } = v1.Watch.service.Open;
     // Nodes that do not keep the next changes. Another one may: a node that was killed remembers little.
@@ -223,7 +223,7 @@ export class Client {
     let lackingSince = 0;
     while (!signal?.aborted) {
       const address = this.#preferred;
-      const request = { span, fromRevision: since, progress: true };
+      const request = { span, fromRevision: String(since), progress: true };
       const stream = this.#channel(address).makeServerStreamRequest(path, requestSerialize, responseDeserialize, request);
       // The loop below gets the error. This one is for the error that follows on cancel().
       stream.on("error", () => {});
@@ -239,13 +239,14 @@ export class Client {
           } else if (changed) {
             changes.push(...changed.changes);
             if (!changed.more) {
-              since = changed.revision + 1;
-              yield { revision: changed.revision, changes };
+              const revision = BigInt(changed.revision);
+              since = revision + 1n;
+              yield { revision, changes };
               changes = [];
             }
           } else if (progress) {
             // Nothing has changed up to here. After a long quiet time, older revisions may not be kept.
-            since = Math.max(since, progress.revision + 1);
+            if (BigInt(progress.revision) >= since) since = BigInt(progress.revision) + 1n;
           } else if (ended?.compacted) {
             if (without.size === 0) lackingSince = Date.now();
             without.add(address);
@@ -364,7 +365,7 @@ export class Client {
 
 /** An open session and the numbers of its writes that are not answered yet. */
 class Session {
-  readonly id: number;
+  readonly id: string;
   readonly #window: number;
   readonly #open = new Set<number>();
   #next = 1;
@@ -372,11 +373,11 @@ class Session {
 
   constructor(opened: SessionOpened) {
     this.id = opened.session;
-    this.#window = opened.window;
+    this.#window = Number(opened.window);
   }
 
   /** The next number. The cluster forgets the answers below the lowest open one. */
-  async next(): Promise<{ session: number; sequence: number; lowest: number }> {
+  async next(): Promise<{ session: string; sequence: number; lowest: number }> {
     while (this.#next >= this.#lowest() + this.#window) await new Promise<void>((resolve) => this.#waiting.push(resolve));
     const sequence = this.#next++;
     this.#open.add(sequence);

@@ -5,7 +5,7 @@
  * the lock: put() then writes nothing. The keys are those of `d-engine lock`, so that programs in all languages share a lock.
  */
 
-import { bytes, Client, Compacted, prefix, type Bytes } from "./client.js";
+import { bytes, Client, Compacted, prefix, type Bytes, type Record } from "./client.js";
 
 /** The lease has ended, and another process may hold the lock: stop what depends on it. */
 export class Lost extends Error {}
@@ -15,9 +15,9 @@ export class Lock {
   readonly #queue: string;
   readonly #key: Buffer;
   readonly #timer: NodeJS.Timeout;
-  readonly lease: number;
+  readonly lease: string;
   /** The fencing token: larger than those of all earlier holders. Give it to other resources with every request. */
-  token = 0;
+  token = 0n;
   /** Whether the lock is known to be lost. */
   isLost = false;
 
@@ -28,7 +28,7 @@ export class Lock {
     }
     const lock = new Lock(client, `lock/${name}/`, await client.grantLease(ttlMs), ttlMs);
     try {
-      lock.token = (await client.put(lock.#key, "", lock.lease)).at!.revision;
+      lock.token = BigInt((await client.put(lock.#key, "", lock.lease)).at!.revision);
       await lock.#turn(ttlMs);
       return lock;
     } catch (error) {
@@ -37,17 +37,17 @@ export class Lock {
     }
   }
 
-  private constructor(client: Client, queue: string, lease: number, ttlMs: number) {
+  private constructor(client: Client, queue: string, lease: string, ttlMs: number) {
     this.#client = client;
     this.#queue = queue;
     this.lease = lease;
-    this.#key = bytes(queue + String(lease).padStart(20, "0"));
+    this.#key = bytes(queue + lease.padStart(20, "0"));
     this.#timer = setInterval(() => void this.#keepAlive(), ttlMs / 3);
   }
 
   /** Sets a key, unless the lock is lost: the store compares the token in the same transaction. */
   async put(key: Bytes, value: Bytes): Promise<void> {
-    const held = { key: this.#key, createRevision: this.token };
+    const held = { key: this.#key, createRevision: String(this.token) };
     const { succeeded } = await this.#client.txn([held], [{ put: { key: bytes(key), value: bytes(value) } }]);
     if (!succeeded) throw new Lost(this.#queue);
   }
@@ -61,17 +61,18 @@ export class Lock {
   async #turn(ttlMs: number): Promise<void> {
     for (;;) {
       const { records: claims, revision } = await this.#client.range(prefix(this.#queue));
-      if (!claims.some((claim) => claim.createRevision === this.token)) throw new Lost(this.#queue);
-      const before = claims.filter((claim) => claim.createRevision < this.token);
+      const tokenOf = (claim: Record) => BigInt(claim.createRevision);
+      if (!claims.some((claim) => tokenOf(claim) === this.token)) throw new Lost(this.#queue);
+      const before = claims.filter((claim) => tokenOf(claim) < this.token);
       if (before.length === 0) return;
       // Only the claim right before this one, so that a release wakes one process and not all.
-      const last = before.reduce((one, other) => (one.createRevision > other.createRevision ? one : other)).key;
-      await this.#gone(last, revision + 1, AbortSignal.timeout(ttlMs));
+      const last = before.reduce((one, other) => (tokenOf(one) > tokenOf(other) ? one : other)).key;
+      await this.#gone(last, revision + 1n, AbortSignal.timeout(ttlMs));
     }
   }
 
   /** Returns when the key is removed, or with the signal. */
-  async #gone(key: Buffer, since: number, signal: AbortSignal): Promise<void> {
+  async #gone(key: Buffer, since: bigint, signal: AbortSignal): Promise<void> {
     try {
       const end = Buffer.concat([key, Buffer.of(0)]);
       for await (const { changes } of await this.#client.watch({ start: key, end }, since, signal)) {

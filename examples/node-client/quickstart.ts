@@ -13,13 +13,13 @@ const changes = await client.watch(prefix("user/"));
 const lock = await Lock.acquire(client, "report");
 try {
   await lock.put("user/1", "Ada");
-  console.log("written with fencing token", lock.token);
+  console.log("written with fencing token", String(lock.token));
 } finally {
   await lock.release();
 }
 
 for await (const { revision, changes: changed } of changes) {
-  console.log("revision", revision, "sets", changed[0].put?.record?.key.toString());
+  console.log("revision", String(revision), "sets", changed[0].put?.record?.key.toString());
   break;
 }
 await client.close();

@@ -4,8 +4,8 @@
 /**
  * An answer of /cluster.json.
  * @typedef {{
- *   at_ms: number, asked: number | null, cluster: string, headline: string, summary: string,
- *   leader: number | null, term: number | null,
+ *   at_ms: number, asked: NodeId | null, cluster: string, headline: string, summary: string,
+ *   leader: NodeId | null, term: number | null,
  *   voters: number, voters_taking_part: number, quorum: number, may_fail: number | null,
  *   writes_per_s: number | null, reads_per_s: number | null,
  *   commit_micros_p50: number | null, commit_micros_p99: number | null,
@@ -18,12 +18,14 @@
 /**
  * One that does not answer has an `error`, and none of the optional fields.
  * @typedef {{
- *   node: number | null, address: string, kind: string | null, reachable: boolean, counts: boolean, takes_part: boolean,
+ *   node: NodeId | null, address: string, kind: string | null, reachable: boolean, counts: boolean, takes_part: boolean,
  *   behind: number | null, in_step: boolean, silent_for_ms: number | null, note: string, error?: string,
- *   failure?: string | null, role?: string, commit?: number, waiting_for?: number[], version?: string,
+ *   failure?: string | null, role?: string, commit?: number, waiting_for?: NodeId[], version?: string,
  *   receiving?: { done: number, total: number } | null, sync_micros_p50?: number | null,
  * }} ClusterNode
  */
+
+/** @typedef {number | string} NodeId */
 
 /** What the style sheet turns into a colour. @typedef {"good" | "calm" | "warn" | "bad"} Mood */
 

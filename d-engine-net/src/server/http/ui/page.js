@@ -208,13 +208,22 @@ function keepToken(given) {
   at("forget").hidden = !given;
 }
 
+/**
+ * Parses /cluster.json. Long node ids become strings, because a number is exact only up to 2^53.
+ * @param {string} text
+ */
+function parse(text) {
+  const ids = /"(?:node|leader|asked|waiting_for)":\s*(?:\d+|\[[\d,\s]*\])/g;
+  return JSON.parse(text.replace(ids, (field) => field.replace(/\d{16,}/g, '"$&"')));
+}
+
 async function ask() {
   try {
     /** @type {HeadersInit} */
     const headers = token ? { Authorization: `Bearer ${token}` } : {};
     const answer = await fetch(SOURCE, { headers, cache: "no-store", signal: AbortSignal.timeout(PATIENCE) });
     if (answer.status === 401) askForToken();
-    else if (answer.ok) show(await answer.json());
+    else if (answer.ok) show(parse(await answer.text()));
     else lose(capital((await answer.text()).trim() || `the node returned HTTP status ${answer.status}`));
   } catch (error) {
     const hangs = error instanceof DOMException && error.name === "TimeoutError";
