@@ -12,6 +12,7 @@ mod events;
 mod exposure;
 mod ipv6;
 mod log;
+mod notify;
 #[cfg(feature = "otel")]
 mod otel;
 mod repair;

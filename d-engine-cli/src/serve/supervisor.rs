@@ -2,16 +2,13 @@
 //!
 //! Nothing is sent unless the service manager sets `NOTIFY_SOCKET`.
 
-use std::ffi::OsStr;
-use std::io;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use d_engine::{Node, NodeStatus};
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 
-use super::log::warn;
+use super::notify::tell;
 
 /// Between two looks at the status of a node that is not ready yet, and of one that is.
 const LOOK: Duration = Duration::from_millis(20);
@@ -20,7 +17,6 @@ const LOOK_LATER: Duration = Duration::from_secs(2);
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How much longer than its deadline a call may take while the event loop lives.
 const LATE_MAX: Duration = Duration::from_secs(10);
-const SEND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reports until the node has ended. No call of the node takes longer than `request_timeout`.
 pub(super) async fn report(node: &Node, request_timeout: Duration) {
@@ -70,11 +66,9 @@ async fn report_state(node: &Node) {
         if now != state {
             news.push(NotifyState::Status(&now));
         }
-        // The service manager would wait forever for a start whose message was lost.
-        if tell(&news) {
-            start.take_if(|_| has_started);
-            state = now;
-        }
+        tell(&news);
+        start.take_if(|_| has_started);
+        state = now;
         tokio::time::sleep(if start.is_some() { LOOK } else { LOOK_LATER }).await;
     }
 }
@@ -134,34 +128,6 @@ fn in_words(status: &NodeStatus) -> String {
     }
 }
 
-/// Returns false if the message timed out, and may be sent again.
-fn tell(news: &[NotifyState<'_>]) -> bool {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty() && !news.is_empty()) else {
-        return true;
-    };
-    let message: String = news.iter().map(|state| state.to_string() + "\n").collect();
-    let Err(error) = send(&message, &socket) else { return true };
-    warn(format_args!("cannot notify the service manager through NOTIFY_SOCKET: {error}"));
-    error.kind() != io::ErrorKind::WouldBlock
-}
-
-/// Gives up if the socket's queue stays full, because a service manager that has stopped reading must not block the node.
-fn send(message: &str, socket: &OsStr) -> io::Result<()> {
-    let sender = UnixDatagram::unbound()?;
-    sender.set_write_timeout(Some(SEND_TIMEOUT))?;
-    sender.send_to_addr(message.as_bytes(), &address(socket)?).map(drop)
-}
-
-/// A leading `@` denotes Linux's abstract namespace, which `sd_notify::notify` does not support.
-fn address(socket: &OsStr) -> io::Result<SocketAddr> {
-    #[cfg(target_os = "linux")]
-    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
-        use std::os::linux::net::SocketAddrExt as _;
-        return SocketAddr::from_abstract_name(name);
-    }
-    SocketAddr::from_pathname(socket)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,16 +144,6 @@ mod tests {
         assert!(!is_over(NodeStatus::default(), false, Duration::ZERO), "an election");
         assert!(is_over(NodeStatus::default(), false, LEADER_WAIT_MAX), "the others are down");
         assert!(is_over(NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() }, false, Duration::ZERO));
-    }
-
-    #[test]
-    fn a_socket_that_nobody_reads_does_not_block_the_sender() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("notify");
-        let _unread = UnixDatagram::bind(&path).unwrap();
-        let error = (0..100_000).find_map(|_| send("WATCHDOG=1\n", path.as_os_str()).err()).unwrap();
-        // macOS fails at once, with another error.
-        assert!(error.kind() == io::ErrorKind::WouldBlock || !cfg!(target_os = "linux"), "{error}");
     }
 
     #[test]

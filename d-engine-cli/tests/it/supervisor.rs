@@ -81,6 +81,28 @@ fn an_abstract_socket_is_notified() {
     manager.wait_for("READY=1");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_serves_and_stops_while_nobody_reads_its_notifications_and_ready_is_not_lost() {
+    let mut manager = Manager::new();
+    let path = manager.directory.path().join("notify");
+    let fill = || {
+        let send = || {
+            let sender = UnixDatagram::unbound().unwrap();
+            sender.set_nonblocking(true).unwrap();
+            sender.send_to(b"FILLER=1", &path)
+        };
+        assert!((0..100_000).any(|_| send().is_err()));
+    };
+    fill();
+    let node = manager.start(&[]);
+    node.run(&["put", "k", "v"]).ok();
+    manager.wait_for("READY=1");
+    manager.wait_for("WATCHDOG=1");
+    fill();
+    assert_eq!(node.terminate(), 0);
+}
+
 #[test]
 fn a_node_that_is_stopped_while_it_starts_exits_with_code_0() {
     let mut manager = Manager::new();
