@@ -70,10 +70,26 @@ pub(super) async fn observe(client: &ClientArguments) -> Result<ClusterObserver,
         Err(error @ ClientError::Rejected { .. }) => Err(Failure::of_request(&error, "d-engine status")),
         Err(error) => {
             let endpoints = client.endpoints.join(", ");
+            if after_refused_connection(&error).is_none()
+                && let Some(address) = first_listening(&client.endpoints).await
+            {
+                // A node is running there, and its health check says what it waits for.
+                let why = format!("cannot get the status from {endpoints}: {error}");
+                return Err(Failure::new(why).next(format!("d-engine health {address}")));
+            }
             let next = after_refused_connection(&error).unwrap_or("d-engine serve --data DIR --id N --listen IP:PORT");
             Err(Failure::new(format!("no response from {endpoints}: {error}")).next(next))
         }
     }
+}
+
+async fn first_listening(endpoints: &[String]) -> Option<&str> {
+    for address in endpoints.iter().filter_map(|endpoint| endpoint.trim_end_matches('/').rsplit('/').next()) {
+        if matches!(tokio::time::timeout(POLL, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_))) {
+            return Some(address);
+        }
+    }
+    None
 }
 
 /// Why the answers cannot all be meant, and an address to look at.
