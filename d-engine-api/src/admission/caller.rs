@@ -10,6 +10,7 @@ use d_engine_core::sync::lock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Forward;
 use super::audit::{Action, Refusals};
 use super::leases::is_about_lease;
 use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
@@ -244,6 +245,15 @@ impl Caller {
             self.node().ask(revision_query(), ReadMode::Linearizable).await?;
         }
         Ok(())
+    }
+
+    /// Like [`catch_up`](Caller::catch_up), but a caller that finds the leader itself is not kept waiting for an election. If its
+    /// deadline passed here, it could not know that the write had no effect.
+    pub(super) async fn catch_up_for(&self, forward: Forward) -> Result<()> {
+        if forward == Forward::Never && self.must_catch_up() && self.node().status().leader.is_none() {
+            self.node().readiness().map_err(ClientError::unavailable)?;
+        }
+        self.catch_up().await
     }
 
     pub(super) fn must_catch_up(&self) -> bool {

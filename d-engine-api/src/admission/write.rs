@@ -60,6 +60,16 @@ impl Caller {
     /// # Errors
     /// `Rejected` if a check fails, or `Unavailable` if a check requires a quorum and there is none.
     pub fn admit(&self, write: Write, response_len_max: usize) -> impl Future<Output = Result<Admitted>> + Send {
+        self.admit_for(write, response_len_max, Forward::ToLeader)
+    }
+
+    /// Like [`admit`](Caller::admit). With [`Forward::Never`], a node without a leader returns `Unavailable` instead of waiting.
+    pub fn admit_for(
+        &self,
+        write: Write,
+        response_len_max: usize,
+        forward: Forward,
+    ) -> impl Future<Output = Result<Admitted>> + Send {
         let node = self.node();
         // The future of an `async fn` would hold a second copy of the write.
         async move {
@@ -70,7 +80,7 @@ impl Caller {
                     None => decode(command)?,
                 },
                 Write::Opaque(command) => {
-                    self.catch_up().await?;
+                    self.catch_up_for(forward).await?;
                     if !self.is_checked() {
                         return Ok(Admitted { command, is_key_value: false });
                     }
@@ -79,7 +89,7 @@ impl Caller {
                 }
             };
             check_write(node, &request.command)?;
-            self.catch_up().await?;
+            self.catch_up_for(forward).await?;
             if self.is_checked() && !self.is_permitted_put(&request.command) {
                 // Boxed to keep the future of every write small.
                 Box::pin(self.authorize_write(&request.command)).await?;

@@ -1,13 +1,16 @@
 //! One connection to one node, for any request.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Download;
 use super::login::Login;
 use super::pipeline::{Pipeline, QueuedRequest, is_write, no_answer};
 use crate::api::{
@@ -21,9 +24,14 @@ use crate::wire::convert::{
     status_from_wire,
 };
 use crate::wire::credentials::Credentials;
+use crate::wire::dial::addresses_of;
+use crate::wire::route::Start;
 use crate::wire::v1;
 use crate::wire::v1::request::Op;
 use crate::wire::v1::response::Result as Outcome;
+
+/// A connection stays at an address for at least this long, so that many failing callers do not cause a storm of connections.
+const STAY_MIN: Duration = Duration::from_millis(50);
 
 /// One pipelined connection to one node: connects when first used and again after it broke. Cheap to clone.
 ///
@@ -72,8 +80,35 @@ impl Connection {
     }
 
     pub(super) fn with(address: &str, login: Login) -> Self {
+        Self::starting(address, Start::Anywhere, login)
+    }
+
+    fn starting(address: &str, start: Start, login: Login) -> Self {
         let address = host_and_port(address).to_owned();
-        Self { owner: Arc::new(Owner { pipeline: Arc::new(Pipeline::new(address, login)) }) }
+        Self { owner: Arc::new(Owner { pipeline: Arc::new(Pipeline::new(address, start, login)) }) }
+    }
+
+    /// Returns another connection that dials only `socket`, one of the addresses of the host name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_at(&self, socket: SocketAddr) -> Self {
+        Self::starting(self.address(), Start::Only(socket), self.owner.pipeline.login().clone())
+    }
+
+    /// Returns one connection for each address of the host name, or only this connection unless there are several.
+    #[doc(hidden)]
+    pub async fn per_address(&self) -> Vec<Self> {
+        match &addresses_of(self.owner.pipeline.route().names, self.address()).await[..] {
+            [] | [_] => vec![self.clone()],
+            several => several.iter().map(|socket| self.only_at(*socket)).collect(),
+        }
+    }
+
+    /// Like [`Download::open`], from the node that this connection leads to.
+    #[doc(hidden)]
+    pub async fn download(&self, local: bool) -> Result<Download> {
+        let pipeline = &self.owner.pipeline;
+        Download::open_as(pipeline.login(), self.address(), pipeline.route(), local).await
     }
 
     /// The address as `host:port`.
@@ -222,6 +257,27 @@ impl Connection {
     /// Makes the next request open a new connection, unless requests are in flight. A load balancer may then choose another node.
     pub(super) fn reconnect_if_idle(&self) {
         self.owner.pipeline.end_stream_if_idle();
+    }
+
+    /// Moves this handle to the next address of its host name, if it is connected to the same node as `failed`. Requests in flight
+    /// continue on the old connection.
+    pub(super) fn leave(&mut self, failed: &Self) {
+        let pipeline = &self.owner.pipeline;
+        if let Start::At(socket) = pipeline.route().start()
+            && failed.owner.pipeline.route().current() == Some(socket)
+            && pipeline.route().names.has_several(self.address())
+            && pipeline.open_for().is_some_and(|time| time >= STAY_MIN)
+        {
+            *self = Self::starting(self.address(), Start::After(socket), pipeline.login().clone());
+        }
+    }
+
+    /// Makes later connections to the host name start at the address that has just served a request.
+    pub(super) fn note_served(&self) {
+        let route = self.owner.pipeline.route();
+        if let Some(socket) = route.current() {
+            route.names.served(self.address(), socket);
+        }
     }
 
     /// Whether both are clones of one connection.

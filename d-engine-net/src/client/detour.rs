@@ -49,7 +49,7 @@ impl ClientInner {
         if direct.is(via) {
             return None;
         }
-        if self.endpoints.iter().any(|endpoint| endpoint.is(&direct)) || read_lock(&self.preferred).is(&direct) {
+        if self.endpoints.contains(&direct) || read_lock(&self.preferred).is(&direct) {
             return Some(direct);
         }
         let deadline = Instant::now() + self.options.timeout;

@@ -11,6 +11,7 @@ use super::login::Login;
 use crate::api::{ClientError, PartNames, Result, SnapshotHead, SnapshotSource};
 use crate::wire::channel::dial;
 use crate::wire::convert::{chunk_from_wire, head_from_wire};
+use crate::wire::route::Route;
 use crate::wire::v1::fetched_snapshot::Part;
 use crate::wire::v1::snapshots_client::SnapshotsClient;
 use crate::wire::{FRAME_LEN_MAX, v1};
@@ -34,13 +35,13 @@ impl Download {
     /// `Unavailable` if the node cannot be reached or cannot take a snapshot, or if `local` is false and there is no
     /// leader with a quorum.
     pub async fn open(address: &str, local: bool) -> Result<Self> {
-        Self::open_as(&Login::default(), address, local).await
+        Self::open_as(&Login::default(), address, &Route::default(), local).await
     }
 
     /// [`open`](Download::open) by a caller with this login.
-    pub(super) async fn open_as(login: &Login, address: &str, local: bool) -> Result<Self> {
+    pub(super) async fn open_as(login: &Login, address: &str, route: &Route, local: bool) -> Result<Self> {
         let refused = |why| ClientError::unavailable(format!("connecting to {address}: {why}"));
-        let channel = dial(address, &login.security).await.map_err(refused)?;
+        let channel = dial(address, route, &login.security).await.map_err(refused)?;
         let mut client = SnapshotsClient::new(channel).max_decoding_message_size(FRAME_LEN_MAX);
         let answer = client
             .fetch(login.credentials.request(v1::FetchSnapshot { local }))

@@ -8,9 +8,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::login::Login;
 use super::pipeline::{OPEN_TIMEOUT, Pipeline, STREAM_ENDED};
 use crate::tls::Stream;
-use crate::wire::channel::connect;
+use crate::wire::channel::{endpoint, prepare};
+use crate::wire::dial::{Dialling, Reached};
 use crate::wire::liveness::KeepAlive;
 use crate::wire::pipeline_frame::{
     BATCH, CREDENTIALS, EMPTY_BATCH, END, PREAMBLE, has_preamble, put_frame, put_header, read_frame,
@@ -36,9 +38,24 @@ pub(super) enum NotOpened {
 pub(super) struct Framed(Stream);
 
 impl Framed {
+    /// Opens a pipeline at the first address that responds.
     pub(super) async fn open(pipeline: &Pipeline) -> Result<Self, NotOpened> {
-        let login = pipeline.login();
-        let (given, socket) = connect(pipeline.address()).await.map_err(NotOpened::Failed)?;
+        endpoint(pipeline.address()).map_err(NotOpened::Failed)?;
+        let greet = |reached: Reached| async move {
+            let address = reached.address;
+            match Self::greet(pipeline.login(), reached).await {
+                response @ (Ok(_) | Err(NotOpened::OnlyGrpc)) => Ok((address, response)),
+                Err(error) => Err(error),
+            }
+        };
+        let dialling = Dialling::along(pipeline.route(), pipeline.address());
+        let (address, response) = dialling.first_to_respond(greet, NotOpened::Failed).await?;
+        pipeline.route().settle(address);
+        response
+    }
+
+    async fn greet(login: &Login, Reached { given, socket, .. }: Reached) -> Result<Self, NotOpened> {
+        prepare(&socket).map_err(|error| NotOpened::Failed(error.to_string()))?;
         let stream = login.security.secure_for_frames(&given, socket).await.map_err(NotOpened::Failed)?;
         let mut stream = stream.ok_or(NotOpened::OnlyGrpc)?;
         let mut greeting = PREAMBLE.to_vec();

@@ -27,7 +27,7 @@ pub(super) struct GrpcStream {
 
 impl GrpcStream {
     pub(super) async fn open(pipeline: &Arc<Pipeline>, number: u64) -> Result<Self, String> {
-        let channel = dial(pipeline.address(), &pipeline.login().security).await?;
+        let channel = dial(pipeline.address(), pipeline.route(), &pipeline.login().security).await?;
         let mut client = PipelineClient::new(channel)
             .max_decoding_message_size(FRAME_LEN_MAX)
             .max_encoding_message_size(FRAME_LEN_MAX);

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use crate::tls::Security;
 use crate::wire::credentials::Credentials;
+use crate::wire::names::Names;
+use crate::wire::route::{Route, Start};
 
 /// Returns the address to dial for a member's address, if it is a different one.
 pub(super) type Translate = dyn Fn(&str) -> Option<String> + Send + Sync;
@@ -16,6 +18,8 @@ pub(super) struct Login {
     /// Plain frames are not tried.
     pub(super) is_grpc_only: bool,
     pub(super) translate: Option<Arc<Translate>>,
+    /// Replaces the system's resolver in tests.
+    pub(super) names: Option<&'static Names>,
 }
 
 impl Login {
@@ -29,6 +33,10 @@ impl Login {
     /// That of a node without TLS.
     pub(super) fn of_node() -> Self {
         Self { credentials: Credentials::Node, ..Self::default() }
+    }
+
+    pub(super) fn route(&self, start: Start) -> Route {
+        Route::new(self.names.unwrap_or_else(Names::of_system), start)
     }
 
     /// On connections that are secured alike.

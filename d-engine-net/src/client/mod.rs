@@ -3,6 +3,7 @@
 mod connection;
 mod detour;
 mod download;
+mod endpoints;
 mod framed;
 mod grpc;
 mod login;
@@ -41,7 +42,9 @@ use crate::wire::v1::request::Op;
 pub use connection::Connection;
 use detour::Detours;
 pub use download::Download;
+use endpoints::Endpoints;
 use login::Login;
+use pipeline::OPEN_TIMEOUT;
 use search::{Next, Search};
 use watch::WatchChannels;
 
@@ -87,7 +90,7 @@ impl ClientOptions {
 /// a proxy does not support it; see [`grpc_only`](Client::grpc_only). Watches and snapshot downloads always use gRPC.
 ///
 /// If the leader's address is unreachable, as it is behind a load balancer, the client has its requests forwarded by the
-/// node that it can reach.
+/// node that it can reach. An endpoint may be a host name with several addresses; the client moves on from one that fails.
 ///
 /// # Retries
 /// A request that is known to have had no effect is retried, on another node or after a pause, until it times out.
@@ -124,7 +127,7 @@ pub struct Client {
 struct ClientInner {
     options: ClientOptions,
     login: Login,
-    endpoints: Vec<Connection>,
+    endpoints: Endpoints,
     /// Index of the endpoint to try when the preferred one fails.
     next: AtomicUsize,
     /// The node that answered last, where calls begin.
@@ -262,13 +265,17 @@ impl Client {
         self.with_login(Login { translate: Some(Arc::new(translate)), ..self.shared.login.clone() })
     }
 
+    #[cfg(test)]
+    pub(crate) fn resolving(&self, names: &'static crate::wire::names::Names) -> Self {
+        self.with_login(Login { names: Some(names), ..self.shared.login.clone() })
+    }
+
     fn with_credentials(&self, credentials: Credentials) -> Self {
         self.with_login(self.shared.login.with(credentials))
     }
 
     fn with_login(&self, login: Login) -> Self {
-        let addresses: Vec<_> = self.shared.endpoints.iter().map(|endpoint| endpoint.address().to_owned()).collect();
-        Self::assemble(&addresses, self.shared.options.clone(), login)
+        Self::assemble(&self.shared.endpoints.addresses(), self.shared.options.clone(), login)
     }
 
     /// `addresses` are valid, and at least one.
@@ -280,7 +287,7 @@ impl Client {
         let shared = Arc::new_cyclic(|this| ClientInner {
             options,
             login,
-            endpoints: connections,
+            endpoints: Endpoints::new(connections),
             next: AtomicUsize::new(1),
             preferred: RwLock::new(first),
             others: Mutex::default(),
@@ -366,8 +373,7 @@ impl Client {
     /// ```
     pub fn observe(&self) -> ClusterObserver {
         let client = self.clone();
-        let endpoints: Vec<_> = self.shared.endpoints.iter().map(|endpoint| endpoint.address().to_owned()).collect();
-        ClusterObserver::new(endpoints, move |node, address| {
+        ClusterObserver::new(self.shared.endpoints.addresses(), move |node, address| {
             let client = client.clone();
             Box::pin(async move {
                 client.shared.report_of_member(node, &address).await.map_err(|error| match error {
@@ -470,10 +476,20 @@ impl Client {
     /// Returns the error of the last endpoint, usually `Unavailable`, if all of them fail.
     pub async fn download_snapshot(&self, local: bool) -> Result<Download> {
         let mut last = ClientError::unavailable("no endpoint was specified");
-        for endpoint in &self.shared.endpoints {
-            match Download::open_as(&self.shared.login, endpoint.address(), local).await {
-                Ok(download) => return Ok(download),
-                Err(error) => last = error,
+        for endpoint in self.shared.endpoints.all() {
+            for connection in endpoint.per_address().await {
+                // Taking a snapshot has no deadline, so a short request shows whether one of several addresses responds at all.
+                if !connection.is(&endpoint)
+                    && let Err(error @ ClientError::Unavailable { .. }) =
+                        retry_once(|| connection.status(Instant::now() + OPEN_TIMEOUT)).await
+                {
+                    last = error;
+                    continue;
+                }
+                match connection.download(local).await {
+                    Ok(download) => return Ok(download),
+                    Err(error) => last = error,
+                }
             }
         }
         Err(last)
@@ -553,10 +569,6 @@ impl ClientInner {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
                 Next::Same => connection,
-                Next::Rotate if self.endpoints.len() == 1 && self.endpoints[0].is(&connection) => {
-                    connection.reconnect_if_idle();
-                    connection
-                }
                 Next::Rotate => self.rotate(&connection),
                 // The node was allowed to forward the request, and did not.
                 Next::Leader(hint) if search.may_forward => self.connection(&hint.address),
@@ -576,6 +588,7 @@ impl ClientInner {
             error = match attempt(&connection, deadline, search.may_forward).await {
                 Ok(answer) => {
                     self.prefer(&connection);
+                    connection.note_served();
                     if search.may_forward {
                         self.start_forwarding();
                     }
@@ -599,24 +612,28 @@ impl ClientInner {
         }
     }
 
-    /// The next endpoint. It also becomes the preferred one if `failed` was.
+    /// Returns the next endpoint, or the next address of the only one. It also becomes the preferred one if `failed` was.
     fn rotate(&self, failed: &Connection) -> Connection {
-        let endpoints = &self.endpoints;
-        let mut next = &endpoints[self.next.fetch_add(1, Ordering::Relaxed) % endpoints.len()];
+        self.endpoints.leave(failed);
+        lock(&self.others).values_mut().for_each(|other| other.leave(failed));
+        let mut next = self.endpoints.at(self.next.fetch_add(1, Ordering::Relaxed));
         if next.is(failed) {
-            next = &endpoints[self.next.fetch_add(1, Ordering::Relaxed) % endpoints.len()];
+            next = self.endpoints.at(self.next.fetch_add(1, Ordering::Relaxed));
+        }
+        if next.is(failed) && self.endpoints.len() == 1 {
+            next.reconnect_if_idle();
         }
         if read_lock(&self.preferred).is(failed) {
-            self.prefer(next);
+            self.prefer(&next);
         }
-        next.clone()
+        next
     }
 
     fn connection(&self, address: &str) -> Connection {
         let translated = self.login.translate.as_ref().and_then(|translate| translate(address));
         let address = host_and_port(translated.as_deref().unwrap_or(address));
-        if let Some(endpoint) = self.endpoints.iter().find(|endpoint| endpoint.address() == address) {
-            return endpoint.clone();
+        if let Some(endpoint) = self.endpoints.find(address) {
+            return endpoint;
         }
         let mut others = lock(&self.others);
         if others.len() >= OTHERS_MAX && !others.contains_key(address) {
@@ -649,7 +666,7 @@ impl KvCalls for ClientInner {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("endpoints", &self.shared.endpoints).finish_non_exhaustive()
+        f.debug_struct("Client").field("endpoints", &self.shared.endpoints.all()).finish_non_exhaustive()
     }
 }
 

@@ -16,6 +16,7 @@ use super::grpc::GrpcStream;
 use super::login::Login;
 use crate::api::{ClientError, Reason, Result, TraceContext};
 use crate::sync::lock;
+use crate::wire::route::{Route, Start};
 use crate::wire::v1::request::Op;
 use crate::wire::v1::response::Result as Outcome;
 use crate::wire::{COMMAND_LEN_MAX, FRAME_LEN_TARGET, v1};
@@ -36,6 +37,7 @@ const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// The state that a connection and its task share.
 pub(super) struct Pipeline {
     address: String,
+    route: Route,
     login: Login,
     state: Mutex<State>,
     /// The queue is no longer empty.
@@ -56,6 +58,8 @@ struct State {
     completed: usize,
     /// Number of the current stream; requests are sent on this one alone.
     stream: u64,
+    /// When the current stream was opened, if it is open.
+    opened_at: Option<Instant>,
     /// Responses have arrived on the current stream.
     has_responses: bool,
     /// The bytes that may be sent on the current stream, if a proxy limits them, and an upper bound for the bytes sent so far.
@@ -110,9 +114,10 @@ impl InFlight {
 }
 
 impl Pipeline {
-    pub(super) fn new(address: String, login: Login) -> Self {
+    pub(super) fn new(address: String, start: Start, login: Login) -> Self {
         Self {
             address,
+            route: login.route(start),
             login,
             state: Mutex::default(),
             filled: Notify::new(),
@@ -123,6 +128,20 @@ impl Pipeline {
 
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    pub(super) fn route(&self) -> &Route {
+        &self.route
+    }
+
+    /// How long the current stream has been open, if it is.
+    pub(super) fn open_for(&self) -> Option<Duration> {
+        lock(&self.state).opened_at.map(|at| at.elapsed())
+    }
+
+    fn note_opened(&self) {
+        let mut state = lock(&self.state);
+        (state.failed, state.opened_at) = (None, Some(Instant::now()));
     }
 
     pub(super) fn login(&self) -> &Login {
@@ -138,6 +157,7 @@ impl Pipeline {
     pub(super) fn end_stream_if_idle(&self) {
         let mut state = lock(&self.state);
         if state.sent.is_empty() && std::mem::take(&mut state.has_responses) {
+            self.route.advance();
             state.stream += 1;
             self.filled.notify_one();
         }
@@ -260,6 +280,7 @@ impl Pipeline {
     fn give_up_sent(&self, why: &str) {
         let mut state = lock(&self.state);
         state.stream += 1;
+        state.opened_at = None;
         (state.has_responses, state.stream_len_max, state.stream_len) = (false, None, 0);
         let sent = std::mem::take(&mut state.sent);
         drop(state);
@@ -367,7 +388,7 @@ async fn converse(pipeline: &Arc<Pipeline>, was_silent: &mut bool) -> Result<Str
     if !std::mem::take(was_silent) && !pipeline.login.is_grpc_only {
         match Framed::open(pipeline).await {
             Ok(framed) => {
-                lock(&pipeline.state).failed = None;
+                pipeline.note_opened();
                 return Ok(framed.run(pipeline, number).await);
             }
             Err(NotOpened::OnlyGrpc) => {}
@@ -378,8 +399,8 @@ async fn converse(pipeline: &Arc<Pipeline>, was_silent: &mut bool) -> Result<Str
             Err(NotOpened::Failed(why)) => return Err(why),
         }
     }
-    let stream = GrpcStream::open(pipeline, number).await?;
-    lock(&pipeline.state).failed = None;
+    let stream = GrpcStream::open(pipeline, number).await.inspect_err(|_| pipeline.route.advance())?;
+    pipeline.note_opened();
     Ok(stream.run(pipeline).await)
 }
 
@@ -406,7 +427,7 @@ mod tests {
 
     #[test]
     fn a_limited_stream_ends_before_its_limit_and_the_next_one_sends_the_rest() {
-        let pipeline = Pipeline::new("node:1".to_owned(), Login::default());
+        let pipeline = Pipeline::new("node:1".to_owned(), Start::Anywhere, Login::default());
         for len in [400_000, 400_000, 400_000, 2_000_000] {
             let op = Op::Propose(v1::Propose { command: vec![0; len].into(), ..Default::default() });
             let mut state = lock(&pipeline.state);

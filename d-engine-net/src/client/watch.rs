@@ -16,6 +16,7 @@ use crate::api::{ClientError, KvCalls as _, Reason, Result, WatchStream, watch_b
 use crate::sync::lock;
 use crate::wire::channel::dial_with;
 use crate::wire::convert::{watch_message_from_wire, watch_to_wire};
+use crate::wire::route::{Route, Start};
 use crate::wire::v1::watch_client::WatchClient;
 use crate::wire::{FRAME_LEN_MAX, v1};
 
@@ -33,7 +34,7 @@ const CONNECTION_WINDOW_LEN: u32 = STREAM_WINDOW_LEN * WATCHES_MAX as u32;
 
 /// Connections to the nodes with watches, now or before.
 pub(super) struct WatchChannels {
-    endpoints: Vec<String>,
+    endpoints: Vec<(String, Route)>,
     login: Login,
     open: Mutex<HashMap<String, Vec<SharedChannel>>>,
     /// Index of the endpoint for the next watch. Every node serves watches from its own copy, so they are spread over
@@ -70,7 +71,7 @@ impl SharedChannel {
 
 impl WatchChannels {
     pub(super) fn new(endpoints: impl IntoIterator<Item = String>, login: Login) -> Self {
-        let endpoints: Vec<_> = endpoints.into_iter().collect();
+        let endpoints: Vec<_> = endpoints.into_iter().map(|address| (address, login.route(Start::Anywhere))).collect();
         let first = fastrand::usize(..endpoints.len().max(1));
         Self { endpoints, login, open: Mutex::default(), next: first.into() }
     }
@@ -86,9 +87,9 @@ impl WatchChannels {
         let (mut kept_from, mut refusal) = (None, None);
         let (mut tried, mut refused) = (0, 0);
         loop {
-            let address = &self.endpoints[(first + tried) % self.endpoints.len()];
+            let (address, route) = &self.endpoints[(first + tried) % self.endpoints.len()];
             let attempt = deadline.min(Instant::now() + OPEN_TIMEOUT);
-            let begin = async { watch_begun(self.watch_at(address, request.clone()).await?).await };
+            let begin = async { watch_begun(self.watch_at(address, route, request.clone()).await?).await };
             match timeout_at(attempt, begin).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(ClientError::Rejected { why: Reason::Compacted { first_revision } })) => {
@@ -99,6 +100,7 @@ impl WatchChannels {
                 Ok(Err(error @ ClientError::Rejected { .. })) => return Err(error),
                 failed => {
                     lock(&self.open).remove(address);
+                    route.advance();
                     // A timeout must not hide an earlier refusal: the last attempt may have had almost no time.
                     refusal = failed.ok().and_then(Result::err).or(refusal);
                 }
@@ -119,8 +121,8 @@ impl WatchChannels {
         }
     }
 
-    async fn watch_at(&self, address: &str, request: v1::WatchRequest) -> Result<WatchStream> {
-        let shared = self.channel(address).await?;
+    async fn watch_at(&self, address: &str, route: &Route, request: v1::WatchRequest) -> Result<WatchStream> {
+        let shared = self.channel(address, route).await?;
         let mut client = WatchClient::new(shared.channel.clone()).max_decoding_message_size(FRAME_LEN_MAX);
         let from = address.to_owned();
         let responses = client
@@ -141,7 +143,7 @@ impl WatchChannels {
     }
 
     /// A connection with room for one more watch.
-    async fn channel(&self, address: &str) -> Result<SharedChannel> {
+    async fn channel(&self, address: &str, route: &Route) -> Result<SharedChannel> {
         let with_room =
             |channels: &[SharedChannel]| channels.iter().find(|shared| shared.watches() < WATCHES_MAX).cloned();
         if let Some(shared) = lock(&self.open).get(address).and_then(|channels| with_room(channels)) {
@@ -151,7 +153,7 @@ impl WatchChannels {
             endpoint.initial_stream_window_size(STREAM_WINDOW_LEN).initial_connection_window_size(CONNECTION_WINDOW_LEN)
         };
         let refused = |why| ClientError::unavailable(format!("connecting to {address}: {why}"));
-        let channel = dial_with(address, &self.login.security, windows).await.map_err(refused)?;
+        let channel = dial_with(address, route, &self.login.security, windows).await.map_err(refused)?;
         let mut open = lock(&self.open);
         let channels = open.entry(address.to_owned()).or_default();
         // Of concurrent calls that have all connected, the first provides the connection for the others.

@@ -27,6 +27,7 @@ use crate::traffic::Traffic;
 use crate::wire::channel::host_and_port;
 use crate::wire::convert::hello_to_wire;
 use crate::wire::names::Names;
+use crate::wire::route::{Route, Start};
 use crate::wire::{Hello, v1};
 use addresses::Addresses;
 use foreign::ForeignCallers;
@@ -262,7 +263,13 @@ impl Peers {
 
     /// The address at which a peer is connected now.
     pub fn reached_at(&self, node: u64) -> Option<String> {
-        lock(&self.shared.links).get(&node)?.reached_at()
+        self.reached(node).map(|(address, _)| address)
+    }
+
+    /// Like [`reached_at`](Peers::reached_at), with the resolved address. The other addresses of a host name may lead to other nodes.
+    #[doc(hidden)]
+    pub fn reached(&self, node: u64) -> Option<(String, std::net::SocketAddr)> {
+        lock(&self.shared.links).get(&node)?.reached()
     }
 
     /// Sends messages, those to each peer in their order; never waits. Messages for which the socket has no room are
@@ -290,11 +297,13 @@ impl Peers {
     /// In plain words why the peer cannot be reached or does not accept it.
     pub async fn offer_snapshot(&self, to: u64, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
         let configured = || lock(&self.shared.addresses).to_dial().remove(&to)?.addresses.into_iter().next();
-        let address = self.reached_at(to).or_else(configured);
-        let address = address.ok_or_else(|| format!("the address of node {to} is unknown"))?;
+        let (address, start) = match self.reached(to) {
+            Some((address, socket)) => (address, Start::Only(socket)),
+            None => (configured().ok_or_else(|| format!("the address of node {to} is unknown"))?, Start::Anywhere),
+        };
         let hello = self.shared.hello.borrow().clone();
         let security = self.shared.tls.clone().map_or(Security::Plain, Security::Node);
-        snapshot::offer_secured(&security, &address, &hello, to, offer).await
+        snapshot::offer_secured(&security, &address, &Route::new(self.shared.names, start), &hello, to, offer).await
     }
 
     /// Reports what has come and gone on the port that these peers and the server share.

@@ -18,6 +18,7 @@ use crate::tls::Security;
 use crate::wire::channel::{dial, stream_end};
 use crate::wire::convert::{chunk_to_wire, log_id_from_wire, offer_to_wire};
 use crate::wire::credentials::Credentials;
+use crate::wire::route::Route;
 use crate::wire::v1::snapshot_answer::Answer;
 use crate::wire::v1::snapshot_frame::Frame;
 use crate::wire::v1::snapshots_client::SnapshotsClient;
@@ -40,18 +41,19 @@ pub async fn offer_snapshot(
     to: u64,
     offer: SnapshotOffer,
 ) -> Result<SnapshotAnswer, String> {
-    offer_secured(&Security::Plain, address, hello, to, offer).await
+    offer_secured(&Security::Plain, address, &Route::default(), hello, to, offer).await
 }
 
 /// [`offer_snapshot`] on a connection that may be encrypted.
 pub(super) async fn offer_secured(
     security: &Security,
     address: &str,
+    route: &Route,
     hello: &Hello,
     to: u64,
     offer: SnapshotOffer,
 ) -> Result<SnapshotAnswer, String> {
-    let channel = dial(address, security).await?;
+    let channel = dial(address, route, security).await?;
     let (frames, waiting) = mpsc::channel(MESSAGES_AHEAD);
     let offer = offer_to_wire(&offer, hello, to);
     let outgoing = stream::unfold((Some(Frame::Offer(offer)), waiting), |(first, mut waiting)| async move {

@@ -16,6 +16,7 @@ use crate::tls::Security;
 use crate::wire::channel::dial;
 use crate::wire::convert::offer_to_wire;
 use crate::wire::credentials::Credentials;
+use crate::wire::route::Route;
 use crate::wire::v1::access_client::AccessClient;
 use crate::wire::v1::cluster_client::ClusterClient;
 use crate::wire::v1::kv_client::KvClient;
@@ -59,7 +60,7 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
     }
     callers.push(Credentials::Node);
     server.node.access.set(true, users.iter());
-    let channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
 
     let (mut table, mut wrong) =
         (format!("{:<44}{}", "call", CALLERS.map(|name| format!("{name:>8}")).concat()), vec![]);
@@ -157,7 +158,7 @@ async fn get_in_one_frame(server: &FakeServer, caller: &Credentials, keys: &[&'s
         v1::Request { id, op: Some(Op::Read(read)), ..Default::default() }
     };
     let frames = stream::iter([v1::RequestBatch { requests: (0..).zip(keys).map(get).collect() }]);
-    let mut pipeline = PipelineClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut pipeline = PipelineClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let mut batches = pipeline.open(caller.request(frames)).await.unwrap().into_inner();
     let mut responses = Vec::new();
     while let Some(batch) = batches.message().await.unwrap() {
@@ -191,7 +192,7 @@ async fn a_read_is_refused_if_access_control_comes_on_while_it_waits() {
         assert_eq!(get_in_one_frame(&server, &Credentials::None, keys).await, vec![false; keys.len()]);
         server.node.access.set(false, [].iter());
     }
-    let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut kv = KvClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     assert_eq!(verdict(&kv.get(v1::GetRequest { key: "k".into(), mode: 0 }).await), 't');
     server.stop().await;
 }

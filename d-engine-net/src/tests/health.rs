@@ -22,6 +22,7 @@ use crate::wire::filled;
 use crate::wire::health::health_check_response::ServingStatus::{NotServing, ServiceUnknown, Serving};
 use crate::wire::health::health_client::HealthClient;
 use crate::wire::health::{HealthCheckRequest, HealthListRequest};
+use crate::wire::route::Route;
 use crate::wire::v1;
 use crate::wire::v1::kv_client::KvClient;
 
@@ -32,7 +33,7 @@ fn of(service: &str) -> HealthCheckRequest {
 #[tokio::test]
 async fn the_process_always_serves_and_its_services_while_the_node_is_ready() {
     let server = FakeServer::start().await;
-    let mut health = HealthClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut health = HealthClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let mut changes = health.watch(of("d_engine.v1.Kv")).await.unwrap().into_inner();
     let mut unknown = health.watch(of("other")).await.unwrap().into_inner();
     assert_eq!(changes.message().await.unwrap().unwrap().status(), Serving);
@@ -53,7 +54,7 @@ async fn the_process_always_serves_and_its_services_while_the_node_is_ready() {
 async fn a_refused_connection_answers_health_checks_and_nothing_else() {
     let server = FakeServer::start_limited(filled!(ServerLimits { connections: 1 })).await;
     let _held = TcpStream::connect(&server.address).await.unwrap();
-    let dial = async || dial(&server.address, &Security::Plain).await.unwrap();
+    let dial = async || dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     assert_eq!(HealthClient::new(dial().await).check(of("")).await.unwrap().into_inner().status(), Serving);
     let refused = KvClient::new(dial().await).get(v1::GetRequest::default()).await.unwrap_err();
     assert!(refused.message().contains("limits.max_connections"), "{refused}");
@@ -67,7 +68,7 @@ async fn a_refused_connection_answers_health_checks_and_nothing_else() {
 #[tokio::test]
 async fn tools_learn_the_services_from_the_node() {
     let server = FakeServer::start().await;
-    let channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     let ask = |request| ServerReflectionRequest { host: String::new(), message_request: Some(request) };
     let questions = [
         ask(MessageRequest::ListServices(String::new())),

@@ -17,6 +17,7 @@ use crate::sync::lock;
 use crate::tls::{ClientTls, Purpose, Security};
 use crate::wire::channel::dial;
 use crate::wire::filled;
+use crate::wire::route::Route;
 
 /// Sends bytes, and gives everything that comes until the server ends the connection.
 async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
@@ -155,7 +156,7 @@ async fn a_node_full_of_clients_still_says_that_it_is_well() {
 #[tokio::test]
 async fn the_same_paths_answer_by_http2() {
     let server = FakeServer::start().await;
-    let mut channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let mut channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     for (method, path, expected, len) in
         [("GET", "/healthz", 200, "3"), ("HEAD", "/healthz", 200, "3"), ("GET", "/x", 404, "")]
     {

@@ -14,6 +14,7 @@ use crate::client::{Client, Connection};
 use crate::tls::Security;
 use crate::wire::channel::dial;
 use crate::wire::filled;
+use crate::wire::route::Route;
 use crate::wire::v1;
 use crate::wire::v1::kv_client::KvClient;
 use crate::wire::v1::watch_client::WatchClient;
@@ -29,8 +30,8 @@ async fn connections_beyond_the_limit_are_refused_by_its_name_and_those_before_g
         (filled!(ServerLimits { connections_per_address: 2 }), "limits.max_connections_per_address"),
     ] {
         let server = start(limits).await;
-        let first = dial(&server.address, &Security::Plain).await.unwrap();
-        let second = dial(&server.address, &Security::Plain).await.unwrap();
+        let first = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
+        let second = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
         KvClient::new(first.clone()).get(v1::GetRequest::default()).await.unwrap();
         KvClient::new(second.clone()).get(v1::GetRequest::default()).await.unwrap();
         let client = Client::new([server.address.clone()]).unwrap();
@@ -44,7 +45,7 @@ async fn connections_beyond_the_limit_are_refused_by_its_name_and_those_before_g
 #[tokio::test]
 async fn watches_beyond_the_limit_are_refused_by_its_name() {
     let server = start(filled!(ServerLimits { watches: 1 })).await;
-    let mut watches = WatchClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut watches = WatchClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let open = watches.open(v1::WatchRequest::default()).await.unwrap();
     let refused = watches.open(v1::WatchRequest::default()).await.unwrap_err();
     assert!(refused.message().contains("limits.max_watches"), "{refused}");
@@ -55,7 +56,7 @@ async fn watches_beyond_the_limit_are_refused_by_its_name() {
 #[tokio::test]
 async fn a_request_that_is_too_long_is_refused_before_it_arrives() {
     let server = start(filled!(ServerLimits { request_bytes: 1000 })).await;
-    let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut kv = KvClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let put = |len| v1::PutRequest { key: "k".into(), value: Bytes::from(vec![0; len]), ..Default::default() };
     kv.put(put(900)).await.unwrap();
     let refused = kv.put(put(1000)).await.unwrap_err();
@@ -67,7 +68,7 @@ async fn a_request_that_is_too_long_is_refused_before_it_arrives() {
 #[tokio::test]
 async fn a_request_that_does_not_arrive_in_time_is_refused_and_its_connection_goes_on() {
     let server = start(filled!(ServerLimits { receive_timeout: Duration::from_millis(1) })).await;
-    let channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     let (requests, waiting) = tokio::sync::mpsc::channel::<v1::RequestBatch>(1);
     let pipeline = tokio_stream::wrappers::ReceiverStream::new(waiting);
     let opened = v1::pipeline_client::PipelineClient::new(channel.clone()).open(pipeline).await.unwrap();
@@ -93,7 +94,7 @@ async fn a_request_that_does_not_arrive_in_time_is_refused_and_its_connection_go
 async fn requests_above_the_rate_are_refused_by_its_name_on_every_service() {
     steadily(async {
         let server = start(filled!(ServerLimits { requests_per_s: 1 })).await;
-        let mut kv = KvClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+        let mut kv = KvClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
         kv.get(v1::GetRequest::default()).await.unwrap();
         let refused = kv.get(v1::GetRequest::default()).await.unwrap_err();
         assert!(refused.message().contains("limits.max_requests_per_s"), "{refused}");

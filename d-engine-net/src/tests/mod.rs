@@ -11,6 +11,9 @@ mod http;
 mod limits;
 mod links;
 mod listeners;
+// Only Linux has several IPv4 loopback addresses.
+#[cfg(target_os = "linux")]
+mod names;
 mod sessions;
 mod snapshots;
 mod tls;

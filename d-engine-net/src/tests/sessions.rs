@@ -13,6 +13,7 @@ use crate::api::{ClientError, Delete, Put, ReadMode, Reason, Txn, Watch, Watched
 use crate::client::{Client, ClientOptions};
 use crate::tls::Security;
 use crate::wire::channel::dial;
+use crate::wire::route::Route;
 use crate::wire::v1;
 use crate::wire::v1::watch_client::WatchClient;
 use crate::wire::v1::watch_response::Event;
@@ -156,7 +157,7 @@ async fn a_watch_ends_as_compacted_only_if_no_node_that_answers_keeps_the_change
 #[tokio::test]
 async fn the_last_response_of_a_watch_gives_the_reason() {
     let server = FakeServer::start().await;
-    let mut watches = WatchClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut watches = WatchClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let open = v1::WatchRequest::default;
     for (end, why) in [
         (
@@ -186,7 +187,7 @@ async fn the_last_response_of_a_watch_gives_the_reason() {
 async fn another_state_machine_has_no_watches() {
     let server = FakeServer::start().await;
     *crate::sync::lock(&server.node.foreign) = true;
-    let mut watches = WatchClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut watches = WatchClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     assert_eq!(watches.open(v1::WatchRequest::default()).await.unwrap_err().code(), Code::InvalidArgument);
     let error = client(&[&server]).watch(Watch::key("k")).await.unwrap_err();
     assert!(matches!(error, ClientError::Rejected { why: Reason::Unsupported { .. } }), "{error}");

@@ -12,6 +12,7 @@ use crate::sync::lock;
 use crate::tls::Security;
 use crate::wire::channel::dial;
 use crate::wire::convert::{status_from_wire, status_to_error};
+use crate::wire::route::Route;
 use crate::wire::v1;
 use crate::wire::v1::cluster_client::ClusterClient;
 use crate::wire::v1::kv_client::KvClient;
@@ -19,7 +20,7 @@ use crate::wire::v1::{GetRequest, PutRequest};
 
 async fn start() -> (FakeServer, Channel) {
     let server = FakeServer::start().await;
-    let channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     (server, channel)
 }
 

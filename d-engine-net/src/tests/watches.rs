@@ -13,6 +13,7 @@ use crate::api::{ClientError, Watch, Watched};
 use crate::client::{Client, ClientOptions};
 use crate::tls::Security;
 use crate::wire::channel::dial;
+use crate::wire::route::Route;
 use crate::wire::v1;
 use crate::wire::v1::kv_client::KvClient;
 use crate::wire::v1::watch_client::WatchClient;
@@ -20,7 +21,7 @@ use crate::wire::v1::watch_client::WatchClient;
 #[tokio::test]
 async fn thousands_of_open_watches_leave_room_for_calls_on_their_connection() {
     let server = FakeServer::start().await;
-    let channel = dial(&server.address, &Security::Plain).await.unwrap();
+    let channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
     let mut watches = WatchClient::new(channel.clone());
     let mut open = Vec::new();
     for _ in 0..5_000 {
@@ -64,7 +65,7 @@ async fn a_watch_that_cannot_start_reports_a_refusal_rather_than_a_later_timeout
 async fn a_watch_without_a_first_revision_needs_a_quorum_to_begin() {
     let server = FakeServer::start().await;
     server.node.fail_with(ClientError::unavailable("no leader is known"));
-    let mut watches = WatchClient::new(dial(&server.address, &Security::Plain).await.unwrap());
+    let mut watches = WatchClient::new(dial(&server.address, &Route::default(), &Security::Plain).await.unwrap());
     let refused = watches.open(v1::WatchRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     // A watch from a given revision needs no other node.

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::tls::{Security, Stream};
 use crate::wire::dial::{Dialling, Reached};
 use crate::wire::liveness::{NO_PING_TIMEOUT, SILENT_TICKS, Watched, require_progress};
-use crate::wire::names::Names;
+use crate::wire::route::Route;
 use crate::wire::{HTTP2_FRAME_LEN, WINDOW_LEN};
 
 /// An idle node is pinged at this interval.
@@ -45,35 +45,36 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
 }
 
 /// Connects, or says in plain words why not.
-pub(crate) async fn dial(address: &str, security: &Security) -> Result<Channel, String> {
-    dial_with(address, security, |endpoint| endpoint).await
+pub(crate) async fn dial(address: &str, route: &Route, security: &Security) -> Result<Channel, String> {
+    dial_with(address, route, security, |endpoint| endpoint).await
 }
 
 /// [`dial`] with other settings. The future is boxed so that the HTTP/2 client is compiled here, and not again in each calling crate.
 #[inline(never)]
 pub(crate) fn dial_with(
     address: &str,
+    route: &Route,
     security: &Security,
     set: fn(Endpoint) -> Endpoint,
 ) -> BoxFuture<'static, Result<Channel, String>> {
-    let connector = Connector { address: host_and_port(address).to_owned(), security: security.clone() };
+    let connector =
+        Connector { address: host_and_port(address).to_owned(), route: route.clone(), security: security.clone() };
     let endpoint = endpoint(address).map(set);
     Box::pin(async move { endpoint?.connect_with_connector(connector).await.map_err(|error| causes(&error)) })
 }
 
-/// Opens a socket for calls; gives the address that it was opened to as well.
-pub(crate) async fn connect(address: &str) -> Result<(String, TcpStream), String> {
-    endpoint(address)?;
-    let Reached { given, socket } = Dialling::new(Names::of_system(), [address.to_owned()]).next().await?;
+/// Sets the options of a socket for requests.
+pub(crate) fn prepare(socket: &TcpStream) -> io::Result<()> {
     // Without this option, small requests wait until the ones before are acknowledged.
-    socket.set_nodelay(true).map_err(|error| error.to_string())?;
-    require_progress(&socket);
-    Ok((given, socket))
+    socket.set_nodelay(true)?;
+    require_progress(socket);
+    Ok(())
 }
 
 /// Opens the channel's connections as peers open theirs, also after one broke.
 struct Connector {
     address: String,
+    route: Route,
     security: Security,
 }
 
@@ -87,9 +88,12 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (address, security) = (self.address.clone(), self.security.clone());
+        let (address, route, security) = (self.address.clone(), self.route.clone(), self.security.clone());
         Box::pin(async move {
-            let (given, socket) = connect(&address).await.map_err(io::Error::other)?;
+            let Reached { given, address, socket } =
+                Dialling::along(&route, &address).next().await.map_err(io::Error::other)?;
+            route.settle(address);
+            prepare(&socket)?;
             let stream = security.secure(&given, socket).await.map_err(io::Error::other)?;
             Ok(TokioIo::new(Watched::until_silent(stream, SILENT_TICKS)))
         })

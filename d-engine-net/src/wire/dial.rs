@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::wire::names::Names;
+use crate::wire::route::{Route, Start};
 
 /// Time for one address to accept.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +27,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// The attempts to reach one node.
 pub(crate) struct Dialling {
     names: &'static Names,
+    start: Start,
     /// Addresses that have not been tried.
     untried: VecDeque<Target>,
     steps: FuturesUnordered<Pin<Box<dyn Future<Output = Step> + Send>>>,
@@ -61,6 +63,7 @@ enum Step {
 pub(crate) struct Reached {
     /// The given `host:port` that led to it.
     pub(crate) given: String,
+    pub(crate) address: SocketAddr,
     pub(crate) socket: TcpStream,
 }
 
@@ -69,6 +72,7 @@ impl Dialling {
     pub(crate) fn new(names: &'static Names, addresses: impl IntoIterator<Item = String>) -> Self {
         let mut dialling = Self {
             names,
+            start: Start::Anywhere,
             untried: VecDeque::new(),
             steps: FuturesUnordered::new(),
             connecting: 0,
@@ -82,12 +86,21 @@ impl Dialling {
         dialling
     }
 
+    /// Dials the addresses of `given` in the order of `route`.
+    pub(crate) fn along(route: &Route, given: &str) -> Self {
+        let mut dialling = Self { start: route.start(), ..Self::new(route.names, []) };
+        dialling.add(given.to_owned());
+        dialling
+    }
+
     fn add(&mut self, given: String) {
+        if let Start::Only(address) = self.start {
+            return self.untried.push_back(Target { given, address });
+        }
         if let Ok(address) = given.parse() {
             return self.untried.push_back(Target { given, address });
         }
-        let Some((host, port)) = given.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)))
-        else {
+        let Some((host, port)) = split(&given) else {
             return self.failures.push((given, "invalid address; use host:port".to_owned()));
         };
         let mut lookup = self.names.look_up(host);
@@ -107,7 +120,45 @@ impl Dialling {
         }));
     }
 
-    /// Connects to the next address that accepts. The other attempts continue in the next call.
+    /// Greets each address that accepts, and returns the first success. Each greeting has a head start over the next one.
+    ///
+    /// # Errors
+    /// The error of the first greeting that failed, or `unreachable` with the cause if no address accepted.
+    pub(crate) async fn first_to_respond<T, E, F: Future<Output = Result<T, E>>>(
+        mut self,
+        greet: impl Fn(Reached) -> F,
+        unreachable: fn(String) -> E,
+    ) -> Result<T, E> {
+        let mut greetings = FuturesUnordered::new();
+        let (mut next_greeting, mut exhausted, mut failure) = (None, None, None);
+        loop {
+            if let Some(why) = exhausted.take_if(|_| greetings.is_empty()) {
+                return Err(failure.unwrap_or_else(|| unreachable(why)));
+            }
+            let next = async {
+                if let Some(at) = next_greeting {
+                    sleep_until(at).await;
+                }
+                self.next().await
+            };
+            tokio::select! {
+                biased;
+                Some(greeted) = greetings.next() => match greeted {
+                    Ok(response) => return Ok(response),
+                    Err(error) => (failure, next_greeting) = (failure.or(Some(error)), None),
+                },
+                reached = next, if exhausted.is_none() => match reached {
+                    Ok(reached) => {
+                        greetings.push(greet(reached));
+                        next_greeting = Some(Instant::now() + HEAD_START);
+                    }
+                    Err(why) => exhausted = Some(why),
+                },
+            }
+        }
+    }
+
+    /// Connects to the next address that accepts. The other attempts continue in the next call. Cancel safe.
     ///
     /// # Errors
     /// No address is left; with the cause for each.
@@ -123,7 +174,7 @@ impl Dialling {
                     Some(Step::Connected { target, socket }) => {
                         self.connecting -= 1;
                         match socket {
-                            Ok(socket) => return Ok(self.reached(target, socket)),
+                            Ok(socket) => return Ok(Reached { given: target.given, address: target.address, socket }),
                             Err(why) => {
                                 self.failed(target.given, why);
                                 self.next_start = Instant::now();
@@ -148,8 +199,9 @@ impl Dialling {
     fn resolved(&mut self, given: &str, port: u16, found: Result<Vec<IpAddr>, String>) {
         match found {
             Ok(addresses) => {
-                let target = |address| Target { given: given.to_owned(), address: SocketAddr::new(address, port) };
-                self.untried.extend(addresses.into_iter().map(target));
+                let mut addresses: Vec<_> = addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
+                self.start.arrange(&mut addresses);
+                self.untried.extend(addresses.into_iter().map(|address| Target { given: given.to_owned(), address }));
             }
             Err(why) => self.failed(given.to_owned(), why),
         }
@@ -173,13 +225,6 @@ impl Dialling {
         }
     }
 
-    fn reached(&self, target: Target, socket: TcpStream) -> Reached {
-        if let Some((host, _)) = target.given.rsplit_once(':') {
-            self.names.accepted(host, target.address.ip());
-        }
-        Reached { given: target.given, socket }
-    }
-
     /// The cause of the failure; with the addresses if there are several.
     fn failure(&self) -> String {
         match &self.failures[..] {
@@ -191,6 +236,19 @@ impl Dialling {
             }
         }
     }
+}
+
+/// Returns the addresses of the host name in `given`; none if it is an IP address or does not resolve.
+pub(crate) async fn addresses_of(names: &'static Names, given: &str) -> Vec<SocketAddr> {
+    let Some((host, port)) = split(given).filter(|_| given.parse::<SocketAddr>().is_err()) else { return Vec::new() };
+    let mut lookup = names.look_up(host);
+    let patience = if lookup.before.is_empty() { RESOLVE_TIMEOUT } else { HEAD_START };
+    let found = timeout(patience, lookup.found()).await.ok().and_then(Result::ok);
+    found.unwrap_or(lookup.before).into_iter().map(|ip| SocketAddr::new(ip, port)).collect()
+}
+
+fn split(given: &str) -> Option<(&str, u16)> {
+    given.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::{LazyLock, Mutex};
 
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ pub(crate) struct Names {
 struct Known {
     /// From the last lookup that found any.
     addresses: Vec<IpAddr>,
-    /// The address that last accepted a connection.
+    /// The address that last served a request. Accepting a connection proves nothing, because a frozen process does so too.
     good: Option<IpAddr>,
     /// The lookup in progress.
     lookup: Option<watch::Receiver<Option<Found>>>,
@@ -92,11 +92,16 @@ impl Names {
         Lookup { before, found }
     }
 
-    /// The address that accepted a connection is the first to be tried next time.
-    pub(crate) fn accepted(&self, host: &str, address: IpAddr) {
-        if let Some(name) = lock(&self.known).get_mut(host) {
-            name.good = Some(address);
+    /// Makes `address`, which has served a request for `given` (`host:port`), the first to be tried next time.
+    pub(crate) fn served(&self, given: &str, address: SocketAddr) {
+        if let Some(name) = lock(&self.known).get_mut(host_of(given)) {
+            name.good = Some(address.ip());
         }
+    }
+
+    /// Whether the last lookup for `given` (`host:port`) found more than one address.
+    pub(crate) fn has_several(&self, given: &str) -> bool {
+        lock(&self.known).get(host_of(given)).is_some_and(|name| name.addresses.len() > 1)
     }
 
     fn remember(&self, host: &str, answer: Found) -> Found {
@@ -110,6 +115,10 @@ impl Names {
         name.addresses.clone_from(&addresses);
         Ok(name.in_order(addresses))
     }
+}
+
+fn host_of(given: &str) -> &str {
+    given.rsplit_once(':').map_or(given, |(host, _)| host)
 }
 
 impl Known {
@@ -147,7 +156,7 @@ mod tests {
     async fn families_take_turns_and_the_last_good_address_is_the_first() {
         let names = names(|_| Ok(ips(&["::1", "::2", "10.0.0.1", "10.0.0.2"])));
         assert_eq!(names.look_up("n").found().await.unwrap(), ips(&["::1", "10.0.0.1", "::2", "10.0.0.2"]));
-        names.accepted("n", "10.0.0.2".parse().unwrap());
+        names.served("n:1", "10.0.0.2:1".parse().unwrap());
         let mut again = names.look_up("n");
         assert_eq!(again.before, ips(&["10.0.0.2", "::1", "10.0.0.1", "::2"]), "known before the lookup ends");
         assert_eq!(again.found().await.unwrap(), again.before);

@@ -104,10 +104,10 @@ pub(crate) trait Transport: Send + Sync {
         Ok(Attempt::NotLeader)
     }
 
-    /// Requests an operation of the node at an address, which may pass it on.
+    /// Returns one connection for each address that `address` resolves to.
     #[cfg(feature = "server")]
-    async fn operate_at(&self, _address: &str, _operation: Operation, _deadline: Instant) -> Result<Operated> {
-        Err(ClientError::unavailable(NO_NETWORK))
+    async fn connections_at(&self, _address: &str) -> Vec<d_engine_net::Connection> {
+        Vec::new()
     }
 
     /// Everything that the node at an address says about itself.

@@ -9,7 +9,7 @@ use d_engine_api::{
     CheckVerdict, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource,
 };
 #[cfg(feature = "server")]
-use d_engine_net::{Client, ClientOptions, Connection, NodeTls};
+use d_engine_net::{Connection, NodeTls};
 use futures_util::future::join_all;
 #[cfg(feature = "server")]
 use tokio::time::Instant;
@@ -41,7 +41,6 @@ enum Link {
     #[cfg(feature = "server")]
     Remote {
         connection: Connection,
-        tls: Option<NodeTls>,
         timeout: Duration,
     },
 }
@@ -87,26 +86,34 @@ impl Others {
             if new.is_empty() || self.router.is_some() {
                 return found;
             }
-            found.extend(join_all(new.iter().map(|address| self.ask(address))).await.into_iter().flatten());
+            for other in join_all(new.iter().map(|address| self.ask(address))).await.into_iter().flatten() {
+                let process = |status: &NodeStatus| (status.node, status.incarnation, status.pid);
+                if !found.iter().any(|known| process(known.status()) == process(other.status())) {
+                    found.push(other);
+                }
+            }
             asked.extend(new);
         }
     }
 
+    /// Asks every address that `address` resolves to.
     #[cfg(feature = "server")]
-    async fn ask(&self, address: &str) -> Option<Other> {
+    async fn ask(&self, address: &str) -> Vec<Other> {
         let connection = match &self.tls {
             Some(tls) => Connection::between_nodes(address, tls),
             None => Connection::of_node(address),
         };
-        let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
-        let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;
-        let link = Link::Remote { connection, tls: self.tls.clone(), timeout: self.config.request_timeout() };
-        Some(Other { report, link })
+        let ask = |connection: Connection| async move {
+            let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
+            let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;
+            Some(Other { report, link: Link::Remote { connection, timeout: self.config.request_timeout() } })
+        };
+        join_all(connection.per_address().await.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     #[cfg(not(feature = "server"))]
-    async fn ask(&self, _address: &str) -> Option<Other> {
-        None
+    async fn ask(&self, _address: &str) -> Vec<Other> {
+        Vec::new()
     }
 
     /// Requests a consistency check before this node copies the state of one of `found`, unless there is nothing to compare or a check
@@ -189,7 +196,7 @@ impl Other {
         match &self.link {
             Link::Local(node) => Ok(node.status().term),
             #[cfg(feature = "server")]
-            Link::Remote { connection, timeout, .. } => Ok(connection.status(Instant::now() + *timeout).await?.term),
+            Link::Remote { connection, timeout } => Ok(connection.status(Instant::now() + *timeout).await?.term),
         }
     }
 
@@ -198,7 +205,7 @@ impl Other {
         match &self.link {
             Link::Local(node) => node.confirmed_status().await.map(drop),
             #[cfg(feature = "server")]
-            Link::Remote { connection, timeout, .. } => {
+            Link::Remote { connection, timeout } => {
                 connection.confirmed_status(Instant::now() + *timeout).await.map(drop)
             }
         }
@@ -208,7 +215,7 @@ impl Other {
         match &self.link {
             Link::Local(node) => node.operate(operation, false).await,
             #[cfg(feature = "server")]
-            Link::Remote { connection, timeout, .. } => {
+            Link::Remote { connection, timeout } => {
                 connection.operate(operation, false, Instant::now() + *timeout).await
             }
         }
@@ -219,14 +226,7 @@ impl Other {
         match &self.link {
             Link::Local(node) => node.fetch_snapshot(true).await,
             #[cfg(feature = "server")]
-            Link::Remote { connection, tls, .. } => {
-                let (addresses, options) = ([connection.address()], ClientOptions::default().without_session());
-                let client = match tls {
-                    Some(tls) => Client::between_nodes(addresses, options, tls)?,
-                    None => Client::with_options(addresses, options)?.of_node(),
-                };
-                Ok(Box::new(client.download_snapshot(true).await?))
-            }
+            Link::Remote { connection, .. } => Ok(Box::new(connection.download(true).await?)),
         }
     }
 }

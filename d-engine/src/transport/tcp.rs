@@ -1,6 +1,7 @@
 //! The TCP transport: framed connections to peers, the gRPC server, and requests forwarded to the leader.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
 use d_engine_net::{Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, serve};
 use d_engine_raft::{Input, Message, NodeId};
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -38,7 +40,8 @@ pub(crate) struct Tcp {
     /// Where the configuration has the founders at this start: members may be there too, all of them if every machine got another
     /// address.
     founders: Vec<(NodeId, String)>,
-    leaders: Mutex<BTreeMap<NodeId, Connection>>,
+    /// Each connection, with the only address of its host name that it dials.
+    leaders: Mutex<BTreeMap<NodeId, (Connection, Option<SocketAddr>)>>,
     /// Until the server runs.
     listeners: Mutex<Option<Listeners>>,
     stop: watch::Sender<bool>,
@@ -100,15 +103,30 @@ impl Tcp {
         }
     }
 
+    /// A new connection to `node`. If the node is connected as a peer at `address`, it uses the same address of that host name.
+    fn connection_of(&self, node: NodeId, address: &str) -> Connection {
+        match self.peers.reached(node).filter(|(reached, _)| reached == address) {
+            Some((_, socket)) => self.connection(address).only_at(socket),
+            None => self.connection(address),
+        }
+    }
+
     /// The connection for calls to the leader; `None` if its address is not known.
     fn leader(&self, leader: NodeId) -> Option<Connection> {
-        let address = self.reached_at(leader).or_else(|| self.view.address_of(leader))?;
+        let (address, socket) = match self.peers.reached(leader) {
+            Some((address, socket)) => {
+                let is_name = address.parse::<SocketAddr>().is_err();
+                (address, is_name.then_some(socket))
+            }
+            None => (self.view.address_of(leader)?, None),
+        };
         let mut leaders = lock(&self.leaders);
         match leaders.get(&leader) {
-            Some(connection) if connection.address() == address => Some(connection.clone()),
+            Some((connection, at)) if connection.address() == address && *at == socket => Some(connection.clone()),
             _ => {
                 let connection = self.connection(&address);
-                leaders.insert(leader, connection.clone());
+                let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
+                leaders.insert(leader, (connection.clone(), socket));
                 Some(connection)
             }
         }
@@ -214,16 +232,16 @@ impl Transport for Tcp {
         }
     }
 
-    async fn operate_at(&self, address: &str, operation: Operation, deadline: Instant) -> Result<Operated> {
-        self.connection(address).operate(operation, false, deadline).await
+    async fn connections_at(&self, address: &str) -> Vec<Connection> {
+        self.connection(address).per_address().await
     }
 
-    async fn ask_status(&self, _node: NodeId, address: &str) -> Result<NodeStatus, String> {
-        status_on(&self.connection(address)).await
+    async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
+        status_on(&self.connection_of(node, address)).await
     }
 
-    async fn reach(&self, _node: NodeId, address: &str) -> Result<(NodeStatus, Duration), String> {
-        let connection = self.connection(address);
+    async fn reach(&self, node: NodeId, address: &str) -> Result<(NodeStatus, Duration), String> {
+        let connection = self.connection_of(node, address);
         // The first question also waits until the connection is open.
         status_on(&connection).await?;
         let asked = Instant::now();
@@ -231,16 +249,18 @@ impl Transport for Tcp {
         Ok((status, asked.elapsed()))
     }
 
-    async fn ask_report(&self, _node: NodeId, address: &str) -> Result<NodeReport, String> {
-        let connection = self.connection(address);
-        connection.report(Instant::now() + STATUS_TIMEOUT).await.map_err(|error| match error {
-            ClientError::Unavailable { why } => why,
-            other => other.to_string(),
-        })
+    async fn ask_report(&self, node: NodeId, address: &str) -> Result<NodeReport, String> {
+        let report = report_on(&self.connection_of(node, address)).await?;
+        if node == 0 || report.status.node == node {
+            return Ok(report);
+        }
+        // Another address of the host name may lead to the node.
+        let reports = join_all(self.connections_at(address).await.iter().map(report_on)).await;
+        Ok(reports.into_iter().flatten().find(|other| other.status.node == node).unwrap_or(report))
     }
 
-    async fn confirmed_status(&self, _node: NodeId, address: &str) -> Option<NodeStatus> {
-        self.connection(address).confirmed_status(Instant::now() + STATUS_TIMEOUT).await.ok()
+    async fn confirmed_status(&self, node: NodeId, address: &str) -> Option<NodeStatus> {
+        self.connection_of(node, address).confirmed_status(Instant::now() + STATUS_TIMEOUT).await.ok()
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {
@@ -288,8 +308,16 @@ impl Transport for Tcp {
 }
 
 async fn status_on(connection: &Connection) -> Result<NodeStatus, String> {
-    connection.status(Instant::now() + STATUS_TIMEOUT).await.map_err(|error| match error {
+    connection.status(Instant::now() + STATUS_TIMEOUT).await.map_err(cause)
+}
+
+async fn report_on(connection: &Connection) -> Result<NodeReport, String> {
+    connection.report(Instant::now() + STATUS_TIMEOUT).await.map_err(cause)
+}
+
+fn cause(error: ClientError) -> String {
+    match error {
         ClientError::Unavailable { why } => why,
         other => other.to_string(),
-    })
+    }
 }

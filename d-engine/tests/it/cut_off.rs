@@ -1,14 +1,14 @@
-//! Watches leave a node that receives no changes, and a promotion survives a leader change.
+//! Clients and watches leave a node that has no leader or receives no changes, and a promotion survives a leader change.
 
 use std::time::Duration;
 
 use d_engine::key_value::{Txn, Watch, Watched, Watcher};
 use d_engine::testing::Cluster;
-use d_engine::{Client, ClientError, Node, Operation};
+use d_engine::{Client, ClientError, ClientOptions, Node, Operation};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    OverTcp, WITHIN, eventually, in_process, make_leader, on_files, stable_leader, until, until_voter,
+    OverTcp, WITHIN, eventually, in_process, make_leader, on_files, shut_down, stable_leader, until, until_voter,
 };
 
 async fn next_key(watcher: &mut Watcher) -> String {
@@ -71,6 +71,59 @@ async fn a_node_without_a_leader_delivers_past_changes_and_then_reports_that_it_
     let _second = on_files(tcp.founder(2)).await.start().await.unwrap();
     eventually(|| client.put("a", "w")).await;
     assert_eq!([next_key(&mut early).await, next_key(&mut late).await], ["a", "a"]);
+}
+
+/// Starts three nodes, stops them all, and restarts node 1 with a request timeout that no test outlasts.
+async fn restarted_alone(tcp: &OverTcp) -> Node {
+    let nodes = tcp.start().await;
+    eventually(|| nodes[0].put("k", "v")).await;
+    shut_down(nodes).await;
+    let mut config = tcp.founder(1);
+    config.limits.request_timeout_ms = 600_000;
+    on_files(config).await.start().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_passes_a_first_endpoint_that_has_had_no_leader_since_its_start() {
+    let (tcp, other) = (OverTcp::new(3), OverTcp::new(1));
+    let (_serving, _alone) = (other.start().await, restarted_alone(&tcp).await);
+    let options = ClientOptions::default().timeout(WITHIN).without_session();
+    let client = Client::with_options([tcp.address(1), other.address(1)], options).unwrap();
+    client.put("k", "w").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_stays_without_a_leader_refuses_its_clients_but_keeps_embedded_callers_waiting() {
+    let tcp = OverTcp::new(3);
+    let alone = restarted_alone(&tcp).await;
+    let connection = d_engine_net::Connection::new(tcp.address(1));
+    let refused = async {
+        loop {
+            let deadline = tokio::time::Instant::now() + Duration::from_millis(300);
+            match connection.operate(Operation::Transfer { to: 2 }, false, deadline).await {
+                Err(ClientError::Unavailable { why }) if why.contains("no leader") => return,
+                Err(_) => sleep(Duration::from_millis(20)).await,
+                Ok(_) => panic!("there is no quorum"),
+            }
+        }
+    };
+    timeout(WITHIN, refused).await.unwrap();
+    let client = Client::with_options([tcp.address(1)], ClientOptions::default().timeout(WITHIN)).unwrap();
+    let second = async { on_files(tcp.founder(2)).await.start().await.unwrap() };
+    let (embedded, remote, _second) = tokio::join!(alone.put("a", "v"), client.put("b", "v"), second);
+    embedded.unwrap();
+    remote.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_error_of_a_node_that_is_told_to_join_itself_does_not_grow() {
+    let tcp = OverTcp::new(1);
+    let node = on_files(tcp.config(1).join(tcp.address(1))).await.start().await.unwrap();
+    let expected = format!(
+        "node 1 cannot join the cluster through {}: node 1 at that address does not belong to a cluster yet",
+        tcp.address(1)
+    );
+    until("the node says why it cannot join", || node.status().failure.as_ref() == Some(&expected)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! One connection to a peer, from the Hello handshake until it closes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -55,16 +56,19 @@ pub(super) async fn open(
     let mut dialling = Dialling::new(peers.names, wanted.addresses.iter().cloned());
     let mut second_best = None;
     loop {
-        let dial::Reached { given, socket } = match dialling.next().await {
+        let dial::Reached { given, address, socket } = match dialling.next().await {
             Ok(reached) => reached,
             Err(why) => {
-                let (greeted, given) = second_best.ok_or(why)?;
-                return Ok(Connection::begin(link, greeted, given));
+                let (greeted, given, address) = second_best.ok_or(why)?;
+                return Ok(Connection::begin(link, greeted, given, address));
             }
         };
         match secure_and_greet(link.to, peers, &given, socket).await {
-            Ok(greeted) if wanted.is(greeted.incarnation) => return Ok(Connection::begin(link, greeted, given)),
-            Ok(greeted) => second_best = Some((greeted, given)),
+            Ok(greeted) if wanted.is(greeted.incarnation) => {
+                peers.names.served(&given, address);
+                return Ok(Connection::begin(link, greeted, given, address));
+            }
+            Ok(greeted) => second_best = Some((greeted, given, address)),
             Err(why) => dialling.failed(given, why),
         }
     }
@@ -72,10 +76,10 @@ pub(super) async fn open(
 
 impl Connection {
     /// Lets senders write to it.
-    fn begin(link: &Arc<Link>, greeted: Greeted, address: String) -> (Self, Reached) {
+    fn begin(link: &Arc<Link>, greeted: Greeted, address: String, at: SocketAddr) -> (Self, Reached) {
         let Greeted { answers, socket, hello, local, incarnation } = greeted;
         *lock(&link.writer) = Some(Writer::new(&socket, link, hello.clone(), local));
-        (Self { answers, socket, hello, link: Connected(Arc::clone(link)) }, Reached { address, incarnation })
+        (Self { answers, socket, hello, link: Connected(Arc::clone(link)) }, Reached { address, at, incarnation })
     }
 
     /// Writes what the senders' threads leave in the queue. Completes when the connection ends, with the cause.

@@ -4,6 +4,7 @@ mod connection;
 mod queue;
 mod socket;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, TryLockError};
 use std::time::Duration;
@@ -74,6 +75,8 @@ impl Wanted {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reached {
     address: String,
+    /// What `address` resolved to.
+    at: SocketAddr,
     incarnation: u128,
 }
 
@@ -154,10 +157,14 @@ impl Link {
         });
     }
 
-    /// The address at which the peer is connected, if it has the wanted data directory.
-    pub(crate) fn reached_at(&self) -> Option<String> {
+    /// The address at which the peer is connected, as given and as resolved, if it has the wanted data directory.
+    pub(crate) fn reached(&self) -> Option<(String, SocketAddr)> {
         let reached = lock(&self.reached).clone()?;
-        self.wanted.borrow().as_ref().is_some_and(|wanted| wanted.is(reached.incarnation)).then_some(reached.address)
+        self.wanted
+            .borrow()
+            .as_ref()
+            .is_some_and(|wanted| wanted.is(reached.incarnation))
+            .then_some((reached.address, reached.at))
     }
 
     pub(crate) fn close(&self) {

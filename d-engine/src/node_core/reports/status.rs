@@ -82,8 +82,12 @@ impl NodeCore {
 
     /// Why no node has served a call, in plain words.
     pub(crate) fn situation(&self) -> String {
-        let status = self.view.status();
-        let within = self.config.limits.request_timeout_ms;
+        self.situation_after(self.config.request_timeout())
+    }
+
+    /// Like [`situation`](Self::situation), after a wait of `waited`.
+    pub(crate) fn situation_after(&self, waited: std::time::Duration) -> String {
+        let (status, within) = (self.view.status(), waited.as_millis());
         let mut text = match status.leader {
             _ if status.failure.is_some() => {
                 format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())

@@ -1,7 +1,8 @@
 //! Decides when a node turns its clients away, so that they try another node.
 //!
 //! A node is *unavailable* if waiting cannot help: it has failed, was removed, or has not joined its cluster. It is *cut off* while it
-//! has no leader or makes no progress; it then still serves local reads, but its watches would stay silent.
+//! has no leader or makes no progress; it then still serves local reads, but its watches would stay silent. Once it has had no leader
+//! for longer than elections take, it also refuses its clients' other requests instead of keeping them waiting.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -20,6 +21,8 @@ use crate::view::Stall;
 
 /// The interval between two checks while something is wrong.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// After this many election timeouts without a leader, the cause is not an ordinary election.
+const ELECTIONS_MAX: u32 = 3;
 
 pub(crate) struct Availability {
     /// See [`NodeCore::has_state`].
@@ -27,6 +30,8 @@ pub(crate) struct Availability {
     is_available: watch::Sender<bool>,
     /// Why the node is cut off, if it is.
     cut_off: Mutex<Option<String>>,
+    /// The node has had no leader for [`NodeCore::election_patience`].
+    is_stranded: AtomicBool,
     /// A watch has started since the watches were last cancelled.
     has_watches: AtomicBool,
     pub(crate) access_floor: Arc<AccessFloor>,
@@ -39,6 +44,7 @@ impl Availability {
             has_state: AtomicBool::new(applied > 0),
             is_available: watch::Sender::new(applied > 0 || config.cluster.join.is_none()),
             cut_off: Mutex::default(),
+            is_stranded: AtomicBool::new(false),
             has_watches: AtomicBool::new(false),
             access_floor,
         }
@@ -116,6 +122,18 @@ impl NodeCore {
         }))
     }
 
+    /// Fails if the node has had no leader for longer than elections take.
+    pub(crate) fn check_not_stranded(&self) -> Result<()> {
+        if self.availability.is_stranded.load(Ordering::Relaxed) && self.view.leader().is_none() {
+            return Err(ClientError::unavailable(self.situation_after(self.election_patience())));
+        }
+        Ok(())
+    }
+
+    fn election_patience(&self) -> Duration {
+        (self.silence_max() * ELECTIONS_MAX).min(self.config.request_timeout())
+    }
+
     /// Fails if this node knows that its messages do not reach `leader`. A write that it forwarded would have an unknown outcome,
     /// which a client cannot retry on another node.
     pub(crate) fn check_reaches(&self, leader: NodeId) -> Result<()> {
@@ -158,7 +176,9 @@ pub(crate) async fn monitor(node: Weak<NodeCore>) {
         let has_leader = leadership.borrow_and_update().leader.is_some();
         let is_leaderless = !has_leader && node.view.status().identity.formed;
         leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(Instant::now));
-        let why = node.cut_off(leaderless_since.map_or(Duration::ZERO, |since: Instant| since.elapsed()));
+        let leaderless_for = leaderless_since.map_or(Duration::ZERO, |since: Instant| since.elapsed());
+        availability.is_stranded.store(leaderless_for >= node.election_patience(), Ordering::Relaxed);
+        let why = node.cut_off(leaderless_for);
         let is_cut_off = why.is_some();
         *lock(&availability.cut_off) = why;
         if is_cut_off && availability.has_watches.swap(false, Ordering::SeqCst) {

@@ -30,6 +30,17 @@ impl Service {
         node.check_available()?;
         Ok(node)
     }
+
+    /// Like [`available`](Service::available), for a request that needs a leader.
+    fn led(&self) -> Result<Arc<NodeCore>> {
+        let node = self.available()?;
+        node.check_not_stranded()?;
+        Ok(node)
+    }
+
+    fn reading(&self, mode: ReadMode) -> Result<Arc<NodeCore>> {
+        if mode == ReadMode::Local { self.available() } else { self.led() }
+    }
 }
 
 // A method that is left out would silently get the default of the trait.
@@ -37,33 +48,33 @@ impl Service {
 #[async_trait]
 impl NodeService for Service {
     async fn propose(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.available()?.propose(command, Forward::unless(forwarded)).await
+        self.led()?.propose(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_checked(&self, command: Bytes, forwarded: bool) -> Result<Reply> {
-        self.available()?.propose_checked(command, Forward::unless(forwarded)).await
+        self.led()?.propose_checked(command, Forward::unless(forwarded)).await
     }
 
     async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
-        match self.available() {
+        match self.led() {
             Ok(node) => node.propose_together(commands).await,
             Err(error) => vec![Err(error); commands.len()],
         }
     }
 
     async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
-        self.available()?.read(query, mode).await
+        self.reading(mode)?.read(query, mode).await
     }
 
     async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
-        match self.available() {
+        match self.led() {
             Ok(node) => node.read_together(queries, bytes_max).await,
             Err(_) => Vec::new(),
         }
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
-        self.available()?.ask_typed(query, mode).await
+        self.reading(mode)?.ask_typed(query, mode).await
     }
 
     fn check_leads(&self) -> Result<()> {
@@ -170,7 +181,8 @@ impl NodeService for Service {
     }
 
     async fn operate(&self, operation: Operation, forwarded: bool) -> Result<Operated> {
-        self.available()?.operate(operation, Forward::unless(forwarded)).await
+        let node = if operation == Operation::MakeSnapshot { self.available()? } else { self.led()? };
+        node.operate(operation, Forward::unless(forwarded)).await
     }
 
     async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {

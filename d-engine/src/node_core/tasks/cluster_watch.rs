@@ -1,4 +1,4 @@
-//! Monitors the node's own membership: asks to join a cluster, and detects that the node was removed.
+//! Monitors the node's own membership, and detects that the node was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -24,7 +24,7 @@ pub(crate) struct ClusterState {
     /// The cluster has replaced this node's data directory.
     superseded: Option<String>,
     /// Why this node is not added yet.
-    not_added: Option<(FailureKind, String)>,
+    pub(super) not_added: Option<(FailureKind, String)>,
     /// Why this node has not replaced its former incarnation yet.
     pub(crate) not_rejoined: Option<String>,
     /// Why this node, which expects a cluster, has an empty directory and founds none.
@@ -149,48 +149,5 @@ pub(super) async fn watch_membership(node: Weak<NodeCore>, every: Duration) {
         }
         node.follow_addresses(&status).await;
         node.resume_promotions().await;
-    }
-}
-
-/// Asks at `address` to be added as a learner, until a leader has welcomed this directory.
-#[cfg(feature = "server")]
-pub(super) async fn join(node: Weak<NodeCore>, address: String, every: Duration) {
-    use d_engine_api::{ClientError, MembershipError, Reason};
-    loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
-        if node.view.status().identity.cluster != 0 {
-            return node.in_cluster(|cluster| cluster.not_added = None);
-        }
-        // Another cluster would add a learner that can never connect.
-        if let Some(expected) = node.config.cluster_id()
-            && !node.transport.ask_status(0, &address).await.is_ok_and(|theirs| theirs.cluster == expected)
-        {
-            node.in_cluster(|cluster| cluster.not_added = None);
-            drop(node);
-            tokio::time::sleep(every).await;
-            continue;
-        }
-        let promote = !node.in_cluster(|cluster| cluster.is_replacing);
-        let operation =
-            d_engine_api::Operation::AddLearner { node: node.id(), address: node.config.advertised(), promote };
-        let deadline = tokio::time::Instant::now() + node.config.request_timeout();
-        // Asked for again until the leader's welcome has arrived.
-        let added = node.transport.operate_at(&address, operation.clone(), deadline).await;
-        let why = added.map(|done| node.promote_later(&operation, 0, done)).err();
-        let why = why.map(|error| {
-            let kind = match error {
-                ClientError::Rejected { why: Reason::Membership(MembershipError::OtherDirectory { .. }) } => {
-                    FailureKind::NotAdmitted
-                }
-                _ => FailureKind::Other,
-            };
-            (kind, format!("node {} cannot join the cluster through {address}: {error}", node.id()))
-        });
-        let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, why.clone()));
-        if let Some((_, why)) = why.filter(|why| before.as_ref() != Some(why)) {
-            tracing::warn!(why, "this node has not joined the cluster yet");
-        }
-        drop(node);
-        tokio::time::sleep(every).await;
     }
 }

@@ -11,6 +11,8 @@ mod credentials;
 mod directory;
 mod identity;
 #[cfg(feature = "server")]
+mod join;
+#[cfg(feature = "server")]
 mod older_cluster;
 mod priority;
 mod problems;
@@ -84,7 +86,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     if let Some(address) = config.cluster.join.as_ref().filter(|_| is_networked)
         && node.view.status().identity.cluster == 0
     {
-        node.spawn(cluster_watch::join(weak(), address.clone(), election_timeout));
+        node.spawn(join::join(weak(), address.clone(), election_timeout));
     }
     #[cfg(not(feature = "server"))]
     let _ = is_networked;

@@ -147,8 +147,9 @@ async fn propose(caller: &Caller, request: v1::Propose) -> Result<Outcome> {
         return Err(Reason::TooLarge { len: len as u64, limit: COMMAND_LEN_MAX as u64 }.into());
     }
     let write = if key_value { Write::Encoded(command) } else { Write::Opaque(command) };
-    let write = caller.admit(write, PIPELINED_LEN_MAX).await?;
-    applied(caller.submit(write, Forward::unless(forwarded)).await?)
+    let forward = Forward::unless(forwarded);
+    let write = caller.admit_for(write, PIPELINED_LEN_MAX, forward).await?;
+    applied(caller.submit(write, forward).await?)
 }
 
 fn applied(reply: Reply) -> Result<Outcome> {
