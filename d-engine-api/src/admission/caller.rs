@@ -19,6 +19,8 @@ use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// How often a waiting request checks whether the node's [`AccessState`] is known.
 const STATE_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a waiting write checks whether the node still has a leader.
+const LEADER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node behind its access control. Cheap to clone.
 #[derive(Clone)]
@@ -250,10 +252,23 @@ impl Caller {
     /// Like [`catch_up`](Caller::catch_up), but a caller that finds the leader itself is not kept waiting for an election. If its
     /// deadline passed here, it could not know that the write had no effect.
     pub(super) async fn catch_up_for(&self, forward: Forward) -> Result<()> {
-        if forward == Forward::Never && self.must_catch_up() && self.node().status().leader.is_none() {
-            self.node().readiness().map_err(ClientError::unavailable)?;
+        if !self.must_catch_up() {
+            return Ok(());
         }
-        self.catch_up().await
+        // Boxed to keep the future of every write small.
+        Box::pin(async move {
+            let mut catch_up = std::pin::pin!(self.catch_up());
+            loop {
+                // A node that was just removed loses its leader only while the request waits.
+                if forward == Forward::Never && self.node().status().leader.is_none() {
+                    self.node().readiness().map_err(ClientError::unavailable)?;
+                }
+                if let Ok(result) = timeout(LEADER_INTERVAL, &mut catch_up).await {
+                    return result;
+                }
+            }
+        })
+        .await
     }
 
     pub(super) fn must_catch_up(&self) -> bool {

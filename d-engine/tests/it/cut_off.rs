@@ -93,6 +93,21 @@ async fn a_write_passes_a_first_endpoint_that_has_had_no_leader_since_its_start(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_passes_a_first_endpoint_that_was_just_removed() {
+    let (tcp, mut nodes) = (OverTcp::new(3), Vec::new());
+    for id in 1..=3 {
+        let mut config = tcp.founder(id);
+        config.limits.request_timeout_ms = 600_000;
+        nodes.push(on_files(config).await.start().await.unwrap());
+    }
+    make_leader(&nodes[0], 1).await;
+    eventually(|| nodes[0].remove(3)).await;
+    let options = ClientOptions::default().timeout(WITHIN);
+    let client = Client::with_options([tcp.address(3), tcp.address(1)], options.without_session()).unwrap();
+    client.put("k", "v").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_stays_without_a_leader_refuses_its_clients_but_keeps_embedded_callers_waiting() {
     let tcp = OverTcp::new(3);
     let alone = restarted_alone(&tcp).await;
