@@ -54,10 +54,11 @@ const NAMES: &[(FailureKind, &str)] = &[
 ];
 
 /// Lower-case phrases from the messages of released versions. The first match wins.
-const PHRASES: [(&str, FailureKind); 11] = [
+const PHRASES: [(&str, FailureKind); 12] = [
     ("differs from the majority", FailureKind::Diverged),
     ("no space left", FailureKind::DiskFull),
     ("quota exceeded", FailureKind::DiskFull),
+    ("read-only file system", FailureKind::ReadOnly),
     ("damaged data", FailureKind::Damaged),
     ("was removed from its cluster", FailureKind::Removed),
     ("rejoin automatically", FailureKind::Rejoining),
@@ -106,6 +107,7 @@ mod tests {
             ("syncing f: No space left on device (os error 28)", DiskFull),
             ("syncing f: Disk quota exceeded (os error 122)", DiskFull),
             ("writes are blocked: creating f: Too many open files (os error 24); nothing was written", Other),
+            ("writing f at offset 0: Read-only file system (os error 30)", ReadOnly),
             ("its state at entry 9 differs from the majority of the voters", Diverged),
             ("reading the log: damaged data in entries 3..=9: f offset 7: no batch", Damaged),
             ("node 3 was removed from its cluster (reported by the leader, node 1); stop this node", Removed),

@@ -45,6 +45,7 @@ pub struct NodeBuilder {
     router: Option<LocalRouter>,
     clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
+    notice: repair::RepairNotice,
 }
 
 /// An `Arc` of a state machine, including `Arc<dyn StateMachine>`. This trait is sealed.
@@ -95,7 +96,16 @@ impl NodeBuilder {
             router: None,
             clock: Arc::new(BootClock),
             disk_delay: DiskDelay::default(),
+            notice: repair::RepairNotice::default(),
         }
+    }
+
+    /// Lets the start take over the port on which `notice` is being shown.
+    #[doc(hidden)]
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub fn repair_notice(self, notice: repair::RepairNotice) -> Self {
+        Self { notice, ..self }
     }
 
     /// Stores the log and the key-value data in the backend `B`.
@@ -225,7 +235,7 @@ impl NodeBuilder {
     #[cfg(feature = "embedded")]
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
         self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
-        self.parts = repair::open(self.parts, &self.config, self.router.as_ref()).await?;
+        self.parts = repair::open(self.parts, &self.config, self.router.as_ref(), &self.notice).await?;
         Ok(self)
     }
 }
@@ -253,15 +263,15 @@ impl Assembled {
     #[inline(never)]
     fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
         Box::pin(async move {
-            let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, .. } = self.0;
+            let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, notice, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
             parts.expected.clone_from(&expected);
             let declared = config.cluster.clone();
             config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();
             loop {
-                parts = repair::open(parts, &config, router.as_ref()).await?;
-                if let Some(member) = repair::check_founder(&parts, &config, router.as_ref()).await? {
+                parts = repair::open(parts, &config, router.as_ref(), &notice).await?;
+                if let Some(member) = repair::check_founder(&parts, &config, router.as_ref(), &notice).await? {
                     tracing::warn!(member, "an existing cluster lists this node, so it does not bootstrap a new one");
                     config.cluster.join = Some(member);
                 }
@@ -270,6 +280,8 @@ impl Assembled {
                 parts.hold_dir(&config)?;
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
+                #[cfg(feature = "server")]
+                notice.hide().await;
                 let started = start(Setup {
                     config: config.clone(),
                     dir: closed.dir.clone(),
@@ -287,9 +299,11 @@ impl Assembled {
                     Ok((core, shutdown)) => return Ok(Node::new(core, shutdown, declared)),
                     Err(error) => error,
                 };
+                #[cfg(feature = "server")]
+                notice.resume(&config).await;
                 attempts.is_last = closed.is_machine_given();
                 let damage = error.to_string();
-                repair::after(error, &closed, &config, router.as_ref(), &mut attempts).await?;
+                repair::after(error, &closed, &config, router.as_ref(), &notice, &mut attempts).await?;
                 if closed.is_machine_given() {
                     let why = "a state machine can be started only once; start the node again with a new one".into();
                     return Err(StartupError::RepairPending { damage, why });

@@ -362,6 +362,10 @@ pub use shortcuts::{check_start, open};
 // For the binary, which opens the log of any backend.
 #[doc(hidden)]
 pub use backend::{AnyBackend, Storage as AnyStorage};
+// For the binary, which retries a start whose repair must wait.
+#[doc(hidden)]
+#[cfg(feature = "server")]
+pub use repair::RepairNotice;
 // For the binary, which reads text files as well.
 #[doc(hidden)]
 pub use util::text;

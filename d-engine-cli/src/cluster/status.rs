@@ -7,7 +7,7 @@ use d_engine::cluster::{FailureKind, NoteLevel};
 use d_engine_net::{ClientError, ClusterObserver, ClusterView, NodeView};
 
 use crate::common::client::ClientArguments;
-use crate::common::failure::{Failure, after_refused_connection, after_wrong_directory};
+use crate::common::failure::{Failure, after_refused_connection, after_wrong_directory, awaits_repair};
 use crate::common::output::{Format, print, print_error, print_table};
 use crate::common::text::{readable, shortened};
 
@@ -43,6 +43,9 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     match summary {
         Ok(summary) if client.output == Format::Table => print_error(summary),
         Ok(_) => {}
+        Err(why) if view.nodes.iter().flat_map(|node| &node.report).any(awaits_repair) => {
+            return Err(Failure::new(why).next("d-engine doctor"));
+        }
         Err(why) if view.lost_majority().is_some() => return Err(Failure::new(why).next("d-engine recover --help")),
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
@@ -52,11 +55,15 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
 /// Returns a problem with a member's data or identity that waiting will not solve. A member that is down may just be restarting.
 fn lasting_problem(view: &ClusterView) -> Option<String> {
     let mut members = view.nodes.iter().filter(|node| node.kind.is_some()).flat_map(|node| &node.report);
-    let stopped = members.find_map(|report| match report.failure_kind? {
-        FailureKind::Damaged | FailureKind::Diverged | FailureKind::NotAdmitted => {
-            Some(format!("node {}: {}", report.status.node, report.status.failure.as_ref()?))
-        }
-        _ => None,
+    let stopped = members.find_map(|report| {
+        let (status, kind) = (&report.status, report.failure_kind?);
+        let is_lasting = match kind {
+            FailureKind::Damaged | FailureKind::Diverged | FailureKind::NotAdmitted => true,
+            // It has started on an empty directory. A node that is still starting has no incarnation.
+            FailureKind::Other => status.cluster == 0 && status.incarnation != 0,
+            _ => false,
+        };
+        Some(format!("node {}: {}", status.node, status.failure.as_ref().filter(|_| is_lasting)?))
     });
     let mut notes = view.notes().into_iter().filter(|note| note.level == NoteLevel::Problem);
     notes.find(|note| ["identity", "consistency", "scrub"].contains(&note.topic)).map(|note| note.text).or(stopped)

@@ -192,6 +192,11 @@ pub(crate) fn after_wrong_directory(report: &d_engine::cluster::NodeReport) -> O
     }
 }
 
+/// Whether the node cannot start until its repair is possible.
+pub(crate) fn awaits_repair(report: &d_engine::cluster::NodeReport) -> bool {
+    report.failure_kind == Some(FailureKind::Damaged) && report.status.incarnation == 0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

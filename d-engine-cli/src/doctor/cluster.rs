@@ -9,7 +9,7 @@ use super::evidence::{Evidence, Examined, Told, Untold};
 use super::finding::{Finding, named};
 use super::security;
 use super::text::milliseconds;
-use crate::common::failure::after_wrong_directory;
+use crate::common::failure::{after_wrong_directory, awaits_repair};
 
 /// Everything about the cluster as a whole, the most important first.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
@@ -50,6 +50,13 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .expected("every member runs on its own data directory")
                 .advice("stop the node, and start it on the right directory:")
                 .next(next)
+        }
+        Ok(report) if awaits_repair(report) => {
+            let why = report.status.failure.as_deref().unwrap_or_default();
+            Finding::problem(MEMBERS, format!("{name} cannot start: {why}"))
+                .expected("an intact majority from which a damaged member can be repaired")
+                .advice("remove that obstacle. If a majority is damaged, salvage the member with the most recent data:")
+                .next(RECOVER)
         }
         Ok(_) if evidence.view.cluster == 0 => {
             Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))

@@ -6,6 +6,7 @@ mod check;
 pub(crate) mod config;
 pub(crate) mod descriptors;
 #[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
+mod disk_fault;
 mod etcd;
 mod etcd_variables;
 mod events;

@@ -1,33 +1,33 @@
 //! Starts the node again when a repair or a restart can cure its failure.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use d_engine::cluster::FailureKind;
 use d_engine::storage::directory::OpenDirectory;
-use d_engine::{Node, NodeConfig, StartupError};
+use d_engine::{Node, NodeConfig, RepairNotice, StartupError};
 
 use super::log::warn;
-use super::supervisor;
+use super::{disk_fault, supervisor};
 use crate::program;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often a failed node is asked whether the cause was damage.
 const POLL: Duration = Duration::from_millis(100);
 
-/// Starts the node. While its repair must wait for the other members, this logs why and retries.
+/// Starts the node. While its repair must wait for the other members, this logs why, serves that as its status, and retries.
 ///
 /// `repaired` is the directory whose repair is due. If its volume has been unmounted, a start could found a cluster in its place.
 pub(super) async fn start(config: &NodeConfig, mut repaired: Option<OpenDirectory>) -> Result<Node, StartupError> {
     let attempts = async {
-        let mut logged = String::new();
+        let (mut logged, notice) = (String::new(), RepairNotice::default());
         loop {
             let dir = repaired.get_or_insert_with(|| OpenDirectory::at(&config.node.data_dir));
             dir.check().map_err(|source| StartupError::DirectoryReplaced { source })?;
-            match program::builder(config.clone()).start().await {
+            match program::builder(config.clone()).repair_notice(notice.clone()).start().await {
                 Err(error @ StartupError::RepairPending { .. }) => {
                     let why = error.to_string();
+                    notice.show(config, &why).await;
                     if why != logged {
                         warn(format_args!("node {}: {why}", config.node.id));
                         supervisor::report_waiting(&why);
@@ -65,36 +65,21 @@ pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
         warn(format_args!("node {} restarts, because its empty data directory was replaced", node.id()));
         return None;
     }
-    if node.report().failure_kind == Some(FailureKind::ReadOnly) {
-        warn(format_args!("node {} will restart when its data directory is writable again", node.id()));
-        until_writable(node).await;
-        warn(format_args!("node {} restarts, because its data directory is writable again", node.id()));
-        return Some(node.data_directory());
-    }
-    while !node.needs_repair() {
-        tokio::time::sleep(POLL).await;
-    }
-    if node.config().repair.automatic {
-        warn(format_args!("node {} restarts to repair itself; {failure}", node.id()));
-        return Some(node.data_directory());
-    }
-    warn(format_args!("node {} needs a repair; restart it with --set repair.automatic=true", node.id()));
-    std::future::pending().await
-}
-
-/// Completes once a write and an fsync succeed in the directory that the node has opened.
-async fn until_writable(node: &Node) {
-    loop {
-        tokio::time::sleep(RETRY_AFTER).await;
-        let dir = node.data_directory();
-        let probe = move || {
-            dir.check()?;
-            let mut file = tempfile::NamedTempFile::new_in(dir.path())?;
-            file.write_all(b"probe")?;
-            file.as_file().sync_all()
-        };
-        if matches!(tokio::task::spawn_blocking(probe).await, Ok(Ok(()))) {
-            return;
+    let repair_is_due = async {
+        while !node.needs_repair() {
+            tokio::time::sleep(POLL).await;
+        }
+        if !config.repair.automatic {
+            warn(format_args!("node {} needs a repair; restart it with --set repair.automatic=true", node.id()));
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = repair_is_due => warn(format_args!("node {} restarts to repair itself; {failure}", node.id())),
+        now = disk_fault::until_over(node) => {
+            warn(format_args!("node {} restarts, because its data directory is {now} again", node.id()));
         }
     }
+    Some(node.data_directory())
 }

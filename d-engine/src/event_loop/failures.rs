@@ -77,6 +77,8 @@ fn kind_of(error: &Error) -> FailureKind {
     match error {
         _ if is_disk_full(error) => FailureKind::DiskFull,
         Error::Io { source, .. } if source.kind() == std::io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
+        // Of a failure on one of its own threads, a store keeps only the message.
+        Error::Poisoned { why } if FailureKind::of_text(why) == FailureKind::ReadOnly => FailureKind::ReadOnly,
         Error::Corrupt { .. } => FailureKind::Damaged,
         _ => FailureKind::Other,
     }

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_api::{ClientError, Hello, NodeService, NodeStatus, ReadMode, Reply, Result};
+use d_engine_api::{ClientError, FailureKind, Hello, NodeReport, NodeService, NodeStatus, ReadMode, Reply, Result};
 use d_engine_net::{PeerEvent, PeerSink, Peers, serve};
 use tokio::sync::watch;
 
+use super::RepairNotice;
 use crate::lifecycle::recovery::boot;
 use crate::lifecycle::start::{bind, hello};
 use crate::util::sync::lock;
@@ -23,12 +24,16 @@ const LISTEN_FOR: Duration = Duration::from_millis(2500);
 const WHY: &str = "this node is starting, and is checking whether it belongs to an existing cluster";
 
 /// Returns the addresses of the members that connect to this node's port within a few seconds.
-pub(crate) async fn listen(config: &NodeConfig) -> Result<Vec<String>, StartupError> {
+pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result<Vec<String>, StartupError> {
     // Nobody can know a port that the system has yet to choose.
     let Some(address) = config.node.listen.as_ref().filter(|address| !address.ends_with(":0")) else {
         return Ok(Vec::new());
     };
     let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
+    let starting =
+        || Starting { node: config.node.id, why: Arc::new(Mutex::new(WHY.into())), kind: FailureKind::Other };
+    let service = Arc::new(notice.service(config).unwrap_or_else(starting));
+    notice.hide().await;
     let (listener, _) = bind(address).await?;
     let (members, (heard, mut hearing)) = (Arc::new(Mutex::new(BTreeSet::new())), watch::channel(()));
     let (noted, listed) = (Arc::clone(&members), config.cluster.peers.clone());
@@ -51,35 +56,52 @@ pub(crate) async fn listen(config: &NodeConfig) -> Result<Vec<String>, StartupEr
         // One member suffices, because it reports the others.
         let _ = tokio::time::timeout(LISTEN_FOR, hearing.changed()).await;
     };
-    let served = serve(listener, Arc::new(Starting(config.node.id)), Arc::clone(&peers), until).await;
+    let served = serve(listener, service, Arc::clone(&peers), until).await;
     peers.shutdown().await;
+    notice.resume(config).await;
     served.map_err(|error| StartupError::system("listening for peers")(std::io::Error::other(error.to_string())))?;
     Ok(std::mem::take(&mut *lock(&members)).into_iter().collect())
 }
 
-/// Turns clients away.
-struct Starting(u64);
+/// Refuses clients, and says why.
+pub(super) struct Starting {
+    pub(super) node: u64,
+    pub(super) why: Arc<Mutex<String>>,
+    pub(super) kind: FailureKind,
+}
+
+impl Starting {
+    fn why(&self) -> String {
+        lock(&self.why).clone()
+    }
+}
 
 #[async_trait]
 impl NodeService for Starting {
     async fn propose(&self, _: Bytes, _: bool) -> Result<Reply> {
-        Err(ClientError::unavailable(WHY))
+        Err(ClientError::unavailable(self.why()))
     }
 
     async fn read(&self, _: Bytes, _: ReadMode) -> Result<Reply> {
-        Err(ClientError::unavailable(WHY))
+        Err(ClientError::unavailable(self.why()))
     }
 
     fn check_key_value(&self) -> Result<()> {
-        Err(ClientError::unavailable(WHY))
+        Err(ClientError::unavailable(self.why()))
     }
 
     async fn operate(&self, _: d_engine_api::Operation, _: bool) -> Result<d_engine_api::Operated> {
-        Err(ClientError::unavailable(WHY))
+        Err(ClientError::unavailable(self.why()))
     }
 
     fn status(&self) -> NodeStatus {
-        NodeStatus { node: self.0, role: "unformed".into(), failure: Some(WHY.into()), ..NodeStatus::default() }
+        NodeStatus { node: self.node, role: "unformed".into(), failure: Some(self.why()), ..NodeStatus::default() }
+    }
+
+    fn report(&self) -> NodeReport {
+        let mut report = NodeReport::new(self.status());
+        report.failure_kind = Some(self.kind);
+        report
     }
 
     fn max_value_len(&self) -> usize {

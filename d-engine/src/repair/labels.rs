@@ -6,7 +6,7 @@ use std::path::Path;
 use d_engine_core::Error;
 
 use super::from_peer::Intact;
-use super::{Repair, quarantine};
+use super::{Repair, RepairNotice, quarantine};
 use crate::config::Engine;
 use crate::damage::{Damage, Journal, Marker, Method};
 use crate::data_dir::engine_name::{ENGINE, replace_label};
@@ -22,6 +22,7 @@ pub(super) async fn repair(
     parts: &Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
+    notice: &RepairNotice,
 ) -> Result<bool, StartupError> {
     let wanted = match error {
         StartupError::OtherMachine { wanted, .. } => Some(wanted),
@@ -31,7 +32,7 @@ pub(super) async fn repair(
     let dir = &config.node.data_dir;
     let repair_of = |name: &str| {
         let why = format!("damaged data: {} does not hold the expected name", dir.join(name).display());
-        Repair::new(config, router, Marker::found(dir, Damage::State, &why))
+        Repair::new(config, router, notice, Marker::found(dir, Damage::State, &why))
     };
     if let Some(engine) = intended_engine(dir, parts) {
         return rewrite(&repair_of(ENGINE)?, move |dir| replace_label(dir, engine)).await;

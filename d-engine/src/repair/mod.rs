@@ -17,6 +17,8 @@ mod bootstrap_probe;
 mod diagnosis;
 mod from_peer;
 mod labels;
+#[cfg(feature = "server")]
+mod notice;
 mod recheck;
 mod sources;
 
@@ -41,6 +43,13 @@ use crate::transport::others::{Other, Others};
 use crate::{NodeConfig, StartupError};
 pub(crate) use attempts::Attempts;
 use from_peer::{INCOMING, Intact};
+#[cfg(feature = "server")]
+pub use notice::RepairNotice;
+
+/// Without a network, there is no port on which to show a notice.
+#[cfg(not(feature = "server"))]
+#[derive(Clone, Default)]
+pub(crate) struct RepairNotice(());
 
 /// For how many maximum election timeouts a start waits for the other members.
 const WAIT_TIMEOUTS: u32 = 5;
@@ -50,6 +59,7 @@ pub(crate) async fn open(
     mut parts: Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
+    notice: &RepairNotice,
 ) -> Result<Parts, StartupError> {
     if !parts.is_complete() {
         // Opening commits a new directory to its backend, so an unsuitable backend is refused first.
@@ -64,7 +74,7 @@ pub(crate) async fn open(
         {
             restore_marker::check(&config.node.data_dir)?;
             parts = parts.closed();
-            Repair::new(config, router, marker)?.run(&parts, false).await?;
+            Repair::new(config, router, notice, marker)?.run(&parts, false).await?;
         }
         if parts.is_complete() {
             return Ok(parts);
@@ -76,7 +86,7 @@ pub(crate) async fn open(
             parts.check_voter(&own).map(|()| parts)
         });
         match opened.await {
-            Err(error) => after(error, &closed, config, router, &mut attempts).await?,
+            Err(error) => after(error, &closed, config, router, notice, &mut attempts).await?,
             opened => return opened,
         }
         parts = closed;
@@ -89,6 +99,7 @@ pub(crate) async fn after(
     closed: &Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
+    notice: &RepairNotice,
     attempts: &mut Attempts,
 ) -> Result<(), StartupError> {
     // Files of two directories do not fit together, but neither is damaged.
@@ -104,7 +115,7 @@ pub(crate) async fn after(
     if !config.repair.automatic || attempts.are_exhausted() || matches!(error, StartupError::RepairPending { .. }) {
         return Err(error);
     }
-    if labels::repair(&error, closed, config, router).await? {
+    if labels::repair(&error, closed, config, router, notice).await? {
         attempts.count_repair();
         return Ok(());
     }
@@ -131,7 +142,7 @@ pub(crate) async fn after(
     }
     closed.check_dir()?;
     attempts.count_repair();
-    match Repair::new(config, router, marker)?.run(closed, true).await {
+    match Repair::new(config, router, notice, marker)?.run(closed, true).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
     }
@@ -186,7 +197,7 @@ pub async fn open_repaired<S: Send + 'static>(
             opened => return opened.map_err(|error| or_wait(error, earlier.as_ref())),
         },
     };
-    let mut repair = Repair::new(config, None, marker)?;
+    let mut repair = Repair::new(config, None, &RepairNotice::default(), marker)?;
     if let Some(error) = error {
         quarantine::check_limit(config, &repair.marker)?;
         match repair.obtain_consent(None).await {
@@ -208,6 +219,7 @@ pub(crate) async fn check_founder(
     parts: &Parts,
     config: &NodeConfig,
     router: Option<&LocalRouter>,
+    notice: &RepairNotice,
 ) -> Result<Option<String>, StartupError> {
     // Only the lowest initial member founds a cluster.
     let may_found = config.cluster.join.is_none() && config.cluster.id.is_none();
@@ -226,13 +238,13 @@ pub(crate) async fn check_founder(
     }
     let mut others = Others::new(config, router.cloned())?;
     if !config.repair.automatic {
-        listen_for_members(&mut others, config).await?;
+        listen_for_members(&mut others, config, notice).await?;
         return Ok(others.addresses().pop());
     }
     let found = others.survey().await;
     let mut is_member = found.iter().flat_map(|other| &other.status().members).any(|it| it.node == config.node.id);
     if found.is_empty() {
-        is_member = listen_for_members(&mut others, config).await?;
+        is_member = listen_for_members(&mut others, config, notice).await?;
     }
     if is_member {
         let marker = Marker::emptied(others.addresses());
@@ -262,17 +274,31 @@ struct Repair<'a> {
     marker: Marker,
     others: Others,
     has_listened: bool,
+    notice: RepairNotice,
     /// Keeps other processes from repairing the directory. The locks of the stores move with their files.
     _lock: Option<std::fs::File>,
 }
 
 impl<'a> Repair<'a> {
-    fn new(config: &'a NodeConfig, router: Option<&LocalRouter>, marker: Marker) -> Result<Self, StartupError> {
+    fn new(
+        config: &'a NodeConfig,
+        router: Option<&LocalRouter>,
+        notice: &RepairNotice,
+        marker: Marker,
+    ) -> Result<Self, StartupError> {
         let dir = &config.node.data_dir;
         let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
-        Ok(Self { config, dir: OpenDirectory::at(dir), marker, others, has_listened: false, _lock: lock })
+        Ok(Self {
+            config,
+            dir: OpenDirectory::at(dir),
+            marker,
+            others,
+            has_listened: false,
+            notice: notice.clone(),
+            _lock: lock,
+        })
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
@@ -401,7 +427,7 @@ impl<'a> Repair<'a> {
         let mut found = self.others.survey().await;
         if found.is_empty()
             && !std::mem::replace(&mut self.has_listened, true)
-            && listen_for_members(&mut self.others, self.config).await?
+            && listen_for_members(&mut self.others, self.config, &self.notice).await?
         {
             found = self.others.survey().await;
         }
@@ -455,14 +481,18 @@ async fn on_disk<T: Send + 'static>(
 }
 
 /// Adds the members that connect to this node to `others`, and returns whether there are any.
-async fn listen_for_members(others: &mut Others, config: &NodeConfig) -> Result<bool, StartupError> {
+async fn listen_for_members(
+    others: &mut Others,
+    config: &NodeConfig,
+    notice: &RepairNotice,
+) -> Result<bool, StartupError> {
     #[cfg(feature = "server")]
     if !others.is_in_process() {
-        let members = bootstrap_probe::listen(config).await?;
+        let members = bootstrap_probe::listen(config, notice).await?;
         let has_members = !members.is_empty();
         others.add(members);
         return Ok(has_members);
     }
-    let _ = (others.is_in_process(), config);
+    let _ = (others.is_in_process(), config, notice);
     Ok(false)
 }
