@@ -41,11 +41,12 @@ impl Raft {
     }
 
     /// Transfers leadership if this leader's disk is full, or worse than another voter's. If that voter does not take over in
-    /// time, a leader with a slow disk steps down. One with a full disk keeps serving reads and asks the next voter.
+    /// time, a leader with a slow disk steps down. One with a full disk keeps serving reads and asks the next voter, as long
+    /// as the others can elect it.
     pub(crate) fn maybe_step_aside(&mut self) {
         let (is_full, is_alone) = (self.full.is_some(), self.is_only_voter());
         let cannot_write = is_full || self.is_outpaced() || self.is_stalled_without_commit();
-        let successor = if cannot_write { self.successor() } else { None };
+        let successor = if cannot_write && (!is_full || self.can_others_elect()) { self.successor() } else { None };
         let RoleState::Leader(leader) = &mut self.role else { return };
         if !cannot_write {
             return leader.asked_successors.clear();
@@ -67,6 +68,15 @@ impl Raft {
             None if is_full => {}
             None => self.follow(None),
         }
+    }
+
+    /// Whether a quorum can vote without this leader, whose disk is full. Its log no longer grows, so every follower that can write
+    /// soon has all of it. A failed election would depose the leader and stop reads too.
+    fn can_others_elect(&self) -> bool {
+        let (RoleState::Leader(leader), Some(membership)) = (&self.role, self.membership()) else { return false };
+        let can_vote = |peer: &Progress| self.is_responding(peer) && peer.matched == self.log.last().index;
+        has_quorum(membership, |node| leader.peers.get(&node).is_some_and(can_vote))
+            || self.config.breaks(Mutant::FullLeaderHandsOverWithoutQuorum)
     }
 
     /// Whether the leader's writes have been late for an election timeout in total: one that stalls, or many in a row.

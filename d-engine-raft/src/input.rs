@@ -157,4 +157,13 @@ pub enum Input {
     /// The log discarded a damaged tail, which may have held acknowledged entries. This must be the first input after
     /// every start, until [`Action::ClearDoubt`](crate::Action::ClearDoubt) is performed.
     LogInDoubt,
+    /// Purge entries that were kept for followers. A follower that needs entry `last` then gets a snapshot instead.
+    ///
+    /// This is like [`Input::PurgeDamaged`], but it respects the hold.
+    Purge {
+        /// The last entry that is no longer kept for followers.
+        last: u64,
+        /// The last entry of a durable, verified snapshot of this node's state.
+        snapshot: LogId,
+    },
 }

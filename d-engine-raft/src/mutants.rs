@@ -152,6 +152,8 @@ pub enum Mutant {
     ContactEndsDoubt,
     /// The doubt about a log ends once every voter has reported, even if one has a longer log.
     AnyReportsEndDoubt,
+    /// A leader with a full disk hands over although too few voters can store a vote.
+    FullLeaderHandsOverWithoutQuorum,
 }
 
 impl Mutant {
@@ -229,6 +231,7 @@ impl Mutant {
         Self::DamagedTailIsTorn,
         Self::ContactEndsDoubt,
         Self::AnyReportsEndDoubt,
+        Self::FullLeaderHandsOverWithoutQuorum,
     ];
 }
 

@@ -201,6 +201,7 @@ impl Raft {
             Input::SnapshotMade { last_included } => self.on_snapshot_made(last_included),
             Input::Retain { from } => self.on_retain(from),
             Input::PurgeDamaged { last, snapshot } => self.on_purge_damaged(last, snapshot),
+            Input::Purge { last, snapshot } => self.on_purge(last, snapshot),
             Input::SnapshotSent { to, session, installed } => self.on_snapshot_sent(to, session, installed),
             Input::SnapshotReceived { from, term, last_included, membership } => {
                 self.on_snapshot_received(from, term, last_included, membership);

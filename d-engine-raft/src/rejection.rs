@@ -39,8 +39,8 @@ pub enum Rejection {
     },
     /// The disk is full, or the system lacks another resource that a write requires.
     #[error(
-        "the leader cannot write to its storage: {why}. Reads are still served, and writes will resume automatically \
-         once the problem is resolved"
+        "the leader cannot write to its storage: {why}. The request had no effect. Reads are still served, and writes will \
+         resume automatically once the problem is resolved"
     )]
     StorageFull {
         /// The storage engine's error message.

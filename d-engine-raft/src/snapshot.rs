@@ -111,6 +111,12 @@ impl Raft {
         }
     }
 
+    /// The entries up to `last` are no longer kept for followers.
+    pub(crate) fn on_purge(&mut self, last: u64, snapshot: LogId) {
+        let last = self.retain_from.map_or(last, |from| last.min(from.saturating_sub(1)));
+        self.on_purge_damaged(last, snapshot);
+    }
+
     /// Entry `last` cannot be read, and neither can some before it.
     pub(crate) fn on_purge_damaged(&mut self, last: u64, snapshot: LogId) {
         // After a crash, the state machine may be behind the newest snapshot.

@@ -32,6 +32,11 @@ fn a_stalled_leader_hands_over_even_if_nothing_commits() {
 }
 
 #[test]
+fn a_full_leader_hands_over_only_once_a_quorum_can_vote() {
+    a_director_notices(Mutant::FullLeaderHandsOverWithoutQuorum);
+}
+
+#[test]
 fn slow_disks_elect_a_leader_in_one_election() {
     a_director_notices(Mutant::ElectionIgnoresDiskTime);
 }

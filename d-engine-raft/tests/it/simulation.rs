@@ -104,7 +104,7 @@ const TRACES: [u64; 6] = [
     6422059414204672096,
     10536616289766390768,
     13477438480796420835,
-    17992819861621247712,
+    2862786795261813030,
 ];
 const CALM_TRACES: [u64; 6] = [
     8234061676621467444,
@@ -226,6 +226,7 @@ const RARE: &[Mutant] = &[
     Mutant::DamagedTailIsTorn,
     Mutant::ContactEndsDoubt,
     Mutant::AnyReportsEndDoubt,
+    Mutant::FullLeaderHandsOverWithoutQuorum,
 ];
 
 #[test]

@@ -25,7 +25,13 @@ pub(crate) struct Directed {
 }
 
 /// Every mutant that random seeds do not detect.
-pub(crate) const DIRECTED: [Directed; 22] = [
+pub(crate) const DIRECTED: [Directed; 23] = [
+    Directed {
+        breaks: Mutant::FullLeaderHandsOverWithoutQuorum,
+        name: "a_full_leader_hands_over_only_once_a_quorum_can_vote",
+        nodes: 3,
+        run: slow_disks::a_follower_and_then_the_leader_run_out_of_space,
+    },
     Directed {
         breaks: Mutant::DamagedTailIsTorn,
         name: "a_node_with_a_damaged_tail_elects_nobody_who_may_lack_it",

@@ -46,6 +46,22 @@ pub(super) fn a_follower_needs_the_stalled_disk(mut world: World) -> Checked {
     world.demand_write(millis(6_000)).map(drop)
 }
 
+pub(super) fn a_follower_and_then_the_leader_run_out_of_space(mut world: World) -> Checked {
+    let leader = form(&mut world);
+    let follower = others(&world, leader)[0];
+    for node in [follower, leader] {
+        world.fill_disk_space(node);
+        world.propose(leader)?;
+        world.run_for(millis(200))?;
+    }
+    world.run_for(millis(5_000))?;
+    let read = world.read(leader)?;
+    world.demand("A Full Leader Serves Reads", millis(500), |world| done(world, read))?;
+    world.free_disk_space(follower)?;
+    let is_replaced = |world: &World| world.leader().is_some_and(|node| node != leader);
+    world.demand("A Full Leader Hands Over", millis(3_000), is_replaced)
+}
+
 /// An election takes an election timeout, the candidate's fsync and a voter's fsync.
 pub(super) fn the_leader_of_slow_disks_dies(mut world: World) -> Checked {
     let leader = form(&mut world);

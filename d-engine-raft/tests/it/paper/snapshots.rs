@@ -226,3 +226,11 @@ fn a_follower_that_needs_a_damaged_entry_gets_a_snapshot() {
     node.input(Input::Unreachable { to: 3 });
     assert!(matches!(node.timeout().snapshots()[..], [SnapshotTask::Send { to: 3, .. }]));
 }
+
+#[test]
+fn a_requested_purge_respects_the_hold() {
+    let mut node = applied_follower();
+    node.input(Input::Retain { from: Some(3) });
+    node.input(Input::Purge { last: 4, snapshot: id(1, 4) });
+    assert_eq!(node.status().purged, id(1, 2));
+}

@@ -121,7 +121,7 @@ fn a_leader_with_a_full_disk_hands_over_and_refuses_writes_with_the_cause() {
     let mut node = Node::leader(3, &[]);
     let out = node.input(Input::StorageFull { why: "12 bytes left on /data".into() });
     assert_eq!(orders(&out).len(), 1, "to one that has everything");
-    let words = "the leader cannot write to its storage: 12 bytes left on /data. Reads are still served, and writes will resume automatically once the problem is resolved";
+    let words = "the leader cannot write to its storage: 12 bytes left on /data. The request had no effect. Reads are still served, and writes will resume automatically once the problem is resolved";
     assert_eq!(node.propose(1).refusals(), [words]);
     assert_eq!(node.change(2, d_engine_raft::Change::Remove { node: 3 }).refusals(), [words]);
     node.input(Input::Read { id: 3, by_lease: false });
