@@ -53,9 +53,19 @@ impl Recent {
         self.versions.len() >= KEYS_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// Estimates the space that a commit needs. redb rounds pages up to a power of two, and each key can split a page.
+    /// Whether a commit can no longer be postponed for lack of disk space.
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.versions.len() >= 4 * KEYS_MAX || self.bytes >= 4 * BYTES_MAX
+    }
+
+    /// Estimates the space that a commit needs. It writes only the latest version of each key. redb rounds pages up to a power of two,
+    /// and each put can split a page. A delete copies at most one, and the space that a commit leaves free covers the difference.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        2 * (self.bytes + self.versions.len() * PAGE) as u64
+        let bytes = |(key, versions): (&Bytes, &Vec<(u64, Option<Bytes>)>)| match versions.last() {
+            Some((_, Some(value))) => 2 * (key.len() + value.len() + OVERHEAD_BYTES + PAGE),
+            _ => PAGE / 2,
+        };
+        self.versions.iter().map(bytes).sum::<usize>() as u64
     }
 
     /// Returns the change to `key` as of a batch, if there is one.

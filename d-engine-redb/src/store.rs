@@ -21,7 +21,8 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 
 /// A [`KvStore`] on redb, for data that may be larger than memory. [`Redb`](crate::Redb) opens it.
 ///
-/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB.
+/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB. On a
+/// full disk, they can reach four times as much before a write fails.
 /// [`replace_all`](KvStore::replace_all) streams the pairs into a new file. Dropping the store flushes it.
 pub struct RedbKvStore {
     current: RwLock<Arc<Layers>>,
@@ -86,8 +87,10 @@ impl KvStore for RedbKvStore {
         let mut writer = self.writer()?;
         // Commit before adding the batch, so that a full disk leaves the store unchanged.
         let is_full = unpoisoned(self.current().recent.read()).is_full();
-        if is_full {
-            writer.commit()?;
+        match if is_full { writer.commit() } else { Ok(()) } {
+            // This batch may be the delete that makes room.
+            Err(Error::NoSpace { .. }) if !unpoisoned(self.current().recent.read()).is_overfull() => {}
+            committed => committed?,
         }
         unpoisoned(self.current().recent.write()).add(batch);
         Ok(())
