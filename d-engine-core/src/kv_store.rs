@@ -106,6 +106,16 @@ pub trait KvStore: Send + Sync + 'static {
         self.replace_all(sorted)
     }
 
+    /// Like [`replace_all_in_place`](KvStore::replace_all_in_place), but the new contents need not be durable before the next
+    /// [`flush`](KvStore::flush). A store that keeps its data in memory can then be loaded while its disk is full. The default calls
+    /// `replace_all_in_place`.
+    fn replace_all_unflushed(
+        &self,
+        sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
+    ) -> Result<(), Error> {
+        self.replace_all_in_place(sorted)
+    }
+
     /// Makes every completed write durable. This may cost O(state), because a state machine is flushed only at shutdown and by
     /// policy.
     fn flush(&self) -> Result<(), Error>;

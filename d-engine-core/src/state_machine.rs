@@ -141,12 +141,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns the state machine that this one wraps. It must return the same one on every call.
     ///
     /// A wrapper implements the required methods and this one. The other methods then forward to the wrapped state machine by
-    /// default, including those that later versions add. Four do not, because they would bypass the wrapper:
+    /// default, including those that later versions add. Five do not, because they would bypass the wrapper:
     ///
     /// | Method | Forward it yourself, for speed, if the wrapper |
     /// |---|---|
     /// | [`never_waits`](Self::never_waits) | does not block in `apply` |
     /// | [`begin_snapshot`](Self::begin_snapshot) | adds nothing to snapshots |
+    /// | [`reload_snapshot`](Self::reload_snapshot) | adds nothing to snapshots |
     /// | [`get_bytes`](Self::get_bytes) | does not override `get` |
     /// | [`answer`](Self::answer) | does not override `read_at` |
     ///
@@ -322,8 +323,15 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
+    /// Like [`apply_snapshot_from_file`](Self::apply_snapshot_from_file), which the default calls, but the new state need not be
+    /// durable. A starting node calls this if it must restore the state from its own snapshot, and the disk is full.
+    async fn reload_snapshot(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
+        self.apply_snapshot_from_file(metadata, path).await
+    }
+
     /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
-    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half. It may cost O(state).
+    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half, or data was deleted while the
+    /// disk is nearly full. A key-value store that keeps its data on disk also gets the call after each snapshot. It may cost O(state).
     fn release_space(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::release_space)
     }

@@ -173,6 +173,17 @@ impl KvStore for FileKvStore {
         })
     }
 
+    fn replace_all_unflushed(
+        &self,
+        sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
+    ) -> Result<(), Error> {
+        self.map.read(|_| ())?;
+        self.map.reload(|| {
+            self.writes.fetch_add(1, Ordering::Relaxed);
+            OrderedMap::from_sorted(sorted)
+        })
+    }
+
     /// Writes a checkpoint if anything was written since the last one.
     fn flush(&self) -> Result<(), Error> {
         let mut checkpoint = self.checkpoint();

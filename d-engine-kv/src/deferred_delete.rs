@@ -183,6 +183,10 @@ impl KvStore for SweptStore {
         self.inner.replace_all_in_place(sorted)
     }
 
+    fn replace_all_unflushed(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.inner.replace_all_unflushed(sorted)
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         self.inner.memory_bytes()
     }

@@ -41,6 +41,7 @@ mod scan;
 mod seed;
 mod sessions;
 mod snapshot;
+mod sparing;
 mod tables;
 mod watch;
 

@@ -1,7 +1,7 @@
 //! The key-value state machine: a single writer applies entries to one store, and any thread may read.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
@@ -279,6 +279,21 @@ impl KvStateMachine {
         }
     }
 
+    /// Replaces the state with the snapshot at `path`.
+    fn install(&self, metadata: &SnapshotMetadata, path: &Path, is_durable: bool) -> Result<(), Error> {
+        let verified = snapshot::Verified::open(metadata, path)?;
+        let mut live = write_lock(&self.applying);
+        // Publish the snapshot's access settings before its keys become readable.
+        live.stale = true;
+        verified.access.show(&self.access);
+        self.paging.holds.interrupt();
+        let install = || verified.install(&*self.store, live.cluster, is_durable);
+        let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
+        self.replaced(&mut live, book)?;
+        self.watches.restore(&snapshot_history::load(path), &book);
+        Ok(())
+    }
+
     /// Reloads the in-memory state after the store's contents have been replaced.
     fn replaced(&self, live: &mut Live, book: Bookkeeping) -> Result<()> {
         (live.stale, live.is_labelled) = (true, false);
@@ -510,17 +525,11 @@ impl StateMachine for KvStateMachine {
     }
 
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
-        let verified = snapshot::Verified::open(metadata, &path)?;
-        let mut live = write_lock(&self.applying);
-        // Publish the snapshot's access settings before its keys become readable.
-        live.stale = true;
-        verified.access.show(&self.access);
-        self.paging.holds.interrupt();
-        let install = || verified.install(&*self.store, live.cluster);
-        let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
-        self.replaced(&mut live, book)?;
-        self.watches.restore(&snapshot_history::load(&path), &book);
-        Ok(())
+        self.install(metadata, &path, true)
+    }
+
+    async fn reload_snapshot(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
+        self.install(metadata, &path, false)
     }
 
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>, Error> {

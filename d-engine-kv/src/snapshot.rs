@@ -28,6 +28,7 @@ use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key
 use crate::past;
 use crate::record::Record;
 use crate::scan::Scan;
+use crate::sparing::Sparing;
 use crate::tables::Tables;
 use crate::watch::{History, snapshot_history};
 
@@ -52,7 +53,7 @@ pub(crate) fn write(
     let doing = |what: &str| format!("{what} snapshot {}", path.display());
     let file = create_file(&unfinished).map_err(|source| Error::io(doing("creating"), source))?;
     let header = SnapshotHeader::new(book.last_applied, book.revision);
-    let output = ChecksumWriter::new(BufWriter::new(Steady::new(file)));
+    let output = ChecksumWriter::new(BufWriter::new(Steady::new(Sparing::new(file))));
     let mut writer = SnapshotWriter::new(output, header)?.with_compression(compression);
     let mut keys = 0;
     for range in [StoreRange::internal(), StoreRange::users()] {
@@ -69,7 +70,7 @@ pub(crate) fn write(
     book.expect_keys(keys)?;
     let (output, checksum) = output.finish();
     let output = output.into_inner().map_err(|error| Error::io(doing("writing"), error.into_error()))?;
-    output.into_inner().sync_all().map_err(|source| Error::io(doing("syncing"), source))?;
+    output.into_inner().into_inner().sync_all().map_err(|source| Error::io(doing("syncing"), source))?;
     fs::rename(&unfinished, &path).map_err(|source| Error::io(doing("renaming"), source))?;
     sync_dir(dir).map_err(|source| Error::io(doing("syncing the directory of"), source))?;
     Ok(checksum)
@@ -126,8 +127,13 @@ impl Verified {
         Ok(Self { file, book, access: content.tables.access })
     }
 
-    /// Replaces everything in `store`, atomically and durably, and returns the bookkeeping that is now in it.
-    pub(crate) fn install(mut self, store: &dyn KvStore, cluster: Option<u128>) -> Result<Bookkeeping> {
+    /// Replaces everything in `store`, atomically, and returns the bookkeeping that is now in it.
+    pub(crate) fn install(
+        mut self,
+        store: &dyn KvStore,
+        cluster: Option<u128>,
+        is_durable: bool,
+    ) -> Result<Bookkeeping> {
         self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
         let reader = SnapshotReader::new(&self.file)?;
         // Copied, because a store may keep them for long, and they share the memory of a whole block.
@@ -137,7 +143,9 @@ impl Verified {
         let book = (self.book != Bookkeeping::default()).then(|| self.book.to_pair());
         let label = cluster.filter(|_| book.is_some()).map(cluster_label::pair);
         let mut pairs = WithBook { book, records: records.peekable() }.chain(label.map(Ok));
-        if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
+        if !is_durable {
+            store.replace_all_unflushed(&mut pairs)?;
+        } else if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
             store.replace_all_in_place(&mut pairs)?;
         } else {
             store.replace_all(&mut pairs)?;

@@ -26,6 +26,14 @@ const VERSION: u32 = 1;
 /// How long the last handle waits for sled's threads to close the files.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
+/// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
+const RESERVE_BYTES: u64 = 16 << 20;
+
+/// The size of a segment of sled's log, which is its default.
+const SEGMENT_BYTES: usize = 512 << 10;
+/// A key in the default tree, which is otherwise unused.
+const PADDING: &str = "padding";
+
 /// What a directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
@@ -134,6 +142,16 @@ impl Database {
         }
     }
 
+    /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
+    /// is reopened, so a full disk must be detected in advance.
+    pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
+        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
+        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + 2 * bytes as u64 {
+            return Err(Error::NoSpace { doing: format!("writing to {}", self.open.path().display()) });
+        }
+        Ok(())
+    }
+
     /// From now on every write fails: what is on disk is not known any more.
     pub(crate) fn poison(&self, error: Error) -> Error {
         let error = self.open.explain(error);
@@ -167,6 +185,20 @@ impl Database {
         sync_blobs(&self.dir.join(SLED).join("blobs"), &mut synced).map_err(|(path, e)| self.poison(sync(&path, e)))?;
         self.written(doing, db.flush())?;
         self.file.sync_data().map_err(|error| self.poison(sync(&self.dir, error)))
+    }
+
+    /// Flushes, and makes sled delete the files of large values that were replaced or removed. It does so only once the current segment
+    /// of its log is full, and large values add almost nothing to that, so this fills it.
+    pub(crate) fn flush_and_reclaim(&self) -> Result<()> {
+        self.flush()?;
+        if lock(&self.syncing).is_empty() || self.check_space(SEGMENT_BYTES).is_err() {
+            return Ok(());
+        }
+        let (db, padding) = (self.db()?, vec![0; SEGMENT_BYTES / 16]);
+        for _ in 0..=16 {
+            self.written("reclaiming space", db.insert(PADDING, &padding[..]).and_then(|_| db.remove(PADDING)))?;
+        }
+        self.flush()
     }
 
     /// Fsyncs the files and directories that sled does not sync when it opens, and writes `FORMAT` in a new directory.
@@ -294,7 +326,7 @@ fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
 
 fn name_error(doing: &str, error: sled::Error) -> Error {
     match error {
-        sled::Error::Io(error) => Error::io(doing, error),
+        sled::Error::Io(error) => Error::io(doing, original(error)),
         sled::Error::Corruption { at, .. } => {
             let at = at.map_or(String::new(), |at| format!(" at {at}"));
             Error::corrupt(format!("{doing}: sled detected corruption{at}"))
@@ -302,6 +334,12 @@ fn name_error(doing: &str, error: sled::Error) -> Error {
         sled::Error::Unsupported(what) => Error::unsupported(format!("{doing}: {what}")),
         other => Error::backend(other),
     }
+}
+
+/// Recovers the operating system's error from a copy that sled has made, whose message is the original's `Debug` output.
+fn original(error: io::Error) -> io::Error {
+    let code = |text: String| text.split_once("Os { code: ")?.1.split_once(',')?.0.parse().ok();
+    error.get_ref().map(ToString::to_string).and_then(code).map_or(error, io::Error::from_raw_os_error)
 }
 
 /// Syncs the files of large values that were not yet, and their directory.
@@ -327,4 +365,16 @@ fn sync_blobs(dir: &Path, synced: &mut BTreeSet<OsString>) -> Result<(), (PathBu
     }
     *synced = present;
     if added { sync_dir(dir).map_err(at(dir)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_sled_has_copied_shows_no_debug_output() {
+        let full = || io::Error::from(rustix::io::Errno::NOSPC);
+        let copied = sled::Error::Io(full()).clone().clone();
+        assert_eq!(name_error("writing", copied).to_string(), format!("writing: {}", full()));
+    }
 }

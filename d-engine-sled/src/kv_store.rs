@@ -100,6 +100,7 @@ impl SledKvStore {
     fn fill(&self, data: &Tree, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         for pair in sorted {
             let (key, value) = pair?;
+            self.database.check_space(key.len() + value.len())?;
             self.database.written("writing the replacement data", data.insert(&key[..], &value[..]))?;
         }
         Ok(())
@@ -134,6 +135,11 @@ impl KvStore for SledKvStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
+        let len = |op: &WriteOp| match op {
+            WriteOp::Put(key, value) => key.len() + value.len(),
+            WriteOp::Delete(key) => key.len(),
+        };
+        self.database.check_space(batch.ops.iter().map(len).sum())?;
         let mut steps = Batch::default();
         for op in &batch.ops {
             match op {
@@ -147,6 +153,7 @@ impl KvStore for SledKvStore {
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
+        self.database.check_space(0)?;
         let old = self.current().number;
         let next = tree_name(old + 1);
         let data = self.database.tree(&next)?;
@@ -167,7 +174,7 @@ impl KvStore for SledKvStore {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.database.flush()
+        self.database.flush_and_reclaim()
     }
 
     /// At one point in time, though there are no views.

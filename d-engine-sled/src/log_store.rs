@@ -136,6 +136,7 @@ impl SledLogStore {
 
     /// Replaces what is there from `from` on; the caller has checked that `from` continues the log.
     fn replace(&self, state: State, from: u64, entries: &[Entry]) -> Result<()> {
+        self.database.check_space(entries.iter().map(Entry::encoded_len).sum())?;
         let mut batch = Batch::default();
         for index in from..=state.last {
             batch.remove(&state.key(index));
@@ -149,11 +150,13 @@ impl SledLogStore {
 
     /// Changes the state durably, and then removes what it does not count any more.
     fn restate(&self, next: State) -> Result<()> {
+        self.database.check_space(0)?;
         let mut batch = Batch::default();
         batch.insert(&STATE, next.encode());
         self.apply("advancing the start of the log", batch, next)?;
         self.database.flush()?;
-        self.sweep(&next)
+        self.sweep(&next)?;
+        self.database.flush_and_reclaim()
     }
 
     /// Removes the entries before the log's beginning.

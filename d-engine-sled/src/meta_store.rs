@@ -36,6 +36,7 @@ impl SledMetaStore {
 impl MetaStore for SledMetaStore {
     fn save_hard_state(&self, state: &HardState) -> Result<(), Error> {
         self.database.check()?;
+        self.database.check_space(0)?;
         self.database.written("saving the hard state", self.meta.insert(HARD_STATE, &state.encode()[..]))?;
         self.database.flush()
     }
