@@ -20,9 +20,16 @@ use crate::metrics::Work;
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::util::clock::milliseconds;
 use crate::util::threads::{catch, spawn};
+use crate::view::log_sizes::LogSizes;
 
 /// The delay before the next automatic snapshot after a failed build.
 const RETRY: Duration = Duration::from_secs(10);
+
+/// How long a periodic snapshot waits after a start, so that readers of the committed log can take their holds first.
+const START_DELAY: Duration = Duration::from_secs(1);
+
+/// The disk space that a chunk is assumed to waste in the log, which starts a new page after each fsync.
+const PADDING_BYTES: u64 = 4096;
 
 /// The percentage of the memory limit above which applying pauses during a build.
 pub(super) const PAUSE_PERCENT: u64 = 85;
@@ -62,11 +69,18 @@ pub(crate) struct Progress {
     /// The value of `label` once the current chunk is applied.
     next_label: Label,
     newest_configuration: Option<Arc<Configuration>>,
+    /// The size of the entries that were applied since the last snapshot, in this run.
     bytes: u64,
-    /// The index, size and time of the last snapshot.
+    /// The last entry that an earlier run has applied. A background task measures those that follow the last snapshot.
+    restored: u64,
+    sizes: Arc<LogSizes>,
+    /// The size of the latest entries, which `sizes` does not include yet.
+    span_bytes: u64,
+    /// The index, size and time of the last snapshot. If it was taken in an earlier run, it had `last_age` at `last_made`.
     last_at: u64,
     last_size: u64,
     last_made: Instant,
+    last_age: Duration,
     building: Option<JoinHandle<()>>,
     /// The callers that requested a snapshot before the current build began.
     served: Vec<ReplySender<LogId>>,
@@ -82,7 +96,13 @@ impl Progress {
     /// The progress of a starting node, whose last applied command is `label`.
     pub(crate) fn new(label: Label, store: &SnapshotStore) -> Self {
         let last = store.newest();
+        let sizes = LogSizes::default();
+        sizes.push(label.at.index, 0);
         Self {
+            restored: label.at.index,
+            sizes: Arc::new(sizes),
+            span_bytes: 0,
+            last_age: store.age(),
             next_label: label.clone(),
             newest_configuration: label.configuration.clone(),
             label,
@@ -96,6 +116,24 @@ impl Progress {
             not_before: None,
             is_supported: true,
             is_wanted: false,
+        }
+    }
+
+    /// The sizes of the applied entries. The first span ends at the last entry that an earlier run has applied, and starts out empty.
+    pub(crate) fn sizes(&self) -> (Arc<LogSizes>, u64) {
+        (Arc::clone(&self.sizes), self.restored)
+    }
+
+    /// The size of the entries that were applied since the last snapshot.
+    fn bytes(&self) -> u64 {
+        self.bytes + if self.restored > self.last_at { self.sizes.bytes_of(self.restored) } else { 0 }
+    }
+
+    fn count(&mut self, entry: &Entry) {
+        let len = entry.encoded_len() as u64;
+        (self.bytes, self.span_bytes) = (self.bytes + len, self.span_bytes + len);
+        if self.span_bytes >= LogSizes::SPAN_BYTES {
+            self.sizes.push(entry.index, std::mem::take(&mut self.span_bytes));
         }
     }
 
@@ -117,9 +155,10 @@ impl Snapshots {
     /// Records committed entries that are about to be applied, in log order.
     pub(crate) fn see(&mut self, entries: &[Entry]) {
         let progress = &mut self.progress;
-        progress.bytes += entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
+        progress.span_bytes += PADDING_BYTES;
         let mut is_moved = false;
         for entry in entries {
+            progress.count(entry);
             match entry.kind {
                 EntryKind::Noop => {}
                 EntryKind::Command => {
@@ -159,7 +198,8 @@ impl Snapshots {
             return None;
         }
         let interval = (self.policy.interval_s > 0).then(|| Duration::from_secs(self.policy.interval_s));
-        let at = progress.last_made.checked_add(interval?)?.max(progress.not_before.unwrap_or(progress.last_made));
+        let left = interval?.saturating_sub(progress.last_age).max(START_DELAY);
+        let at = progress.last_made.checked_add(left)?.max(progress.not_before.unwrap_or(progress.last_made));
         Some(at.saturating_duration_since(Instant::now()))
     }
 
@@ -177,7 +217,7 @@ impl Snapshots {
             return false;
         }
         let entries = progress.label.at.index - progress.last_at;
-        let is_long = entries >= self.policy.entries || progress.bytes >= self.policy.bytes.max(progress.last_size);
+        let is_long = entries >= self.policy.entries || progress.bytes() >= self.policy.bytes.max(progress.last_size);
         is_long || progress.is_wanted || self.due_in().is_some_and(|time| time.is_zero())
     }
 
@@ -264,10 +304,13 @@ impl Snapshots {
             let _ = queue.push(ApplyJob::Built(Built { at, result }));
         };
         let events = Weak::clone(&self.events);
-        let is_key_value = self.machine.is_key_value();
+        let (is_key_value, machine) = (self.machine.is_key_value(), Arc::clone(&self.machine));
         let write = move || {
             let write = |view: Box<dyn SnapshotView>| store.build(is_key_value, |dir| view.write(dir));
             let result = write(view).and_then(|sum| store.keep_built(at, configuration_of(&label)?, sum));
+            if result.is_ok() {
+                flush_data_on_disk(&*machine);
+            }
             if let Some(events) = events.upgrade().filter(|_| result.is_ok()) {
                 events.report(Input::SnapshotMade { last_included: at });
             }
@@ -286,7 +329,9 @@ impl Snapshots {
         let sum = self.store.build(self.machine.is_key_value(), |dir| {
             self.runtime.block_on(self.machine.generate_snapshot_data(dir.to_path_buf(), label.at))
         })?;
-        self.store.keep_built(label.at, configuration_of(&label)?, sum)
+        self.store.keep_built(label.at, configuration_of(&label)?, sum)?;
+        flush_data_on_disk(&*self.machine);
+        Ok(())
     }
 
     /// Handles the outcome of a build.
@@ -324,7 +369,7 @@ impl Snapshots {
         let progress = &mut self.progress;
         // A build may be reported after a newer snapshot was installed.
         (progress.last_at, progress.bytes, progress.last_made) = (progress.last_at.max(at.index), 0, Instant::now());
-        (progress.not_before, progress.is_wanted) = (None, false);
+        (progress.not_before, progress.is_wanted, progress.last_age) = (None, false, Duration::ZERO);
         progress.last_size = self.store.newest().map_or(0, |record| record.metadata.size);
     }
 
@@ -364,6 +409,16 @@ impl Snapshots {
         if let Some(thread) = self.progress.building.take() {
             let _ = thread.join();
         }
+    }
+}
+
+/// Flushes a key-value store that keeps its data on disk, which is cheap. If a crash left it behind the purged log, the next start would
+/// need the time and the space to restore all of it from the snapshot.
+fn flush_data_on_disk(machine: &dyn StateMachine) {
+    if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
+        && let Err(error) = machine.release_space()
+    {
+        tracing::warn!(%error, "failed to flush the key-value store after a snapshot");
     }
 }
 

@@ -8,5 +8,6 @@ pub(crate) mod machine_name;
 pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;
+pub(crate) mod reserve;
 pub(crate) mod restore_marker;
 pub(crate) mod second_cluster;

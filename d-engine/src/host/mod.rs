@@ -3,6 +3,7 @@
 #[cfg(feature = "server")]
 mod inspect;
 pub(crate) mod memory;
+pub(crate) mod room;
 #[cfg(feature = "server")]
 pub(crate) mod space;
 

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::snapshots::Label;
-use crate::damage::{Marker, Stage, reached, unless_panic};
+use crate::damage::{Marker, Stage, is_disk_full, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name};
 use crate::error::StartupStep;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
@@ -168,6 +168,11 @@ fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, ru
             tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
             Ok(false)
         }
+        // Discarding the file makes room, and the leader sends a snapshot again.
+        Err(error @ Error::NoSpace { .. }) => {
+            tracing::warn!(%error, "failed to install a received snapshot; keeping the previous state");
+            Ok(false)
+        }
         Err(error) => Err(error),
     }
 }
@@ -184,7 +189,11 @@ fn reinstall(
             index = record.at().index,
             "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
         );
-        install(machine, &record, &path, runtime)?;
+        match install(machine, &record, &path, runtime) {
+            // The snapshot stays, so the next start can do the same.
+            Err(error) if is_disk_full(&error) => runtime.block_on(machine.reload_snapshot(&record.metadata, path))?,
+            installed => installed?,
+        }
     }
     Ok(())
 }

@@ -166,6 +166,8 @@ async fn run(setup: Setup) -> Started {
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
     let has_restarted = view.status().last.index > 0 || may_rejoin;
+    let progress = Progress::new(recovered.applied, &snapshots);
+    let log_sizes = progress.sizes();
     let policy = Snapshots {
         node: node.id(),
         machine: Arc::clone(&machine),
@@ -173,7 +175,7 @@ async fn run(setup: Setup) -> Started {
         runtime: runtime.clone(),
         queue: Arc::clone(&apply_queue),
         events: Arc::downgrade(&events),
-        progress: Progress::new(recovered.applied, &snapshots),
+        progress,
         store: Arc::clone(&snapshots),
         work: Arc::clone(&work),
     };
@@ -219,7 +221,7 @@ async fn run(setup: Setup) -> Started {
     let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
     threads.extend(tasks::start(
         &node,
-        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin },
+        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, log_sizes },
     ));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);

@@ -192,7 +192,7 @@ impl NodeCore {
                     None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
-                        let _reservation = match self.check_quota(&command) {
+                        let _reservation = match self.check_space(&command).and_then(|()| self.check_quota(&command)) {
                             Ok(reservation) => reservation,
                             Err(error) => break error,
                         };
@@ -343,7 +343,9 @@ impl NodeCore {
             ClientError::Rejected { .. } => Failure::Rejected,
             ClientError::NotLeader { .. } => Failure::NotLeader,
             ClientError::ShuttingDown => Failure::Stopping,
-            ClientError::Unavailable { .. } if self.view.status().full.is_some() => Failure::NoSpace,
+            ClientError::Unavailable { .. } if self.view.status().full.is_some() || self.view.space.is_short() => {
+                Failure::NoSpace
+            }
             ClientError::Unavailable { .. } if self.view.leader().is_none() => Failure::NoLeader,
             _ => Failure::Unavailable,
         });

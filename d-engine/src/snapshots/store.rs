@@ -21,6 +21,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
 use tokio::sync::oneshot;
@@ -185,6 +186,23 @@ impl SnapshotStore {
         files::load_index(&self.dir_of(at))
     }
 
+    /// The time since the newest snapshot was stored or, without one, since the data directory was labelled. Zero if it is unknown.
+    pub(crate) fn age(&self) -> Duration {
+        let label = || (!self.is_temporary).then(|| self.dir.with_file_name("ENGINE"));
+        let path = self.newest_path().map(|(_, path)| path).or_else(label);
+        path.and_then(|path| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok()).unwrap_or_default()
+    }
+
+    /// Removes all snapshots but the newest, once that has been verified. Blocks.
+    pub(crate) fn remove_spares(&self) -> Result<()> {
+        let kept = self.kept();
+        let Some((newest, spares)) = kept.split_last().filter(|(_, spares)| !spares.is_empty()) else { return Ok(()) };
+        self.check(newest, &mut ())?;
+        self.shelf().kept.retain(|record| !spares.contains(record));
+        self.remove_old(spares.to_vec());
+        Ok(())
+    }
+
     /// Where the newest snapshot's file is.
     pub(crate) fn newest_path(&self) -> Option<(Arc<Record>, PathBuf)> {
         let record = self.newest()?;
@@ -299,7 +317,11 @@ impl SnapshotStore {
         let turn = inbound.turns;
         match &mut inbound.current {
             Some(current) if current.record.is_same_file(&record) => current.turn = turn,
-            current => *current = Some(Receiving::begin(&self.place, self.dir.join(RECEIVING), record, turn)?),
+            current => {
+                // Its file is removed even if the new transfer is refused.
+                *current = None;
+                *current = Some(Receiving::begin(&self.place, self.dir.join(RECEIVING), record, turn)?);
+            }
         }
         let written = inbound.current.as_ref().map_or(0, |current| current.written);
         Ok((turn, written))
@@ -313,6 +335,8 @@ impl SnapshotStore {
         if matches!(&written, Err(error) if !matches!(error, Error::Invalid { .. })) {
             // Part of the chunk may be in the file, and what a failed sync has lost no later one brings back: begin anew.
             inbound.current = None;
+            // The part that has arrived may be what fills the disk. If it stays, the next transfer removes it.
+            let _ = self.place.remove(&self.dir.join(RECEIVING));
         }
         written
     }

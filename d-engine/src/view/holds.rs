@@ -26,6 +26,8 @@ struct State {
     next_id: u64,
     applied: AppliedRange,
     is_disk_full: bool,
+    /// The bytes that the disk can spare for a hold.
+    room: u64,
     /// The sizes of consecutive entries, starting at or before the lowest hold.
     spans: VecDeque<Span>,
     is_measuring: bool,
@@ -50,6 +52,7 @@ impl Holds {
             next_id: 0,
             applied: AppliedRange::of(status),
             is_disk_full: false,
+            room: u64::MAX,
             spans: VecDeque::new(),
             is_measuring: false,
         }))
@@ -58,6 +61,11 @@ impl Holds {
     pub(super) fn note_status(&self, status: &Status) {
         let mut state = lock(&self.0);
         (state.applied, state.is_disk_full) = (AppliedRange::of(status), status.full.is_some());
+    }
+
+    /// Limits every hold to what the disk can spare.
+    pub(crate) fn set_room(&self, bytes: u64) {
+        lock(&self.0).room = bytes;
     }
 
     /// Holds the log from `from` on, and returns the id of the hold.
@@ -94,13 +102,14 @@ impl Holds {
 
     /// Returns the first index to keep. Holds above their limit are ignored, and so are all holds while the disk is full.
     pub(crate) fn review(&self, node: NodeId) -> Option<u64> {
-        let State { holds, applied, is_disk_full, spans, .. } = &mut *lock(&self.0);
+        let State { holds, applied, is_disk_full, room, spans, .. } = &mut *lock(&self.0);
         for hold in holds.values_mut() {
             let (from, max_bytes) = (hold.from.max(applied.first), hold.max_bytes);
             let bytes = bytes_from(spans, from);
-            let was_ignored = std::mem::replace(&mut hold.is_ignored, *is_disk_full || bytes > max_bytes);
+            let lacks_space = *is_disk_full || bytes > *room;
+            let was_ignored = std::mem::replace(&mut hold.is_ignored, lacks_space || bytes > max_bytes);
             if hold.is_ignored && !was_ignored {
-                let why = if *is_disk_full { "the disk is full" } else { "it has fallen too far behind" };
+                let why = if lacks_space { "the disk is too full" } else { "it has fallen too far behind" };
                 tracing::warn!(
                     node,
                     from,
@@ -182,6 +191,7 @@ mod tests {
             next_id: 0,
             applied: AppliedRange { first: 1, last: 30 },
             is_disk_full: false,
+            room: u64::MAX,
             spans: [span(1), span(11)].into(),
             is_measuring: false,
         }))
@@ -197,6 +207,8 @@ mod tests {
         assert_eq!(holds.review(1), Some(16));
         holds.advance(slow, 11);
         assert_eq!(holds.review(1), Some(11));
+        holds.set_room(SPAN_BYTES as u64 / 2);
+        assert_eq!(holds.review(1), Some(16));
         lock(&holds.0).is_disk_full = true;
         assert_eq!(holds.review(1), None);
     }

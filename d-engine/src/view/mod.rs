@@ -4,8 +4,10 @@ mod events;
 pub(crate) mod holds;
 mod lease_word;
 pub(crate) mod log;
+pub(crate) mod log_sizes;
 mod maintenance;
 pub(crate) mod promotions;
+mod space;
 mod stall;
 
 use std::collections::BTreeMap;
@@ -24,6 +26,7 @@ use lease_word::LeaseWord;
 use log::SharedLog;
 pub(crate) use maintenance::Maintenance;
 use promotions::Promotions;
+use space::Space;
 pub(crate) use stall::Stall;
 
 /// The current term and leader, as seen by one node.
@@ -49,6 +52,7 @@ pub(crate) struct View {
     pub(crate) lease: LeaseWord,
     pub(crate) log: SharedLog,
     pub(crate) holds: Holds,
+    pub(crate) space: Space,
     pub(crate) promotions: Arc<Promotions>,
     hello: watch::Sender<Hello>,
     /// How often another leader than before has become known.
@@ -72,6 +76,7 @@ impl View {
             lease: LeaseWord::default(),
             log: SharedLog::new(&status),
             holds: Holds::new(&status),
+            space: Space::default(),
             promotions: Arc::default(),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster, incarnation: identity.incarnation, ..hello }),

@@ -52,7 +52,7 @@ impl NodeCore {
             members: status.membership.members.iter().map(|member| self.member_status(member, &status)).collect(),
             failure: joined([
                 status.failure.clone(),
-                status.full.as_deref().map(shortage),
+                status.full.as_deref().map(shortage).or_else(|| self.space_shortage()),
                 self.doubt(&status),
                 self.trouble().map(|(_, why)| why).or_else(|| self.stall()),
             ]),
@@ -76,6 +76,7 @@ impl NodeCore {
             Some((kind, _)) if kind != FailureKind::Other => kind,
             // The other members have refused this directory.
             _ if status.role == Role::Unformed && status.failure.is_some() => FailureKind::NotAdmitted,
+            _ if self.space_shortage().is_some() => FailureKind::DiskFull,
             _ => FailureKind::Other,
         }
     }

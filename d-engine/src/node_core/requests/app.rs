@@ -101,7 +101,7 @@ impl NodeCore {
                         checked => checked?,
                     };
                     *stamp = self.stamp(app, deadline).await?;
-                    stamp.is_full = self.exceeded_quota(0).is_some();
+                    stamp.is_full = self.exceeded_quota(0).is_some() || self.view.space.is_short();
                 }
                 KvCommand::AppFire { stamp, app } => *stamp = self.stamp(self.app_named(app)?, deadline).await?,
                 KvCommand::AppInstall { app, version } => {

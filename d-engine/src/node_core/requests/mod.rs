@@ -13,3 +13,4 @@ pub(super) mod quota;
 pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
+mod space;

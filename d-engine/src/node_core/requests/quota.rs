@@ -213,7 +213,7 @@ impl NodeCore {
 
 /// Whether a command can add data without a bound. Sessions, users and roles are limited in number, and deleting keys may require them.
 /// An application's call is checked when it is applied, because only then is it known whether it adds or removes data.
-fn adds_data(request: &KvRequest) -> bool {
+pub(super) fn adds_data(request: &KvRequest) -> bool {
     // Kubernetes compacts the history only after it has stored the revision under this key.
     let is_compaction =
         |put: &KvPut| put.key == "compact_rev_key" && put.value.as_ref().is_some_and(|value| value.len() <= 20);

@@ -1,6 +1,7 @@
 //! Serves requests for a node's snapshots, and receives those that a leader sends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,11 +12,15 @@ use d_engine_raft::{Input, NodeId};
 use tokio::time::Instant;
 
 use crate::event_loop::Kind;
+use crate::host::room::Level;
 use crate::node_core::NodeCore;
 use crate::snapshots::store::Record;
 use crate::transport::Attempt;
 use crate::transport::snapshots::{blocking, open_newest, source};
 use crate::util::clock::milliseconds;
+
+/// How long a node that is low on space waits before it refuses a snapshot. The leader offers it again at its next heartbeat.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeCore {
     /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
@@ -70,7 +75,11 @@ impl NodeCore {
         let store = Arc::clone(&self.snapshots);
         let (offered, record) = (metadata.clone(), Record { metadata, digest });
         let begin = move || store.begin_receiving(record).map_err(|error| error.to_string());
-        let (turn, offset) = blocking(begin).await?;
+        let begun = blocking(begin).await;
+        if begun.is_err() && self.view.space.room().level != Level::Ample {
+            tokio::time::sleep(REFUSAL_DELAY).await;
+        }
+        let (turn, offset) = begun?;
         let (node, since) = (Arc::clone(self), Instant::now());
         Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since })))
     }

@@ -12,6 +12,7 @@ mod directory;
 mod identity;
 #[cfg(feature = "server")]
 mod join;
+mod log_limit;
 #[cfg(feature = "server")]
 mod older_cluster;
 mod priority;
@@ -24,6 +25,9 @@ pub(super) mod revision_bump;
 mod sampling;
 mod scrub;
 mod silence;
+mod space;
+mod space_quorum;
+mod space_relief;
 mod superseded;
 
 use std::ops::RangeInclusive;
@@ -40,6 +44,7 @@ use crate::damage::Marker;
 use crate::data_dir::identity_file::Expected;
 use crate::transport::others::Others;
 use crate::util::sync::lock;
+use crate::view::log_sizes::LogSizes;
 pub(crate) use scrub::Scrubbed;
 
 /// The facts about a start that decide which tasks run.
@@ -56,11 +61,13 @@ pub(crate) struct Startup {
     pub(crate) has_restarted: bool,
     /// Set if the node may have to replace an earlier incarnation. The marker is present if it certainly has to.
     pub(crate) rejoin: Option<(Others, Option<Marker>)>,
+    /// The sizes of the applied entries, and the last entry that an earlier run has applied.
+    pub(crate) log_sizes: (Arc<LogSizes>, u64),
 }
 
 /// Starts every background task. Returns the scrub's thread, which the caller must join.
 pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
-    let Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin } = startup;
+    let Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, log_sizes } = startup;
     let (weak, config) = (|| Arc::downgrade(node), &node.config);
     let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
     node.in_cluster(|cluster| cluster.is_replacing = matches!(rejoin, Some((_, Some(_)))));
@@ -94,7 +101,13 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(rejoin::rejoin(weak(), others, marker));
     }
 
+    let (sizes, restored) = log_sizes;
+    node.spawn(log_limit::measure_restored(node, Arc::clone(&sizes), restored));
+    node.spawn(log_limit::enforce(node, Arc::clone(&sizes)));
     if let Some(dir) = &dir {
+        node.spawn(space::watch(node, dir.clone()));
+        node.spawn(space_relief::run(weak(), dir.clone(), sizes));
+        node.spawn(space_quorum::watch(weak()));
         node.spawn(directory::watch(weak(), dir.clone(), store_dirs));
     }
     #[cfg(feature = "server")]

@@ -1,0 +1,111 @@
+//! Measures the free disk space, and holds the reserve until a write needs it.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_api::FailureKind;
+use d_engine_core::directory::OpenDirectory;
+use tokio::task::spawn_blocking;
+
+use crate::data_dir::reserve;
+use crate::host::room::{Level, Margins, Room, Volume};
+use crate::node_core::NodeCore;
+
+/// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
+const INTERVAL: Duration = Duration::from_millis(250);
+const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// The subdirectories that may be volumes of their own.
+const STORES: [&str; 3] = ["log", "kv", "state"];
+
+/// Returns the task. The first measurement is taken now, so that it precedes the first write.
+pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> + use<> {
+    let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
+    let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
+    let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: true };
+    gauge.measure(false);
+    node.note_room(gauge.room);
+    let node = Arc::downgrade(node);
+    async move {
+        loop {
+            tokio::time::sleep(if gauge.room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL }).await;
+            let serving = || node.upgrade().filter(|node| node.events.takes_calls());
+            let Some(is_blocked) = serving().map(|node| node.is_blocked_by_full_disk()) else { return };
+            let measure = move || {
+                gauge.measure(is_blocked);
+                gauge
+            };
+            // An error means that the runtime is shutting down.
+            let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, serving()) else { return };
+            gauge = measured;
+            node.note_room(gauge.room);
+        }
+    }
+}
+
+struct Gauge {
+    dir: OpenDirectory,
+    is_data_on_disk: bool,
+    room: Room,
+    /// False once the file system has turned out not to support a reserve.
+    can_reserve: bool,
+}
+
+impl Gauge {
+    /// `is_blocked` means that a store has refused a write for lack of space. A disk quota shows only in that way.
+    fn measure(&mut self, is_blocked: bool) {
+        let Ok(root) = self.dir.locate(self.dir.path()) else { return };
+        let Some(volume) = Volume::of(&root) else { return };
+        let (margins, held) = (Margins::on(volume, self.is_data_on_disk), reserve::held(&self.dir));
+        let was_short = self.room.level == Level::Short;
+        let own = margins.room(volume.free.saturating_add(held), was_short);
+        let stores = STORES.map(|name| root.join(name));
+        let mounted = stores.iter().filter(|path| device(path).is_some_and(|it| Some(it) != device(&root)));
+        let others = mounted.filter_map(|path| Volume::of(path));
+        let others = others.map(|volume| Margins::on(volume, self.is_data_on_disk).room(volume.free, was_short));
+        self.room = others.chain([own]).min_by_key(|room| (room.level, room.spare)).unwrap_or(own);
+        if is_blocked || self.room.level != Level::Short && held < margins.reserve && !self.reserve(margins.reserve) {
+            (self.room.level, self.room.spare) = (Level::Short, 0);
+        }
+        // No earlier, because a program that is still filling the disk would take the reserve too.
+        if is_blocked && held > 0 {
+            reserve::release(&self.dir);
+        }
+    }
+
+    /// Tries to hold the reserve. Returns false if there is no space for it.
+    fn reserve(&mut self, bytes: u64) -> bool {
+        if !self.can_reserve {
+            return true;
+        }
+        match reserve::hold(&self.dir, bytes).map_err(|error| error.kind()) {
+            Ok(()) => self.can_reserve = reserve::held(&self.dir) >= bytes,
+            Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => return false,
+            Err(kind) => self.can_reserve = kind != ErrorKind::Unsupported,
+        }
+        true
+    }
+}
+
+fn device(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|found| found.dev())
+}
+
+impl NodeCore {
+    fn is_blocked_by_full_disk(&self) -> bool {
+        self.events.shortage() == FailureKind::DiskFull && self.view.status().full.is_some()
+    }
+
+    /// Publishes a measurement, and logs the start and the end of a shortage.
+    fn note_room(&self, room: Room) {
+        let before = self.space_shortage();
+        self.view.space.set_room(room);
+        match (before, self.space_shortage()) {
+            (None, Some(why)) => tracing::error!(node = self.id(), "{why}"),
+            (Some(_), None) => tracing::info!(node = self.id(), "the disk has room again"),
+            _ => {}
+        }
+    }
+}

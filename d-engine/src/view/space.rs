@@ -1,0 +1,54 @@
+//! How much disk space this node and the other voters have left, as of the latest measurement.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d_engine_raft::NodeId;
+
+use crate::host::room::{Level, Room};
+use crate::util::sync::lock;
+
+#[derive(Default)]
+pub(crate) struct Space {
+    state: Mutex<State>,
+    /// Whether there are [`short_nodes`](Space::short_nodes). Every write reads it.
+    is_short: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    room: Room,
+    /// The other voters that are short of space, if this node leads and has no quorum without them.
+    needed_voters: Vec<NodeId>,
+}
+
+impl Space {
+    pub(crate) fn room(&self) -> Room {
+        lock(&self.state).room
+    }
+
+    pub(crate) fn set_room(&self, room: Room) {
+        self.update(|state| state.room = room);
+    }
+
+    pub(crate) fn set_needed_voters(&self, voters: Vec<NodeId>) {
+        self.update(|state| state.needed_voters = voters);
+    }
+
+    /// Whether a leader must reject writes that add data.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// The nodes because of which it must. `own` is this node.
+    pub(crate) fn short_nodes(&self, own: NodeId) -> Vec<NodeId> {
+        let state = lock(&self.state);
+        (state.room.level == Level::Short).then_some(own).into_iter().chain(state.needed_voters.clone()).collect()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        self.is_short.store(state.room.level == Level::Short || !state.needed_voters.is_empty(), Ordering::Relaxed);
+    }
+}
