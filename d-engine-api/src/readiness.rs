@@ -1,4 +1,4 @@
-//! Decides whether a node is ready to serve. `/readyz`, gRPC health checks, the metrics and the status all use it.
+//! Decides from its status alone whether a node is ready to serve. A running node also knows for how long it has been behind.
 
 use super::NodeStatus;
 
@@ -15,6 +15,18 @@ impl NodeStatus {
     /// # Errors
     /// Returns a one-line reason if the node is not ready.
     pub fn readiness(&self, committed: u64) -> Result<(), String> {
+        self.check_participates()?;
+        match self.commit.max(committed).saturating_sub(self.applied) {
+            behind if behind > BEHIND_MAX => {
+                Err(format!("node {} is {behind} entries behind and is still catching up", self.node))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`readiness`](Self::readiness), but ignores how far the node is behind.
+    #[doc(hidden)]
+    pub fn check_participates(&self) -> Result<(), String> {
         let Self { node, term, .. } = self;
         if let Some(failure) = &self.failure {
             return Err(failure.lines().collect::<Vec<_>>().join(" "));
@@ -34,12 +46,7 @@ impl NodeStatus {
                 nodes(&voters)
             ));
         }
-        match self.commit.max(committed).saturating_sub(self.applied) {
-            behind if behind > BEHIND_MAX => {
-                Err(format!("node {node} is {behind} entries behind and is still catching up"))
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 

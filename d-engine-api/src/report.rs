@@ -51,6 +51,8 @@ pub struct NodeReport {
     pub failure_kind: Option<FailureKind>,
     /// The running copies of members that the node has refused.
     pub duplicates: Vec<DuplicateReport>,
+    /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: …".
+    pub catching_up: Option<String>,
 }
 
 impl NodeReport {

@@ -198,8 +198,8 @@ impl Node {
 
     /// Checks whether the node is ready to serve requests, without contacting other nodes.
     ///
-    /// A node is ready if it belongs to a cluster, knows the leader, has nearly caught up, and has neither failed nor stalled. `/readyz`
-    /// and the gRPC health service use the same check.
+    /// A node is ready if it belongs to a cluster, knows the leader, has neither failed nor stalled, and has caught up so far that it could
+    /// complete a quorum. `/readyz` and the gRPC health service use the same check.
     ///
     /// # Errors
     /// Returns a one-line reason if the node is not ready.

@@ -119,6 +119,7 @@ fn unjudged(node: Option<u64>, address: &str, report: Result<NodeReport, String>
         report,
         counts: false,
         takes_part: false,
+        is_catching_up: false,
         behind: None,
         is_in_step: false,
         silent_for_ms: None,

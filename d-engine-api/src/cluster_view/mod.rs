@@ -89,10 +89,12 @@ pub struct NodeView {
     pub report: Result<NodeReport, String>,
     /// Whether the node is a member and responded with the expected node id and cluster id.
     pub counts: bool,
-    /// Whether the node is participating: it is the leader or follows the leader, and it can write.
+    /// Whether the node is participating: it is the leader or has caught up with the leader, and it can write.
     ///
     /// While there is no leader, this is true for every member that responds and has not failed.
     pub takes_part: bool,
+    /// Whether the node follows the leader, but is too far behind to complete a quorum.
+    pub is_catching_up: bool,
     /// The number of entries that the leader has committed but this node has not yet applied, if known.
     pub behind: Option<u64>,
     /// Whether the node lags by no more than 16 entries, or by no more than the leader commits in half a second.
@@ -258,12 +260,14 @@ impl NodeView {
         let Ok(report) = &self.report else { return };
         let status = &report.status;
         self.behind = leader.filter(|_| self.counts).map(|leader| leader.commit.saturating_sub(status.applied));
-        let missing = leader.filter(|leader| leader.node != status.node).and_then(|leader| absence(status, leader));
+        let followed = leader.filter(|leader| self.counts && leader.node != status.node);
+        let absent = followed.and_then(|leader| absence(status, leader));
+        let lag = followed.filter(|_| absent.is_none()).and_then(|leader| lag(report, leader));
+        self.is_catching_up = lag.is_some();
+        let missing = absent.or(lag);
         self.takes_part = self.counts && status.failure.is_none() && missing.is_none();
         let mut notes = Vec::new();
-        notes.extend(
-            missing.filter(|_| self.counts && status.failure.is_none()).map(|why| format!("not participating: {why}")),
-        );
+        notes.extend(missing.filter(|_| status.failure.is_none()).map(|why| format!("not participating: {why}")));
         notes.extend(Some(std::mem::take(&mut self.note)).filter(|note| !note.is_empty()));
         if let Some(expires_at) = report.certificate_expires_at.filter(|expires_at| *expires_at < now + EXPIRES_SOON_S)
         {
@@ -300,6 +304,16 @@ fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
         }
         Some(_) => None,
     }
+}
+
+/// Why a follower could not complete a quorum now, if it could not.
+fn lag(report: &NodeReport, leader: &NodeStatus) -> Option<String> {
+    if let Some(why) = &report.catching_up {
+        return Some(format!("it {why}"));
+    }
+    // Older releases do not report that they are catching up. The two statuses are not simultaneous, so both must show the gap.
+    let matched = leader.members.iter().find(|member| member.node == report.status.node)?.matched?;
+    (matched.max(report.status.last) < leader.purged).then(|| "it is catching up: it needs a snapshot".to_owned())
 }
 
 fn leader(nodes: &[NodeView]) -> Option<&NodeStatus> {

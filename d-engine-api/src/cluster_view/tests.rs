@@ -210,3 +210,21 @@ fn what_several_nodes_have_seen_is_one_event() {
     answers.push(NodeAnswer { address: "alias:1".to_owned(), ..answers[1].clone() });
     assert_eq!(ClusterView::of(&answers).events, [full(50), leads(10), full(5)]);
 }
+
+#[test]
+fn a_follower_that_is_catching_up_adds_no_fault_tolerance() {
+    let judged = |answers: &[NodeAnswer]| {
+        let view = ClusterView::of(answers);
+        (view.may_fail(), view.nodes[2].is_catching_up, view.nodes[2].note.clone())
+    };
+    let mut answers = led();
+    answers[2].report.as_mut().unwrap().catching_up = Some("is catching up: it is 9 entries behind".into());
+    let note = "not participating: it is catching up: it is 9 entries behind";
+    assert_eq!(judged(&answers), (Some(0), true, note.into()));
+
+    // An older release reports nothing, but its log ends before the leader's starts.
+    let mut answers = led();
+    let leader = &mut answers[0].report.as_mut().unwrap().status;
+    (leader.purged, leader.members[1].matched, leader.members[2].matched) = (50, Some(50), Some(3));
+    assert_eq!(judged(&answers), (Some(0), true, "not participating: it is catching up: it needs a snapshot".into()));
+}

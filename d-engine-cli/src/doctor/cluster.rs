@@ -80,6 +80,11 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
             .expected("all endpoints belong to the same cluster")
             .advice("remove the node from --endpoints, or check its cluster separately:")
             .next(format!("d-engine status --endpoints {}", node.address)),
+        Ok(report) if node.is_catching_up && (report.status.failure.is_none() || report.status.receiving.is_some()) => {
+            Finding::warning(MEMBERS, format!("{name} is reachable but not ready: {why}"))
+                .expected("every member can complete a quorum")
+                .advice("do not stop any other node until this node has caught up")
+        }
         Ok(_) => Finding::problem(MEMBERS, format!("{name} is reachable but not active: {why}"))
             .expected("the node follows the leader and can write to its storage")
             .advice(

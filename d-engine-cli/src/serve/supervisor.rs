@@ -58,11 +58,16 @@ async fn report_state(node: &Node) {
     loop {
         let status = node.status();
         let mut news = Vec::new();
-        let has_started = start.as_mut().is_some_and(|start| start.is_over(&status, node.readiness().is_ok()));
+        let readiness = node.readiness();
+        let has_started = start.as_mut().is_some_and(|start| start.is_over(&status, readiness.is_ok()));
         if has_started {
             news.push(NotifyState::Ready);
         }
-        let now = in_words(&status);
+        let mut now = in_words(&status);
+        if readiness.is_err() && status.leader.is_some() && status.failure.is_none() {
+            // The reason itself contains figures, which would change at every check.
+            now.push_str(", but not ready yet; /readyz says why");
+        }
         if now != state {
             news.push(NotifyState::Status(&now));
         }
@@ -80,14 +85,15 @@ struct Start {
 }
 
 impl Start {
-    /// Whether the node can serve, or waits for what its own start does not bring.
+    /// Whether the node is ready, or is waiting for other nodes to start.
+    ///
+    /// While there is a leader, only readiness counts: a rolling restart stops the next node as soon as this start is over.
     fn is_over(&mut self, status: &NodeStatus, is_ready: bool) -> bool {
         if status.leader.is_some() {
             self.led = Instant::now();
         }
         // The founders of a cluster may be started one after the other.
-        let waits = !status.waiting_for.is_empty() || status.failure.is_some();
-        is_ready || waits || self.led.elapsed() >= LEADER_WAIT_MAX
+        is_ready || !status.waiting_for.is_empty() || self.led.elapsed() >= LEADER_WAIT_MAX
     }
 }
 
@@ -140,7 +146,9 @@ mod tests {
         let led = NodeStatus { leader: Some(2), ..NodeStatus::default() };
         assert!(is_over(led.clone(), true, Duration::ZERO));
         assert!(!is_over(led.clone(), false, LEADER_WAIT_MAX), "it catches up, however long that takes");
-        assert!(is_over(NodeStatus { failure: Some("no space".into()), ..led }, false, Duration::ZERO));
+        let stalled = NodeStatus { failure: Some("it is waiting for a snapshot".into()), ..led };
+        assert!(!is_over(stalled.clone(), false, LEADER_WAIT_MAX), "it could not complete a quorum");
+        assert!(!is_over(NodeStatus { leader: None, ..stalled }, false, Duration::ZERO), "a leader may call soon");
         assert!(!is_over(NodeStatus::default(), false, Duration::ZERO), "an election");
         assert!(is_over(NodeStatus::default(), false, LEADER_WAIT_MAX), "the others are down");
         assert!(is_over(NodeStatus { waiting_for: vec![2, 3], ..NodeStatus::default() }, false, Duration::ZERO));

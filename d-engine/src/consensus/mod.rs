@@ -332,6 +332,7 @@ impl Consensus {
         if let Some(members) = view.publish(status) {
             transport.set_members(&members);
         }
+        view.check_caught_up(applied.load(Ordering::Acquire), now, self.parts.stall_limit);
     }
 
     /// Passes the lowest hold to the core, and starts measuring the held entries if necessary.

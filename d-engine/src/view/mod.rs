@@ -1,5 +1,6 @@
 //! The state that any thread can read without going through the event loop: status, leader, membership and lease.
 
+mod catch_up;
 mod events;
 pub(crate) mod holds;
 mod lease_word;
@@ -13,6 +14,7 @@ mod stall;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use d_engine_api::metrics::Total;
 use d_engine_api::{Hello, TransferProgress};
@@ -20,6 +22,7 @@ use d_engine_raft::{NodeId, Role, Status, Witness};
 use tokio::sync::watch;
 
 use crate::util::sync::lock;
+use catch_up::CatchUp;
 use events::Events;
 use holds::Holds;
 use lease_word::LeaseWord;
@@ -42,6 +45,7 @@ pub struct Leadership {
 pub(crate) struct View {
     status: Mutex<Status>,
     stall: Mutex<Option<Stall>>,
+    catch_up: Mutex<CatchUp>,
     maintenance: Mutex<Maintenance>,
     unreadable_state: watch::Sender<Option<(u64, String)>>,
     leadership: watch::Sender<Leadership>,
@@ -80,6 +84,7 @@ impl View {
             promotions: Arc::default(),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster, incarnation: identity.incarnation, ..hello }),
+            catch_up: Mutex::new(CatchUp::new(&status)),
             status: Mutex::new(status),
             stall: Mutex::default(),
             maintenance: Mutex::default(),
@@ -144,6 +149,18 @@ impl View {
     /// Why the node is not making progress, if it is not.
     pub(crate) fn stall(&self) -> Option<Stall> {
         *lock(&self.stall)
+    }
+
+    /// Returns how many entries the node has yet to apply, or `None` if it has caught up or knows no leader. Must follow every
+    /// [`publish`](Self::publish), which may start or end a round of catching up.
+    pub(crate) fn check_caught_up(&self, applied: u64, now: Duration, stall_limit: Duration) -> Option<u64> {
+        let status = self.lock();
+        lock(&self.catch_up).check(&status, applied.max(status.applied), now, stall_limit)
+    }
+
+    /// The node has accepted a snapshot that ends at `index`, so it has to catch up.
+    pub(crate) fn note_incoming_snapshot(&self, index: u64) {
+        lock(&self.catch_up).note_snapshot(index);
     }
 
     /// How far a snapshot to `to` is; `None`: none is on its way.

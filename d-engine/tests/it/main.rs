@@ -34,6 +34,7 @@ mod overload;
 mod passing_faults;
 mod power_cuts;
 mod quota;
+mod readiness;
 mod rebuild;
 mod released_data;
 mod repair;

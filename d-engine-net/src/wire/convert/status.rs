@@ -48,6 +48,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         scrub: report.scrub.map(maintenance::scrub_to_wire),
         repairs: report.repairs.into_iter().map(maintenance::repair_to_wire).collect(),
         backup: report.backup.map(maintenance::backup_to_wire),
+        catching_up: report.catching_up,
         failure_kind: report.failure_kind.map(|kind| kind.name().to_owned()).unwrap_or_default(),
         duplicates: report.duplicates.into_iter().map(maintenance::duplicate_to_wire).collect(),
     }
@@ -74,6 +75,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         repairs: report.repairs.drain(..).map(maintenance::repair_from_wire).collect(),
         backup: report.backup.take().map(maintenance::backup_from_wire),
         duplicates: report.duplicates.drain(..).map(maintenance::duplicate_from_wire).collect(),
+        catching_up: report.catching_up.take(),
         failure_kind: match &*report.failure_kind {
             "" => report.failure.as_deref().map(d_engine_api::FailureKind::of_text),
             name => Some(d_engine_api::FailureKind::named(name)),

@@ -3498,6 +3498,9 @@ pub struct NodeStatus {
     /// The running copies of members that the node has refused.
     #[prost(message, repeated, tag = "44")]
     pub duplicates: ::prost::alloc::vec::Vec<DuplicateReport>,
+    /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: ...".
+    #[prost(string, optional, tag = "53")]
+    pub catching_up: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Two processes that run as the same member, from copies of one data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

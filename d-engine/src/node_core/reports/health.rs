@@ -7,19 +7,34 @@ use d_engine_raft::PeerStatus;
 use crate::node_core::NodeCore;
 
 impl NodeCore {
-    /// Whether callers are served: judged by the status, and by what the leader says is committed.
+    /// Whether the node serves requests, and could complete a quorum now.
     pub(crate) fn readiness(&self) -> Result<(), String> {
-        let status = self.status();
+        // Asked twice, because a node without a leader does not know that it is behind, and one may come or go in between.
+        let (before, status) = (self.catching_up(), self.status());
+        let catching_up = self.catching_up().or(before);
         // A node that ends takes no more calls, while its status stays as it was.
         if !self.events.takes_calls() && status.failure.is_none() {
             return Err(format!("node {} is shutting down", self.id()));
         }
-        let readiness = status.readiness(self.view.status().cluster_commit).and_then(|()| self.check_jumped());
+        let catching_up = catching_up.map(|why| format!("node {} {why}", self.id()));
+        let readiness = status.check_participates().and(catching_up.map_or_else(|| self.check_jumped(), Err));
         // Probes need no token, so this is where an operator can see why clients are refused.
         match (readiness, self.check_access_state()) {
             (Err(why), Err(access)) => Err(format!("{why}; {access}")),
             (readiness, access) => readiness.and(access),
         }
+    }
+
+    /// How the node is catching up, if it is. The text follows the node's name.
+    pub(crate) fn catching_up(&self) -> Option<String> {
+        let behind = self.view.check_caught_up(self.applied(), self.clock.now(), self.config.stall_limit())?;
+        Some(match self.snapshots.received() {
+            Some((done, total)) => {
+                format!("is catching up: it has received {}% of a snapshot", done * 100 / total.max(1))
+            }
+            None if self.snapshots.is_loading() => "is catching up: it is installing a snapshot".to_owned(),
+            None => format!("is catching up: it is {behind} {} behind", if behind == 1 { "entry" } else { "entries" }),
+        })
     }
 
     /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.

@@ -27,6 +27,7 @@ impl NodeCore {
     pub(crate) fn node_report(&self) -> NodeReport {
         let mut report = NodeReport::new(self.status());
         let commits = self.work.commits.percentiles();
+        report.catching_up = self.catching_up();
         report.names = self.names.clone();
         report.listeners = self.listeners.statuses();
         report.certificate_expires_at = super::listeners::first_expiry(&report.listeners);

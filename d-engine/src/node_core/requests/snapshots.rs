@@ -72,6 +72,7 @@ impl NodeCore {
         if self.applied() >= at.index {
             return Ok(SnapshotAnswer::Held(at));
         }
+        self.view.note_incoming_snapshot(at.index);
         let store = Arc::clone(&self.snapshots);
         let (offered, record) = (metadata.clone(), Record { metadata, digest });
         let begin = move || store.begin_receiving(record).map_err(|error| error.to_string());

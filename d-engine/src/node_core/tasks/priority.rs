@@ -175,6 +175,7 @@ impl NodeCore {
         for to in self.in_cluster(|cluster| cluster.priorities.candidates(own, Instant::now())) {
             let is_ready = |report: NodeReport| {
                 report.status.readiness(status.commit).is_ok()
+                    && report.catching_up.is_none()
                     && !report.quota.is_some_and(|quota| quota.is_memory_short)
             };
             let report = self.ask_priority(to).await;
