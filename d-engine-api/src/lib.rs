@@ -62,7 +62,7 @@ pub use printable::printable;
 pub use quota::Quota;
 #[doc(no_inline)]
 pub use renamed::*;
-pub use report::{AppReport, DuplicateReport, NodeEvent, NodeReport};
+pub use report::{AppReport, DuplicateReport, MemberLevel, NodeEvent, NodeReport};
 pub use requests::{Delete, Put, Range, Txn, Watch};
 pub use responses::{
     CompareAndSwapResponse, CountResponse, DeleteRangeResponse, DeleteResponse, Digest, GetResponse,

@@ -53,6 +53,10 @@ pub struct NodeReport {
     pub duplicates: Vec<DuplicateReport>,
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: …".
     pub catching_up: Option<String>,
+    /// The feature levels of the other members, as far as the node knows them.
+    pub member_levels: Vec<MemberLevel>,
+    /// The keys and values of the settings that should be the same on all members. Empty for releases that do not report them.
+    pub shared_settings: Vec<(String, String)>,
 }
 
 impl NodeReport {
@@ -86,6 +90,27 @@ pub struct AppReport {
     pub version: u32,
     /// The node's wall-clock time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+}
+
+/// The feature level of a member, as another member knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MemberLevel {
+    /// The member's id.
+    pub node: u64,
+    /// The id of the member's data directory.
+    pub incarnation: u128,
+    /// The highest feature level that the member can apply.
+    pub level: u32,
+    /// Whether the member has connected to the reporting node since that node started.
+    pub is_first_hand: bool,
+}
+
+impl MemberLevel {
+    /// Creates a level that is not known first hand.
+    pub fn new(node: u64, incarnation: u128, level: u32) -> Self {
+        Self { node, incarnation, level, is_first_hand: false }
+    }
 }
 
 /// Two processes that run as the same member, from copies of one data directory.

@@ -14,6 +14,7 @@ mod credentials;
 mod engine;
 mod etcd;
 mod file;
+mod implausible;
 mod key;
 mod keys;
 #[cfg(feature = "server")]
@@ -23,6 +24,7 @@ mod memory;
 mod nearest;
 mod problem;
 mod sections;
+mod shared;
 mod syntax_hints;
 mod template;
 mod tls;

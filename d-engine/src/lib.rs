@@ -213,9 +213,9 @@ pub mod cluster {
     pub use crate::view::Leadership;
     pub use d_engine_api::{
         AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory,
-        DuplicateReport, FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberStatus, MembershipError,
-        NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation, Quota, Reach, RepairReport,
-        ScrubReport, TransferProgress,
+        DuplicateReport, FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberLevel, MemberStatus,
+        MembershipError, NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation, Quota, Reach,
+        RepairReport, ScrubReport, TransferProgress,
     };
     pub use d_engine_core::Membership;
 }

@@ -10,6 +10,7 @@ mod load;
 mod members;
 mod notes;
 mod observer;
+mod settings;
 mod verify;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

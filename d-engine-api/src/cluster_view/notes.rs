@@ -17,7 +17,7 @@ const REPAIR_NOTES_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterNote {
-    /// `identity`, `consistency`, `scrub`, `repair`, `backup` or `priority`.
+    /// `identity`, `consistency`, `scrub`, `repair`, `backup`, `priority` or `settings`.
     pub topic: &'static str,
     /// Whether an operator needs to act.
     pub level: NoteLevel,
@@ -45,8 +45,8 @@ impl ClusterNote {
 }
 
 impl ClusterView {
-    /// Describes duplicate and superseded members, the last consistency check and scrub, the latest repairs, the backup, and unequal
-    /// leader priorities.
+    /// Describes duplicate and superseded members, the last consistency check and scrub, the latest repairs, the backup, unequal
+    /// leader priorities, and settings that differ.
     pub fn notes(&self) -> Vec<ClusterNote> {
         let mut notes = self.identity_notes();
         notes.extend(self.check_note());
@@ -54,6 +54,7 @@ impl ClusterView {
         notes.extend(self.repair_notes());
         notes.extend(self.backup_notes());
         notes.extend(self.priority_note());
+        notes.extend(self.settings_notes());
         notes
     }
 
@@ -180,7 +181,7 @@ impl ClusterView {
     }
 
     /// The reports of the members that responded.
-    fn reports(&self) -> impl Iterator<Item = (u64, &NodeReport)> {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (u64, &NodeReport)> {
         let reports = self.nodes.iter().filter(|node| node.counts).flat_map(|node| &node.report);
         reports.map(|report| (report.status.node, report))
     }

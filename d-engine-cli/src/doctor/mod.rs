@@ -11,6 +11,7 @@ mod host;
 mod notes;
 mod quota;
 mod security;
+mod settings;
 mod snapshots;
 mod text;
 
@@ -129,6 +130,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(quota::judge(evidence));
     findings.extend(snapshots::judge(evidence));
     findings.extend(notes::judge(&evidence.view));
+    findings.extend(settings::judge(evidence));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));
     findings

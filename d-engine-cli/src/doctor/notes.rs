@@ -45,6 +45,9 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
             .expected("every voter runs the backup, and it is at most 5 minutes behind")
             .advice("check backup.url, the credentials and the connection to the store; uploads resume automatically"),
         "priority" => finding.advice("set raft.leader_priority above 0 on the nodes that should lead"),
+        "settings" => finding
+            .expected("the same value on every member")
+            .advice("correct the configuration, and restart the affected nodes one at a time"),
         _ => finding,
     }
 }

@@ -40,6 +40,7 @@ fn healthy() -> Vec<(NodeReport, Result<Told, Untold>)> {
         inspection.peers = (1..=3).filter(|other| *other != id).map(|other| reached(other, 300)).collect();
         let mut report = NodeReport::new(status);
         report.listeners = vec![ListenerStatus::new("node", "127.0.0.1:9081")];
+        report.shared_settings = vec![("limits.max_txn_ops".to_owned(), "128".to_owned())];
         (report, Ok(told))
     };
     (1..=3).map(node).collect()
@@ -71,6 +72,15 @@ fn wrong(evidence: &Evidence) -> Vec<(Verdict, &'static str, String)> {
 fn only(evidence: &Evidence, verdict: Verdict, check: &str, found: &str) {
     let wrong = wrong(evidence);
     assert!(matches!(&wrong[..], [one] if one.0 == verdict && one.1 == check && one.2.contains(found)), "{wrong:#?}");
+}
+
+#[test]
+fn settings_that_differ_or_are_not_reported_are_a_warning() {
+    let mut nodes = healthy();
+    nodes[2].0.shared_settings[0].1 = "1024".to_owned();
+    only(&evidence(nodes.clone(), &[]), Verdict::Warning, "settings", "max_txn_ops is 1024 on node 3, but 128 on");
+    nodes[2].0.shared_settings.clear();
+    only(&evidence(nodes, &[]), Verdict::Warning, "settings", "the settings of node 3 were not compared");
 }
 
 #[test]
@@ -119,7 +129,7 @@ fn a_healthy_cluster_has_good_findings_only() {
     let checks: Vec<_> = judge(&evidence).iter().map(|finding| finding.check).collect();
     assert_eq!(
         checks,
-        ["members", "connections", "quorum", "replication", "machines", "versions", "snapshots", "access"]
+        ["members", "connections", "quorum", "replication", "machines", "versions", "snapshots", "settings", "access"]
     );
 }
 

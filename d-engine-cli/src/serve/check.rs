@@ -15,6 +15,7 @@ use crate::common::output::print;
 /// Prints what a start would find. Nothing is started or changed.
 pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
     exposure::warn_if_maybe_open(config);
+    config.warnings().iter().for_each(|warning| warn(format_args!("WARNING: {warning}")));
     // The builder's check reports the files that cannot be read.
     let notices = config.listeners().into_iter().filter_map(|mut port| config.read_certificates(&mut port).ok());
     notices.flatten().collect::<BTreeSet<_>>().iter().for_each(|notice| warn(format_args!("WARNING: {notice}")));

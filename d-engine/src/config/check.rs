@@ -54,6 +54,7 @@ impl NodeConfig {
         self.check_identity(&mut problems);
         self.tls.check(&mut problems);
         self.check_quota(&mut problems);
+        self.check_units(&mut problems);
         let (min, max) = (self.raft.election_timeout_min_ms, self.raft.election_timeout_max_ms);
         if max > min && max - min < ELECTION_SPREAD_MIN_MS {
             let why = format!(

@@ -183,6 +183,11 @@ impl Key {
         (!value.is_unset()).then(|| value.in_file())
     }
 
+    /// Whether the value is a size or a rate in bytes.
+    pub(super) fn is_in_bytes(&self) -> bool {
+        matches!(self.facts.unit, Some(Unit::Bytes | Unit::BytesPerSecond))
+    }
+
     /// Why the value is out of bounds.
     pub(super) fn out_of_bounds(&self, config: &NodeConfig) -> Option<String> {
         let number = (self.value)(config).number()?;

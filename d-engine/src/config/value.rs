@@ -211,6 +211,10 @@ impl<T: SettingValue> SettingValue for Option<T> {
         self.as_ref().map(T::in_file).unwrap_or_default()
     }
 
+    fn number(&self) -> Option<u64> {
+        self.as_ref()?.number()
+    }
+
     fn is_unset(&self) -> bool {
         self.is_none()
     }

@@ -91,6 +91,9 @@ async fn run(setup: Setup) -> Started {
     let remembered = Arc::new(RememberedMeta::new(meta));
     let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
     let dir = dir.filter(|_| !is_volatile);
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
     config.fit_to_memory(crate::host::memory::limit());
     if !is_volatile {
         crate::data_dir::restore_marker::check(&config.node.data_dir)?;

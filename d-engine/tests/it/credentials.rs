@@ -7,7 +7,7 @@ use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan, recover_
 use d_engine::key_value::Watch;
 use d_engine::{Client, ClientError, ClientOptions, Operation, Reason};
 
-use crate::support::{OverTcp, WITHIN, alone_in_memory, client_of, eventually, on_files, ready, shut_down};
+use crate::support::{OverTcp, WITHIN, alone_in_memory, client_of, eventually, on_files, ready, shut_down, until};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -58,7 +58,8 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
     let stopped = recover_admin(&cluster.directory(1), &token("admin"), Duration::from_millis(1)).await;
     assert!(stopped.unwrap_err().to_string().contains("no node picked up the request"));
 
-    // After the restart, neither node knows the version of node 3.
+    // After the restart, neither node knows the version of node 3. The files exist only if the nodes ran for long enough.
+    (1..=2).for_each(|id| drop(std::fs::remove_file(cluster.directory(id).join("MEMBER_LEVELS"))));
     let start = async |id| ready(on_files(cluster.founder(id)).await).await;
     let (first, second) = tokio::join!(start(1), start(2));
     let next = token("admin");
@@ -87,6 +88,27 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
     };
     tokio::time::timeout(WITHIN, rotated).await.unwrap();
     shut_down([first, second, third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_down_does_not_disable_level_3_after_the_others_restart() {
+    let cluster = OverTcp::new(3);
+    let nodes = cluster.start().await;
+    let admin = token("admin");
+    eventually(|| nodes[0].access_on(&admin)).await;
+    let file = |id| cluster.directory(id).join("MEMBER_LEVELS");
+    until("node 1 has stored the level", || std::fs::read_to_string(file(1)).is_ok_and(|it| it.contains("\n3 "))).await;
+    shut_down(nodes).await;
+    // Node 2 has to learn the level from node 1.
+    drop(std::fs::remove_file(file(2)));
+
+    let start = async |id| ready(on_files(cluster.founder(id)).await).await;
+    let (first, second) = tokio::join!(start(1), start(2));
+    until("node 2 has heard the level", || std::fs::read_to_string(file(2)).is_ok_and(|it| it.contains("\n3 "))).await;
+    for node in [&first, &second] {
+        node.access_rotate(&token("admin"), None, HOUR).await.unwrap();
+    }
+    shut_down([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

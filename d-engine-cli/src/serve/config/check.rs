@@ -8,7 +8,7 @@ use d_engine::Origin;
 use super::Layers;
 use crate::common::failure::Failure;
 use crate::common::input::quoted;
-use crate::common::output::print;
+use crate::common::output::{print, print_error};
 
 /// Validates a configuration and reports all unknown keys, invalid values and conflicting settings
 ///
@@ -32,7 +32,9 @@ pub(super) fn check(arguments: Check) -> Result<(), Failure> {
         Some(name) if is_missing => format!("d-engine config init {}", quoted(name)),
         _ => "d-engine config explain KEY".to_owned(),
     };
-    let (_, keys) = Layers { config: file, ..layers }.load().map_err(|errors| Failure::usage(errors).next(next))?;
+    let (config, keys) =
+        Layers { config: file, ..layers }.load().map_err(|errors| Failure::usage(errors).next(next))?;
+    config.warnings().iter().for_each(|warning| print_error(format_args!("WARNING: {warning}")));
     let set = |wanted: fn(&Origin) -> bool| keys.iter().filter(|key| wanted(&key.origin)).count();
     let (in_file, elsewhere) = (
         set(|origin| matches!(origin, Origin::File(_))),

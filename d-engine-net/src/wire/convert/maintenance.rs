@@ -107,6 +107,9 @@ mod tests {
         let text = || Some("why".to_owned());
         let full = filled!(NodeReport {
             leader_priority: Some(0),
+            catching_up: text(),
+            member_levels: vec![crate::api::MemberLevel::new(2, u128::MAX, 3)],
+            shared_settings: vec![("raft.lease_reads".into(), "true".into())],
             duplicates: vec![filled!(DuplicateReport {
                 node: 3,
                 address: "a:1".into(),

@@ -2,8 +2,8 @@
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire, maintenance};
 use crate::api::{
-    AppReport, CertificateStatus, ListenerStatus, MemberStatus, NodeEvent, NodeReport, NodeStatus, PartNames, Quota,
-    TransferProgress,
+    AppReport, CertificateStatus, ListenerStatus, MemberLevel, MemberStatus, NodeEvent, NodeReport, NodeStatus,
+    PartNames, Quota, TransferProgress,
 };
 use crate::wire::{filled, v1};
 
@@ -49,6 +49,8 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         repairs: report.repairs.into_iter().map(maintenance::repair_to_wire).collect(),
         backup: report.backup.map(maintenance::backup_to_wire),
         catching_up: report.catching_up,
+        member_levels: report.member_levels.into_iter().map(level_to_wire).collect(),
+        shared_settings: report.shared_settings.into_iter().map(|(key, value)| v1::Setting { key, value }).collect(),
         failure_kind: report.failure_kind.map(|kind| kind.name().to_owned()).unwrap_or_default(),
         duplicates: report.duplicates.into_iter().map(maintenance::duplicate_to_wire).collect(),
     }
@@ -76,12 +78,24 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         backup: report.backup.take().map(maintenance::backup_from_wire),
         duplicates: report.duplicates.drain(..).map(maintenance::duplicate_from_wire).collect(),
         catching_up: report.catching_up.take(),
+        member_levels: report.member_levels.drain(..).map(level_from_wire).collect::<Result<_, _>>()?,
+        shared_settings: report.shared_settings.drain(..).map(|setting| (setting.key, setting.value)).collect(),
         failure_kind: match &*report.failure_kind {
             "" => report.failure.as_deref().map(d_engine_api::FailureKind::of_text),
             name => Some(d_engine_api::FailureKind::named(name)),
         },
         status: status_from_wire(report)?,
     }))
+}
+
+fn level_to_wire(MemberLevel { node, incarnation, level, is_first_hand, .. }: MemberLevel) -> v1::MemberLevel {
+    v1::MemberLevel { node, incarnation: id_to_wire(incarnation), level, is_first_hand }
+}
+
+fn level_from_wire(known: v1::MemberLevel) -> Result<MemberLevel, Malformed> {
+    let v1::MemberLevel { node, incarnation, level, is_first_hand } = known;
+    let incarnation = id_from_wire(&incarnation, "a member's incarnation in a status response")?;
+    Ok(filled!(MemberLevel { node, incarnation, level, is_first_hand }))
 }
 
 pub(crate) fn status_from_wire(status: v1::NodeStatus) -> Result<NodeStatus, Malformed> {

@@ -3501,6 +3501,12 @@ pub struct NodeStatus {
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: ...".
     #[prost(string, optional, tag = "53")]
     pub catching_up: ::core::option::Option<::prost::alloc::string::String>,
+    /// The feature levels of the other members, as far as the node knows them.
+    #[prost(message, repeated, tag = "54")]
+    pub member_levels: ::prost::alloc::vec::Vec<MemberLevel>,
+    /// The node's values of the settings that should be the same on all members; empty for releases that do not report them.
+    #[prost(message, repeated, tag = "55")]
+    pub shared_settings: ::prost::alloc::vec::Vec<Setting>,
 }
 /// Two processes that run as the same member, from copies of one data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3512,6 +3518,28 @@ pub struct DuplicateReport {
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub refused_address: ::prost::alloc::string::String,
+}
+/// The feature level of a member, as another member knows it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberLevel {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Id of the member's data directory: 16 bytes, most significant first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub incarnation: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub level: u32,
+    /// The member has connected to the reporting node since that node started.
+    #[prost(bool, tag = "4")]
+    pub is_first_hand: bool,
+}
+/// A configuration key and its value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Setting {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 /// What one replica measured for a consistency check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

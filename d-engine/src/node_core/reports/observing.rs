@@ -28,6 +28,8 @@ impl NodeCore {
         let mut report = NodeReport::new(self.status());
         let commits = self.work.commits.percentiles();
         report.catching_up = self.catching_up();
+        report.member_levels = self.member_levels();
+        report.shared_settings = self.config.shared_settings();
         report.names = self.names.clone();
         report.listeners = self.listeners.statuses();
         report.certificate_expires_at = super::listeners::first_expiry(&report.listeners);

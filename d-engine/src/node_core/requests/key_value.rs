@@ -122,8 +122,8 @@ impl NodeCore {
 
     /// Rejects a command that would stop a member with a lower feature level.
     ///
-    /// A member that has not connected since this node started has an unknown level. That blocks commands from level 3 on, except
-    /// for revocations in a cluster that already uses that level: a member that is down must not keep an admin from revoking a token.
+    /// A member that has not connected since this node started may have been upgraded, so a lower level that is only remembered counts
+    /// as unknown. That blocks commands from level 3 on, except for revocations in a cluster that already uses that level.
     pub(crate) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
         let needed = command.feature_level();
         // The leader checks every member before it installs an application.
@@ -137,15 +137,14 @@ impl NodeCore {
         let allows_unknown = needed == 2
             || is_app
             || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
-        for Member { node, incarnation, .. } in self.view.status().membership.members {
-            let known = self.in_cluster(|cluster| cluster.versions.get(&node).copied());
-            let why = match known.filter(|(of, _)| *of == incarnation) {
-                Some((_, level)) if level < needed => format!(
+        for member @ &Member { node, .. } in &self.view.status().membership.members {
+            let why = match self.level_of(member).filter(|known| known.is_first_hand || known.level >= needed) {
+                Some(known) if known.level < needed => format!(
                     "node {node} runs an older version that cannot apply this command; upgrade every member first"
                 ),
                 None if !allows_unknown && node != self.id() => format!(
                     "this command requires feature level {needed} on every member, but node {node} has not connected \
-                     since node {} started, so its level is unknown; start or remove node {node} first",
+                     since node {} started, and is not known to have that level; start or remove node {node} first",
                     self.id()
                 ),
                 _ => continue,

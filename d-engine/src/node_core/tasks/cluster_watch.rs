@@ -35,6 +35,8 @@ pub(crate) struct ClusterState {
     pub(crate) priorities: super::priority::Priorities,
     /// What peers understand, with their data directories ([`FEATURE_LEVEL`](crate::node_core::FEATURE_LEVEL)).
     pub(crate) versions: BTreeMap<NodeId, (u128, u32)>,
+    /// The levels that this node remembers, or has heard from other members.
+    pub(super) levels: Vec<d_engine_api::MemberLevel>,
     /// Peers that cannot be reached, with the reasons.
     pub(crate) unreachable: BTreeMap<NodeId, String>,
     /// Learners that this node promotes once they have caught up, with the index of the membership that added them.

@@ -10,6 +10,7 @@ pub(super) mod cluster_watch;
 mod credentials;
 mod directory;
 mod identity;
+mod member_levels;
 #[cfg(feature = "server")]
 mod join;
 mod log_limit;
@@ -95,8 +96,9 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     {
         node.spawn(join::join(weak(), address.clone(), election_timeout));
     }
-    #[cfg(not(feature = "server"))]
-    let _ = is_networked;
+    if is_networked {
+        node.spawn(member_levels::remember(node, dir.clone()));
+    }
     if let Some((others, marker)) = rejoin {
         node.spawn(rejoin::rejoin(weak(), others, marker));
     }
