@@ -124,6 +124,31 @@ impl FileKvStore {
         verify(&*file, &mut ()).map_err(|error| name_damage(&path, error))
     }
 
+    /// Returns the path of the checkpoint in `dir`.
+    #[doc(hidden)]
+    pub fn checkpoint_path(dir: &Path) -> PathBuf {
+        dir.join(CHECKPOINT)
+    }
+
+    /// Returns the memory that the pairs in a checkpoint or snapshot file would occupy. Holds only a few of them at a time.
+    #[doc(hidden)]
+    pub fn memory_needed(path: &Path) -> Result<u64> {
+        const STEP_BYTES: usize = 2 << 20;
+        let file = std::fs::File::open(path).map_err(|source| name_read(path, source))?;
+        let mut records = SnapshotReader::new(file)?.peekable();
+        let mut needed = 0;
+        while records.peek().is_some() {
+            let mut bytes = 0;
+            let step = std::iter::from_fn(|| {
+                let record = records.next_if(|_| bytes < STEP_BYTES)?;
+                bytes += record.as_ref().map_or(0, |(key, value)| key.len() + value.len());
+                Some(record)
+            });
+            needed += SharedMap::new(OrderedMap::from_sorted(step)?).memory_bytes();
+        }
+        Ok(needed)
+    }
+
     fn checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
         lock(&self.checkpoint)
     }

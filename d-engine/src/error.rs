@@ -44,6 +44,12 @@ pub enum StartupError {
         /// The number of initial members, or 2 for a node that joins a cluster.
         members: usize,
     },
+    /// The stored data does not fit in the memory that the process may use.
+    #[error("{why}")]
+    DataExceedsMemory {
+        /// The size of the data, and the limit.
+        why: String,
+    },
     /// Another process has the data directory open.
     #[error(
         "the data directory {path} is in use by another process; stop that process or choose another data directory"

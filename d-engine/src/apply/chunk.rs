@@ -58,6 +58,11 @@ impl Applier {
         }
         let mut next = first;
         while next <= last {
+            if next <= self.replay_until
+                && let Some(bytes) = self.machine.key_value_counts().and_then(|counts| counts.memory_bytes)
+            {
+                crate::host::data_fit::check_replay(bytes).map_err(crate::host::data_fit::as_error)?;
+            }
             let read = || self.runtime.block_on(self.log.read_limited(next..=last, self.read_chunk_bytes));
             let entries = self.retry(events, || self.read_log(read)).map_err(in_log(next, last))?;
             let Some(end) = entries.last().map(|entry| entry.index) else {

@@ -55,6 +55,8 @@ pub(crate) struct Applier {
     log: Arc<dyn LogStore>,
     runtime: Handle,
     read_chunk_bytes: usize,
+    /// The end of the log when the node started.
+    replay_until: u64,
     applied: Arc<AtomicU64>,
     writes: PendingWrites,
     reads: PendingReads,
@@ -98,6 +100,7 @@ impl Applier {
             log,
             runtime,
             read_chunk_bytes,
+            replay_until: 0,
             applied,
             writes: PendingWrites::new(),
             reads: PendingReads::new(),
@@ -121,6 +124,12 @@ impl Applier {
     /// Makes this replica participate in consistency checks.
     pub(crate) fn with_checks(mut self, checks: Checks) -> Self {
         self.checks = Some(checks);
+        self
+    }
+
+    /// Makes this replica check that its data fits in memory while it replays the entries up to `index`.
+    pub(crate) fn with_replay_until(mut self, index: u64) -> Self {
+        self.replay_until = index;
         self
     }
 

@@ -13,10 +13,12 @@ use crate::util::sync::lock;
 const CACHED_FOR: Duration = Duration::from_secs(1);
 /// The default stack size of a thread, all of which counts against a resource limit.
 const STACK_BYTES: u64 = 2 << 20;
+/// Above the first, the kernel kills the process. Above the second, it throttles it so much that it no longer serves requests.
+const V2_LIMITS: [&str; 2] = ["memory.max", "memory.high"];
 
 /// Returns the memory available to this process: the lowest of the RAM, the cgroup limits and the resource limits.
 pub(crate) fn limit() -> Option<u64> {
-    let Limits { resident, mapped } = Limits::cached();
+    let Limits { resident, mapped, .. } = Limits::cached();
     resident.into_iter().chain(mapped).min()
 }
 
@@ -28,10 +30,26 @@ pub(crate) fn is_above(percent: u64, data_bytes: u64) -> bool {
         && Limits::cached().are_above(percent, &read("/proc/self/status"))
 }
 
+/// Returns the limit beyond which the process is killed or its allocations fail. Unlike [`limit`], it counts swap, and ignores
+/// `memory.high`.
+pub(crate) fn hard_limit() -> Option<u64> {
+    let Limits { fatal, mapped, .. } = Limits::cached();
+    fatal.into_iter().chain(mapped).min()
+}
+
+/// Returns how much more memory the process can use before it reaches a [hard limit](hard_limit).
+pub(crate) fn hard_room() -> Option<u64> {
+    let (Limits { fatal, mapped, .. }, status) = (Limits::cached(), read("/proc/self/status"));
+    let resident = fatal.map(|limit| limit.saturating_sub(bytes(&status, "RssAnon:") + bytes(&status, "VmSwap:")));
+    resident.into_iter().chain(mapped.map(|limit| limit.saturating_sub(bytes(&status, "VmData:")))).min()
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 struct Limits {
     /// The limit on pages in use: the RAM or a cgroup limit.
     resident: Option<u64>,
+    /// The pages in use, swapped out or not, at which the kernel kills the process.
+    fatal: Option<u64>,
     /// The limit on writable mappings, used or not: `ulimit -d` or `ulimit -v`.
     mapped: Option<u64>,
 }
@@ -48,15 +66,17 @@ impl Limits {
         if !cfg!(target_os = "linux") {
             return Self::default();
         }
-        let ram = field(&read("/proc/meminfo"), "MemTotal:").map(|kibibytes| kibibytes << 10);
-        let groups = limit_of_groups(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+        let (memory, groups) = (read("/proc/meminfo"), read("/proc/self/cgroup"));
+        let ram = field(&memory, "MemTotal:").map(|kibibytes| kibibytes << 10);
+        let lowest = |files| ram.into_iter().chain(limit_of_groups(Path::new("/sys/fs/cgroup"), &groups, files)).min();
+        let fatal = lowest(&V2_LIMITS[..1]).map(|limit| limit + bytes(&memory, "SwapTotal:"));
         // Code and reserved address ranges count against this limit too.
         let addresses = getrlimit(Resource::As).current.map(|limit| {
             let status = read("/proc/self/status");
             limit.saturating_sub(bytes(&status, "VmSize:").saturating_sub(bytes(&status, "VmData:")))
         });
         let data = getrlimit(Resource::Data).current;
-        Self { resident: ram.into_iter().chain(groups).min(), mapped: data.into_iter().chain(addresses).min() }
+        Self { resident: lowest(&V2_LIMITS), fatal, mapped: data.into_iter().chain(addresses).min() }
     }
 
     /// `status` is the text of `/proc/self/status`. The kernel can reclaim pages that are backed by files, so they do not count.
@@ -70,13 +90,17 @@ impl Limits {
 }
 
 /// Returns the lowest limit of the cgroups (v1 or v2) in `groups`, the text of `/proc/self/cgroup`, and of their ancestors.
-fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
+fn limit_of_groups(root: &Path, groups: &str, v2_files: &[&str]) -> Option<u64> {
     let limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (root, limit): (_, fn(&Path) -> Option<u64>) = match controllers {
-            "" => (root.to_owned(), limit_of_v2_group),
-            _ if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), limit_of_v1_group),
+        let root = match controllers {
+            "" => root.to_owned(),
+            _ if controllers.split(',').any(|name| name == "memory") => root.join("memory"),
             _ => return None,
+        };
+        let limit = |group: &Path| match controllers {
+            "" => v2_files.iter().filter_map(|file| field(&read(group.join(file)), "")).min(),
+            _ => limit_of_v1_group(group),
         };
         // In a container, the group's path may not exist, and the root is the container's own group.
         let path = root.join(group.trim_start_matches('/'));
@@ -84,11 +108,6 @@ fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
         levels.filter_map(limit).min()
     };
     groups.lines().filter_map(limit).min()
-}
-
-/// Above `memory.high`, the kernel throttles the process so much that it no longer serves requests.
-fn limit_of_v2_group(group: &Path) -> Option<u64> {
-    ["memory.max", "memory.high"].into_iter().filter_map(|file| field(&read(group.join(file)), "")).min()
 }
 
 /// The hierarchical limit includes parent groups that a container cannot see.
@@ -122,7 +141,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, limit).unwrap();
         };
-        let limit = |groups| limit_of_groups(root.path(), groups);
+        let limit = |groups| limit_of_groups(root.path(), groups, &V2_LIMITS);
         set("system.slice/d-engine.service/memory.max", "max\n");
         assert_eq!(limit("0::/system.slice/d-engine.service\n"), None);
         set("system.slice/memory.max", "1048576\n");
@@ -142,9 +161,9 @@ mod tests {
     fn stacks_count_against_a_resource_limit_and_files_against_no_limit() {
         let status = "VmRSS:\t  102400 kB\nRssAnon:\t   71680 kB\nVmSwap:\t       0 kB\nThreads:\t10\n";
         let (resident, mapped) = (Some(100 << 20), Some(100 << 20));
-        assert!(Limits { resident, mapped: None }.are_above(69, status));
-        assert!(!Limits { resident, mapped: None }.are_above(71, status));
-        assert!(Limits { resident: None, mapped }.are_above(89, status));
+        assert!(Limits { resident, ..Limits::default() }.are_above(69, status));
+        assert!(!Limits { resident, ..Limits::default() }.are_above(71, status));
+        assert!(Limits { mapped, ..Limits::default() }.are_above(89, status));
         assert!(!Limits::default().are_above(0, status));
     }
 }

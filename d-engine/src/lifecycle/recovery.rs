@@ -201,6 +201,10 @@ fn reinstall(
 /// Installs a snapshot. If that fails, the file's checksum decides whether it is damaged, because a state machine cannot tell a
 /// damaged file from one in another format.
 fn install(machine: &dyn StateMachine, record: &Record, path: &Path, runtime: &Handle) -> Result<(), Error> {
+    #[cfg(feature = "embedded")]
+    if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_some()) {
+        crate::host::data_fit::check_file(path).map_err(crate::host::data_fit::as_error)?;
+    }
     let Err(error) = runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf())) else {
         return Ok(());
     };

@@ -193,6 +193,7 @@ async fn run(setup: Setup) -> Started {
     )
     .with_promotions(Arc::clone(&view.promotions))
     .with_access_floor(recovered.access_floor)
+    .with_replay_until(view.status().last.index)
     .with_checks(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {

@@ -43,6 +43,7 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         return Ok(());
     }
     is_writable(dir).map_err(StartupStep::CreatingDirectory.failed())?;
+    parts.check_memory(backend, dir)?;
     let opening = StartupStep::OpeningLog.failed();
     let is_new = name_of(dir).map_err(StartupStep::OpeningDirectory.failed())?.is_none();
     if is_new || parts.storage.is_some() {

@@ -212,6 +212,8 @@ impl Parts {
         if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);
         }
+        #[cfg(feature = "embedded")]
+        self.check_memory(backend, dir)?;
         if !self.has_machine() {
             let (kv, open) =
                 (dir.join("kv"), |dir: &Path| open_and_hold(dir, |dir| (backend.open_data)(dir, &options)));
@@ -230,6 +232,16 @@ impl Parts {
             });
         }
         Ok(())
+    }
+
+    /// Refuses to load more data than fits in memory. Blocks.
+    #[cfg(feature = "embedded")]
+    pub(crate) fn check_memory(&self, backend: AnyBackend, dir: &Path) -> Result<(), StartupError> {
+        if self.has_machine() || self.open_machine.is_some() || backend.name != Engine::File.name() {
+            return Ok(());
+        }
+        let checkpoint = d_engine_file::FileKvStore::checkpoint_path(&dir.join("kv"));
+        crate::host::data_fit::check_file(&checkpoint).map_err(|why| StartupError::DataExceedsMemory { why })
     }
 
     pub(crate) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
