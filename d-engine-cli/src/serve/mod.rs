@@ -5,8 +5,8 @@
 mod check;
 pub(crate) mod config;
 pub(crate) mod descriptors;
-#[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
 mod disk_fault;
+#[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
 mod etcd;
 mod etcd_variables;
 mod events;

@@ -395,7 +395,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-nodes",
         "whole nodes and the binary on RocksDB",
-        Tests(concat!(rocksdb!(), "--test=it -- backends:: engines:: log:: released_data:: volumes::")),
+        Tests(concat!(rocksdb!(), "--test=it -- backends:: engines:: full_disks:: log:: released_data:: volumes::")),
     ),
     on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
     on_rocksdb(
