@@ -426,10 +426,9 @@ impl<'a> Repair<'a> {
 
     async fn survey(&mut self) -> Result<Vec<Other>, StartupError> {
         let mut found = self.others.survey().await;
-        if found.is_empty()
-            && !std::mem::replace(&mut self.has_listened, true)
-            && listen_for_members(&mut self.others, self.config, &self.notice).await?
-        {
+        if found.is_empty() && !std::mem::replace(&mut self.has_listened, true) {
+            listen_for_members(&mut self.others, self.config, &self.notice).await?;
+            // Also if no unknown member has connected: the known ones may have started in the meantime.
             found = self.others.survey().await;
         }
         if self.others.addresses().is_empty() && found.is_empty() {
