@@ -10,10 +10,10 @@ pub(super) mod cluster_watch;
 mod credentials;
 mod directory;
 mod identity;
-mod member_levels;
 #[cfg(feature = "server")]
 mod join;
 mod log_limit;
+mod member_levels;
 #[cfg(feature = "server")]
 mod older_cluster;
 mod priority;
