@@ -181,6 +181,19 @@ pub trait KvView {
     /// Returns at most `limit` pairs in the range from this view, ordered by `direction`.
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error>;
 
+    /// Like [`scan`](Self::scan), but may stop once the keys and values that it returns have reached `bytes`.
+    ///
+    /// Implement this if the data can exceed memory: a snapshot reads up to 1,024 pairs at once, and cannot foresee their size.
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        _bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan(range, limit, direction)
+    }
+
     /// Returns the exact number of keys in the range, if the store knows it without reading them. On `None`, the caller falls
     /// back to a scan.
     fn count_keys(&self, _range: KeyRange<'_>) -> Option<u64> {

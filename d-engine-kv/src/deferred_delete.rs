@@ -271,6 +271,13 @@ mod tests {
                 let read = |(start, end, limit): &(Bound<Vec<u8>>, Bound<Vec<u8>>, usize)| {
                     let range = KeyRange { start: start.as_ref().map(Vec::as_slice), end: end.as_ref().map(Vec::as_slice) };
                     let found = if let Bound::Included(key) = start { store.get(key).unwrap() } else { None };
+                    store.with_view(&mut |view| {
+                        let all = view.scan(range, *limit, Direction::Forward)?;
+                        let some = view.scan_within(range, *limit, 60, Direction::Forward)?;
+                        let bytes: usize = some.iter().map(|(key, value)| key.len() + value.len()).sum();
+                        assert!(some == all || all.starts_with(&some) && bytes >= 60);
+                        Ok(())
+                    }).unwrap();
                     (found, [Direction::Forward, Direction::Backward].map(|to| store.scan(range, *limit, to).unwrap()))
                 };
                 reads.iter().map(read).collect::<Vec<_>>()

@@ -137,7 +137,17 @@ impl KvView for PacedView<'_> {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        let pairs = self.view.scan(range, limit, direction)?;
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let pairs = self.view.scan_within(range, limit, bytes, direction)?;
         (self.pace.borrow_mut())(pairs.iter().map(|(key, value)| RECORD_COST_BYTES + key.len() + value.len()).sum())?;
         Ok(pairs)
     }

@@ -25,6 +25,8 @@ impl<'a> Scan<'a> {
     const FIRST_STEP: usize = 16;
     const LARGEST_STEP: usize = 1_024;
     const STEP_BYTES: usize = 256 * 1024;
+    /// Bounds the step in which large values follow small ones.
+    const STEP_BYTES_MAX: usize = 2 << 20;
 
     /// A walk of at most `wanted` pairs.
     pub(crate) fn new(view: &'a dyn KvView, range: StoreRange, direction: Direction, wanted: usize) -> Self {
@@ -74,11 +76,14 @@ impl<'a> Scan<'a> {
     fn fetch(&mut self) -> Result<()> {
         let limit = self.step.min(self.wanted);
         let range = self.range.behind(self.last.as_ref(), self.direction);
-        let pairs =
-            if limit == 0 || range.is_empty() { Vec::new() } else { self.view.scan(range, limit, self.direction)? };
-        self.ended = pairs.len() < limit || limit == 0;
+        let pairs = if limit == 0 || range.is_empty() {
+            Vec::new()
+        } else {
+            self.view.scan_within(range, limit, Self::STEP_BYTES_MAX, self.direction)?
+        };
         self.wanted -= pairs.len().min(self.wanted);
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.ended = pairs.len() < limit && bytes < Self::STEP_BYTES_MAX || limit == 0;
         self.step = if bytes < Self::STEP_BYTES { self.step * 4 } else { self.step / 4 }.clamp(1, self.largest_step);
         if let Some((key, _)) = pairs.last() {
             self.last = Some(key.clone());

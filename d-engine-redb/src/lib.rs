@@ -40,7 +40,8 @@ impl Backend for Redb {
 
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
         // The log commits for every batch, and the node reads all of it at startup anyway.
-        let settings = Settings { cache_bytes: cache_bytes(options).min(LOG_CACHE_BYTES), recovers_quickly: false };
+        let settings =
+            Settings { cache_bytes: (cache_bytes(options) / 8).min(LOG_CACHE_BYTES), recovers_quickly: false };
         KvStorageEngine::new(RedbKvStore::open_with(dir, settings)?)
     }
 

@@ -11,7 +11,7 @@ use crate::pages::PAGE;
 
 /// A commit is due at either of these limits. Each key can cost a page, so they also bound the duration of a commit.
 const KEYS_MAX: usize = 8192;
-pub(crate) const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 16 << 20;
 /// The memory that a write occupies in addition to its key and value.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
 
@@ -49,8 +49,8 @@ impl Recent {
         self.versions.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.versions.len() >= KEYS_MAX || self.bytes >= BYTES_MAX
+    pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
+        self.versions.len() >= KEYS_MAX || self.bytes >= bytes_max
     }
 
     /// Whether a commit can no longer be postponed for lack of disk space.
@@ -87,6 +87,11 @@ impl Recent {
         }
         changes
     }
+}
+
+/// Returns the size at which a commit is due. A small cache shows that memory is short.
+pub(crate) fn bytes_max(cache_bytes: usize) -> usize {
+    cache_bytes.div_ceil(8).clamp(BYTES_MAX / 4, BYTES_MAX)
 }
 
 fn as_of(versions: &[(u64, Option<Bytes>)], batch: u64) -> Option<Option<Bytes>> {

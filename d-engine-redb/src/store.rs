@@ -21,8 +21,8 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 
 /// A [`KvStore`] on redb, for data that may be larger than memory. [`Redb`](crate::Redb) opens it.
 ///
-/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB. On a
-/// full disk, they can reach four times as much before a write fails.
+/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB, less
+/// with a small cache. On a full disk, they can reach four times as much before a write fails.
 /// [`replace_all`](KvStore::replace_all) streams the pairs into a new file. Dropping the store flushes it.
 pub struct RedbKvStore {
     current: RwLock<Arc<Layers>>,
@@ -86,7 +86,7 @@ impl KvStore for RedbKvStore {
     fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut writer = self.writer()?;
         // Commit before adding the batch, so that a full disk leaves the store unchanged.
-        let is_full = unpoisoned(self.current().recent.read()).is_full();
+        let is_full = unpoisoned(self.current().recent.read()).is_full(recent::bytes_max(self.settings.cache_bytes));
         match if is_full { writer.commit() } else { Ok(()) } {
             // This batch may be the delete that makes room.
             Err(Error::NoSpace { .. }) if !unpoisoned(self.current().recent.read()).is_overfull() => {}
@@ -225,7 +225,7 @@ fn replace_file(
 ) -> Result<Tree> {
     let mut replace = || {
         let file: Arc<dyn StorageBackend> = Arc::new(FileBackend::new(directory.create_replacement()?));
-        fill(directory, Arc::clone(&file), sorted)?;
+        fill(directory, Arc::clone(&file), recent::bytes_max(settings.cache_bytes), sorted)?;
         let tree = Tree::open(file, directory.store_path(), settings)?;
         directory.install_replacement().map(|()| tree)
     };
@@ -242,12 +242,13 @@ fn replace_file(
 fn fill(
     directory: &Directory,
     file: Arc<dyn StorageBackend>,
+    part_bytes: usize,
     sorted: &mut dyn Iterator<Item = Result<Pair>>,
 ) -> Result<()> {
     let mut sorted = sorted.fuse();
     let mut next_part = || -> Result<Vec<Pair>> {
         let (mut part, mut bytes) = (Vec::new(), 0);
-        while bytes < recent::BYTES_MAX
+        while bytes < part_bytes
             && let Some((key, value)) = sorted.next().transpose()?
         {
             bytes += key.len() + value.len() + recent::OVERHEAD_BYTES;
@@ -293,6 +294,10 @@ impl KvView for View {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(&self, range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
@@ -300,8 +305,8 @@ impl KvView for View {
         let mut changes = changes.into_iter().peekable();
         let mut pairs = self.layers.tree.pairs(range)?;
         let mut committed = std::iter::from_fn(|| next(&mut pairs, direction)).fuse();
-        let (mut found, mut waiting) = (Vec::new(), None);
-        while found.len() < limit {
+        let (mut found, mut waiting, mut size) = (Vec::new(), None, 0);
+        while found.len() < limit && size < bytes {
             if waiting.is_none() {
                 waiting = committed.next().transpose()?;
             }
@@ -310,14 +315,15 @@ impl KvView for View {
                 (Some((key, _)), Direction::Forward) => changed <= key,
                 (Some((key, _)), Direction::Backward) => changed >= key,
             });
-            match change {
+            let pair = match change {
                 Some((changed, value)) => {
                     waiting.take_if(|(key, _)| *key == changed);
-                    found.extend(value.map(|value| (changed, value)));
+                    value.map(|value| (changed, value))
                 }
-                None if waiting.is_some() => found.extend(waiting.take()),
+                None if waiting.is_some() => waiting.take(),
                 None => break,
-            }
+            };
+            found.extend(pair.inspect(|(key, value)| size += key.len() + value.len()));
         }
         Ok(found)
     }

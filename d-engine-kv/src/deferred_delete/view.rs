@@ -55,21 +55,22 @@ impl<'a> SweptView<'a> {
         })
     }
 
-    /// Returns the first `limit` stored pairs in `start..end` that are not hidden.
+    /// Returns the first stored pairs in `start..end` that are not hidden.
     fn scan_stored(
         &self,
         [mut start, mut end]: [Bytes; 2],
-        limit: usize,
+        left: &mut Budget,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let open = |start: &Bytes, end: &Bytes| {
             Scan::new(self.stored, StoreRange::new(start.clone(), end.clone()), direction, usize::MAX)
         };
         let (mut scan, mut found) = (open(&start, &end), Vec::new());
-        while found.len() < limit
+        while !left.is_spent()
             && let Some((key, value)) = scan.next_pair()?
         {
             if !self.is_hidden(&key, &value)? {
+                left.spend(&key, &value);
                 found.push((key, value));
             } else if is_user_key(&key)
                 && let covering = self.removals.iter().filter(|removal| removal.covers(&key[1..]))
@@ -85,12 +86,12 @@ impl<'a> SweptView<'a> {
         Ok(found)
     }
 
-    /// Adds the first `limit` earlier records in `start..end` that `removal` has yet to move to the history.
+    /// Adds the first earlier records in `start..end` that `removal` has yet to move to the history.
     fn add_versions(
         &self,
         removal: &Removal,
         [start, end]: [&Bytes; 2],
-        limit: usize,
+        mut left: Budget,
         direction: Direction,
         found: &mut Vec<(Bytes, Bytes)>,
     ) -> Result<()> {
@@ -102,19 +103,38 @@ impl<'a> SweptView<'a> {
         let first = if *start <= lowest { removal.first.to_vec() } else { user_key_near(start) };
         let last = if *end > highest { removal.last.to_vec() } else { user_key_near(end) };
         let mut records = removal.candidates(self.stored, &first, &last, direction);
-        let mut left = limit;
-        while left > 0
+        while !left.is_spent()
             && let Some((key, record)) = records.next()?
         {
             if self.removal_of(&key[1..], &record).is_some_and(|found| std::ptr::eq(found, removal))
                 && let key = version(&key[1..])
                 && (start..end).contains(&&key)
             {
+                left.spend(&key, record.bytes());
                 found.push((key, record.into_bytes()));
-                left -= 1;
             }
         }
         Ok(())
+    }
+}
+
+/// What a scan may still return.
+#[derive(Clone, Copy)]
+struct Budget {
+    pairs: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    fn is_spent(self) -> bool {
+        self.pairs == 0 || self.bytes == 0
+    }
+
+    /// Returns whether there was room for the pair.
+    fn spend(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let had_room = !self.is_spent();
+        (self.pairs, self.bytes) = (self.pairs.saturating_sub(1), self.bytes.saturating_sub(key.len() + value.len()));
+        had_room
     }
 }
 
@@ -159,23 +179,35 @@ impl KvView for SweptView<'_> {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        let [mut start, mut end] = bounds(range);
-        let mut found = self.scan_stored([start.clone(), end.clone()], limit, direction)?;
-        match (found.last().filter(|_| found.len() == limit), direction) {
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let whole = Budget { pairs: limit, bytes };
+        let ([mut start, mut end], mut left) = (bounds(range), whole);
+        let mut found = self.scan_stored([start.clone(), end.clone()], &mut left, direction)?;
+        match (found.last().filter(|_| left.is_spent()), direction) {
             (None, _) => {}
             (Some((last, _)), Direction::Forward) => end = last.clone(),
             (Some((last, _)), Direction::Backward) => start = last.clone(),
         }
         let stored = found.len();
         for removal in self.removals.iter().filter(|removal| removal.keeps_history) {
-            self.add_versions(removal, [&start, &end], limit, direction, &mut found)?;
+            self.add_versions(removal, [&start, &end], whole, direction, &mut found)?;
         }
         if found.len() > stored {
             found.sort_by(|left, right| match direction {
                 Direction::Forward => left.0.cmp(&right.0),
                 Direction::Backward => right.0.cmp(&left.0),
             });
-            found.truncate(limit);
+            let mut left = whole;
+            found.retain(|(key, value)| left.spend(key, value));
         }
         Ok(found)
     }

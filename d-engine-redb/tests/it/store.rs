@@ -175,3 +175,17 @@ fn a_replacement_stays_in_the_directory_that_was_opened() {
     assert_eq!(contents(&open(&dir)), Vec::from_iter(pairs(0..1, 1)));
     assert_eq!(contents(&open(&hidden)), Vec::from_iter(pairs(1..2, 1)));
 }
+
+#[test]
+fn a_scan_stops_at_its_byte_limit_when_large_values_follow_small_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    put(&store, pairs(0..100, 1).chain(pairs(101..200, 10_000)));
+    store.flush().unwrap();
+    put(&store, pairs(100..101, 10_000));
+    let mut found = Vec::new();
+    store
+        .with_view(&mut |view| view.scan_within(KeyRange::ALL, 1024, 25_000, Direction::Forward).map(|all| found = all))
+        .unwrap();
+    assert!(found == contents(&store)[..103]);
+}
