@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
-use crate::node_core::JUMP_MAX;
+use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
@@ -51,6 +51,9 @@ pub enum Revisions {
     Jump,
     /// Adds exactly this many revisions. The result must not exceed 2⁵².
     Bump(u64),
+    /// Like [`Jump`](Revisions::Jump), but on a scale of 50,000 revisions per second, which has at most 14 digits until 2087. Lua prints
+    /// no more than that. A revision that is already ahead of this scale, as after a `Jump`, moves to the time in microseconds.
+    ShortJump,
 }
 
 impl Revisions {
@@ -234,6 +237,9 @@ impl Making<'_> {
         }
         if revisions != Revisions::Keep {
             self.apply(&KvCommand::Restored)?;
+        }
+        if revisions == Revisions::ShortJump {
+            restore_marker::set(self.dir, SHORT_JUMP, "The first leader keeps the revision within 14 digits.\n")?;
         }
         if let Revisions::Bump(by) = revisions {
             let revision = machine.key_value_counts().map_or(0, |counts| counts.revision);

@@ -8,13 +8,17 @@ use crate::common::output::print_error;
 
 #[derive(Debug, Args)]
 pub(super) struct RevisionArguments {
-    /// Adds exactly N to the revision; 0 keeps the revision and its history. By default, the revision jumps to the time of the new
-    /// cluster's first start in microseconds, so that fencing tokens never repeat
+    /// Adds exactly N to the revision; 0 keeps the revision and its history. By default, the revision jumps to a number that
+    /// follows the clock, so that fencing tokens never repeat
     #[arg(long, value_name = "N", value_parser = amount)]
     bump_revision: Option<u64>,
     /// Marks all earlier revisions as compacted, so that watchers read again. This is the default, except with --bump-revision 0
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     mark_compacted: Option<bool>,
+    /// Jumps to a revision of 16 digits instead of at most 14. Required if clients have seen such revisions, as after a restore by 0.3.1,
+    /// and the data predates them
+    #[arg(long, conflicts_with = "bump_revision")]
+    long_revisions: bool,
 }
 
 impl RevisionArguments {
@@ -27,7 +31,8 @@ impl RevisionArguments {
             )
             .next("d-engine snapshot restore --help")),
             (Some(by), _) => Ok(Revisions::Bump(by)),
-            (None, _) => Ok(Revisions::Jump),
+            (None, _) if self.long_revisions => Ok(Revisions::Jump),
+            (None, _) => Ok(Revisions::ShortJump),
         }
     }
 }
@@ -43,6 +48,10 @@ pub(super) fn print_note(asked: Revisions, done: Revisions) {
     match done {
         Revisions::Jump => print_error(format_args!(
             "note: the revision will jump ahead when the new cluster starts, so fencing tokens keep growing. {WATCHES}"
+        )),
+        Revisions::ShortJump => print_error(format_args!(
+            "note: the revision will jump ahead when the new cluster starts, so fencing tokens keep growing. {WATCHES}. \
+             If this data predates a restore by 0.3.1, tokens grow only with --long-revisions"
         )),
         Revisions::Bump(by) => print_error(format_args!(
             "note: the revision was raised by {by}. {WATCHES}. Fencing tokens repeat if an earlier cluster has passed \

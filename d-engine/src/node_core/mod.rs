@@ -42,7 +42,7 @@ pub use tasks::admin_recovery::recover_admin;
 use tasks::checks::CheckRequest;
 use tasks::cluster_watch::ClusterState;
 use tasks::revision_bump::Awaited;
-pub(crate) use tasks::revision_bump::JUMP_MAX;
+pub(crate) use tasks::revision_bump::{JUMP_MAX, SHORT_JUMP};
 
 /// The highest [feature level](d_engine_core::KvCommand::feature_level) that this version can apply, which peers learn in the
 /// handshake. Unlike the cluster's own level ([`d_engine_raft::FEATURE_LEVEL`]), it is not written to the log, so a node can be

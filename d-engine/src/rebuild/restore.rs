@@ -116,7 +116,7 @@ impl Restore {
         }
         match self.revisions {
             Revisions::Keep => {}
-            Revisions::Jump => facts.add(b"revision jump"),
+            Revisions::Jump | Revisions::ShortJump => facts.add(b"revision jump"),
             Revisions::Bump(by) => facts.add(format!("revision bump of {by}").as_bytes()),
         }
         let cluster = facts.id();

@@ -292,6 +292,27 @@ async fn no_request_is_served_before_the_jump_and_each_restore_jumps_further() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_short_jump_stays_within_14_digits_unless_an_earlier_jump_was_long() {
+    use Revisions::{Jump, ShortJump};
+    let dir = tempfile::tempdir().unwrap();
+    let (mut path, mut last) = (small_archive(dir.path()).await.0, 1_000_000_000);
+    for (turn, revisions) in [ShortJump, ShortJump, ShortJump, Jump, ShortJump].into_iter().enumerate() {
+        let data = dir.path().join(format!("r{turn}"));
+        restore(Archive::open(&path).unwrap(), &data, alone().revisions(revisions), file_stores).await.unwrap();
+        let node = support::builder(NodeConfig::new(1, &data)).start().await.unwrap();
+        // The first archive is restored twice.
+        if turn > 0 {
+            path = data.with_extension("archive");
+            archive_of(&node, &path).await;
+        }
+        let revision = node.put("c", "3").await.unwrap().revision;
+        assert!(revision > last && (revision < 10u64.pow(14)) == (turn < 3), "turn {turn}: {revision} follows {last}");
+        last = revision;
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_writes_is_saved_restored_and_recovered() {
     let dir = tempfile::tempdir().unwrap();
     let [saved, restored, recovered] = ["saved", "restored", "recovered"].map(|name| dir.path().join(name));

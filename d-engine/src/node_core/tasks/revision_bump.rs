@@ -2,7 +2,7 @@
 //!
 //! Members are restored separately and must start with equal states, so the target cannot depend on when each was restored. It cannot
 //! depend only on the archive either, which may be restored twice. So a restore only marks the state, and the first leader proposes the
-//! jump: to the Unix time in microseconds. A node serves no client until it has applied the jump.
+//! jump: to a number that follows the clock. A node serves no client until it has applied the jump.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +10,17 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_core::{KvCommand, StateMachine};
 
+use crate::data_dir::restore_marker;
 use crate::node_core::NodeCore;
 
 /// No jump goes further, so that revisions stay exact as JavaScript numbers (below 2⁵³). The clock reaches it in 2112.
 pub(crate) const JUMP_MAX: u64 = 1 << 52;
+/// The file in a restored data directory that selects the short scale. It is not part of the state, so that 0.3.1 can open that.
+pub(crate) const SHORT_JUMP: &str = "SHORT_JUMP";
+/// The short scale begins on 1 January 2025, above any revision that a cluster reaches without a jump.
+const SHORT_EPOCH: Duration = Duration::from_secs(1_735_689_600);
+const SHORT_START: u64 = 1_000_000_000_000;
+const SHORT_STEP_MICROS: u64 = 20;
 /// The jump if the revision is ahead of the clock already.
 const JUMP_WITHOUT_CLOCK: u64 = 1_000_000_000;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -54,7 +61,18 @@ impl NodeCore {
 
     fn jump_from(&self, revision: u64) -> KvCommand {
         let now = self.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let to = u64::try_from(now.as_micros()).unwrap_or(u64::MAX).min(JUMP_MAX);
+        if restore_marker::is_set(&self.config.node.data_dir, SHORT_JUMP) {
+            if let Some(to) = short_scale(now).filter(|to| *to > revision) {
+                return KvCommand::Jump { by: 1, to };
+            }
+            tracing::warn!(
+                node = self.id(),
+                revision,
+                "the restored revision is ahead of the 14-digit scale, so it jumps to the time in microseconds; clients \
+                 written in Lua cannot watch from such revisions"
+            );
+        }
+        let to = long_scale(now);
         if to > revision {
             return KvCommand::Jump { by: 1, to };
         }
@@ -66,6 +84,14 @@ impl NodeCore {
         );
         KvCommand::Jump { by: JUMP_WITHOUT_CLOCK, to }
     }
+}
+
+fn long_scale(now: Duration) -> u64 {
+    u64::try_from(now.as_micros()).unwrap_or(u64::MAX).min(JUMP_MAX)
+}
+
+fn short_scale(now: Duration) -> Option<u64> {
+    Some(SHORT_START + long_scale(now.checked_sub(SHORT_EPOCH)?) / SHORT_STEP_MICROS)
 }
 
 /// Proposes the jump whenever this node leads, until one is applied. Further jumps in the log have no effect.
@@ -84,5 +110,16 @@ pub(super) async fn jump(node: Weak<NodeCore>) {
         }
         drop(node);
         tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_short_scale_has_at_most_14_digits_until_2087() {
+        let year = |year: u64| short_scale(Duration::from_secs((year - 1970) * 31_556_952));
+        assert_eq!([2024, 2026, 2087].map(|at| year(at).map(|to| to.ilog10() + 1)), [None, Some(13), Some(14)]);
     }
 }
