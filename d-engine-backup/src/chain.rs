@@ -1,9 +1,11 @@
 //! Derives the restorable ranges, the gaps and the expired objects from the listing of one cluster's backup.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use crate::name::{Kind, Object};
+use crate::record::Records;
 use crate::time::from_ms;
 
 /// A range of the log in which every entry can be restored. Between two stretches of a cluster, there is a gap.
@@ -34,13 +36,35 @@ pub(crate) struct Chain {
     pub(crate) bases: Vec<Object>,
     /// By first entry. They can overlap, after a change of leader or a lost response.
     pub(crate) logs: Vec<Object>,
+    /// Empty unless the whole backup was listed.
+    pub(crate) records: Records,
 }
 
 impl Chain {
     pub(crate) fn new(mut objects: Vec<Object>) -> Self {
         objects.sort_by_key(|object| (object.first, object.last, object.time_ms));
         let (bases, logs) = objects.into_iter().partition(|object| object.kind == Kind::Base);
-        Self { bases, logs }
+        Self { bases, logs, records: Records::default() }
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.bases.iter().chain(&self.logs)
+    }
+
+    pub(crate) fn without(&self, damaged: &HashSet<Object>) -> Self {
+        Self::new(self.objects().filter(|object| !damaged.contains(object)).copied().collect())
+    }
+
+    /// Returns the last entry that can be restored from the newest base. The log up to entry `known` need not have been listed.
+    pub(crate) fn end(&self, known: u64) -> Option<u64> {
+        let base = self.bases.last()?.last;
+        let has_known = self.logs.iter().any(|log| log.last >= known);
+        Some(self.reach(if has_known { base.max(known) } else { base }))
+    }
+
+    /// Returns the earliest time in the name of an object that ends with this entry.
+    pub(crate) fn time_of(&self, index: u64) -> Option<u64> {
+        self.objects().filter(|object| object.last == index).map(|object| object.time_ms).min()
     }
 
     /// Returns the last entry that the log reaches from entry `from` without a gap.
@@ -71,9 +95,9 @@ impl Chain {
             stretches.push(Stretch {
                 cluster: base.cluster,
                 first_index,
-                first_time: from_ms(base.time_ms),
+                first_time: from_ms(self.time_of(first_index).unwrap_or(base.time_ms)),
                 last_index,
-                last_time: from_ms(objects.iter().map(|object| object.time_ms).fold(0, u64::max)),
+                last_time: from_ms(self.time_of(last_index).unwrap_or(base.time_ms)),
                 bases: (objects.len() - logs) as u64,
                 objects: objects.len() as u64,
                 bytes: objects.iter().map(|object| object.size).sum(),
@@ -87,18 +111,40 @@ impl Chain {
     /// After an outage, the upload resumes with a base. So if the log resumes without one, an object has been lost.
     pub(crate) fn missing_after(&self, stretch: &Stretch) -> Option<RangeInclusive<u64>> {
         let end = stretch.last_index;
+        if self.objects().all(|object| object.last <= end) {
+            return Some(end + 1..=self.records.reached()).filter(|lost| !lost.is_empty());
+        }
         let log = self.logs.iter().find(|log| log.first > end)?;
         let has_base = self.bases.iter().any(|base| base.last > end && base.last <= log.first);
         (!has_base).then(|| end + 1..=log.first - 1)
     }
 
-    /// Returns the bases and the log objects that are not needed to restore any time from `since_ms` on. Two bases always remain, and so
-    /// does the last entry of the oldest one.
-    pub(crate) fn expired(&self, since_ms: u64) -> [Vec<Object>; 2] {
-        let old = self.bases.iter().take_while(|base| base.time_ms <= since_ms).count();
-        let count = old.saturating_sub(1).min(self.bases.len().saturating_sub(2));
-        let start = self.bases.get(count).map_or(0, |base| base.last);
-        [self.bases[..count].to_vec(), self.logs.iter().filter(|log| log.last < start).copied().collect()]
+    /// Returns the entries that the backup should cover, but that cannot be restored without the `damaged` objects.
+    pub(crate) fn unrestorable(&self, damaged: &HashSet<Object>) -> Vec<RangeInclusive<u64>> {
+        let base = self.bases.first().map_or(0, |base| base.last);
+        let expired = self.records.expired_before();
+        let orphan = self.logs.iter().find(|log| (expired..base).contains(&log.last));
+        let mut next = orphan.map_or(base, |log| log.first.max(expired));
+        let mut lost = Vec::new();
+        for stretch in self.without(damaged).stretches() {
+            lost.extend((next < stretch.first_index).then(|| next..=stretch.first_index - 1));
+            next = stretch.last_index + 1;
+        }
+        let end = self.objects().map(|object| object.last).fold(self.records.reached(), u64::max);
+        lost.extend((next <= end).then_some(next..=end));
+        lost
+    }
+
+    /// Returns the newest base that is older than the retention period, or an earlier one so that two remain.
+    pub(crate) fn oldest_needed(&self, is_old: impl Fn(&Object) -> bool) -> Option<Object> {
+        let old = self.bases.iter().rposition(is_old).unwrap_or(0);
+        self.bases.get(old.min(self.bases.len().saturating_sub(2))).copied()
+    }
+
+    /// Returns the bases and the log objects that precede a base and its last entry.
+    pub(crate) fn before(&self, kept: &Object) -> [Vec<Object>; 2] {
+        let bases = self.bases.iter().take_while(|base| *base != kept);
+        [bases.copied().collect(), self.logs.iter().filter(|log| log.last < kept.last).copied().collect()]
     }
 }
 
@@ -108,9 +154,15 @@ mod tests {
 
     /// Each object has its last index as its time.
     fn chain(bases: &[u64], logs: &[(u64, u64)]) -> Chain {
-        let object = |kind, first, last| Object { kind, cluster: 1, first, last, time_ms: last, size: 1 };
+        let object = |kind, first, last| Object::new(kind, 1, first..=last, last);
         let bases = bases.iter().map(|index| object(Kind::Base, *index, *index));
         Chain::new(bases.chain(logs.iter().map(|(first, last)| object(Kind::Log, *first, *last))).collect())
+    }
+
+    impl Chain {
+        fn expired(&self, since_ms: u64) -> [Vec<Object>; 2] {
+            self.before(&self.oldest_needed(|base| base.time_ms <= since_ms).unwrap())
+        }
     }
 
     fn ranges(chain: &Chain) -> Vec<(u64, u64, Option<RangeInclusive<u64>>)> {

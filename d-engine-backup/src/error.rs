@@ -128,6 +128,62 @@ pub enum BackupError {
     /// The state machine could not load a base or apply the log.
     #[error(transparent)]
     Replay(#[from] RebuildError),
+    /// Another cluster with the same id uploads to the location.
+    #[error(
+        "another cluster with the same id uploads to {url}, so this one does not; set backup.url to a new location. This \
+         happens if disks are cloned"
+    )]
+    OtherWriter {
+        /// The location.
+        url: String,
+        /// The end of the backup when the other cluster's leader took over.
+        index: u64,
+    },
+    /// Another cluster with the same id was kept from uploading. This cluster's backup continues.
+    #[error(
+        "node {node} of another cluster with the same id, such as a clone, tried to upload to {url} and was refused; change its \
+         backup.url, and then clear this warning with `d-engine backup base {url}`"
+    )]
+    Rival {
+        /// The location.
+        url: String,
+        /// The leader of the other cluster.
+        node: u64,
+    },
+    /// Two clusters with the same id have both uploaded to the location.
+    #[error(
+        "two clusters with the same id have uploaded to {url}, so the entries after {index} can be of either, and are fetched \
+         only by index; give each cluster a new backup.url"
+    )]
+    Forked {
+        /// The location.
+        url: String,
+        /// The last entry that is not in doubt.
+        index: u64,
+    },
+    /// The location also holds the backup of a cluster with another id. Both backups continue.
+    #[error("{url} also holds the backup of cluster {found:032x}; give each cluster its own backup.url")]
+    SharedLocation {
+        /// The location.
+        url: String,
+        /// The other cluster.
+        found: u128,
+    },
+    /// A member does not find what the leader has uploaded.
+    #[error(
+        "node {leader} has uploaded entry {uploaded}, but the backup that this node sees at {url} ends at entry {found}; check \
+         that every member has mounted the same file system, or uses the same store"
+    )]
+    NotShared {
+        /// The location.
+        url: String,
+        /// The node that uploads.
+        leader: u64,
+        /// The last entry that the leader has stored.
+        uploaded: u64,
+        /// The last entry that this member finds, or 0.
+        found: u64,
+    },
 }
 
 impl BackupError {

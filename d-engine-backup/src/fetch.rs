@@ -9,16 +9,12 @@ use std::time::SystemTime;
 use d_engine::Error;
 use d_engine::archive::ArchiveHead;
 use d_engine::recovery::NodeStores;
-use futures_util::StreamExt as _;
 
-use crate::chain::{Chain, Stretch};
-use crate::log_object::Mark;
+use crate::chain::Stretch;
 use crate::reading::Reading;
 use crate::time::{from_ms, to_ms};
+use crate::timeline::{Position, Timeline};
 use crate::{Backup, BackupError, format_time};
-
-/// Returns the first and last index, or time, of a stretch.
-type RangeOf = fn(&Stretch) -> (u64, u64);
 
 /// A point in the history of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +25,8 @@ pub enum Point {
     /// The state after the entry with this index.
     Index(u64),
     /// The last entry that is known to have been applied by this time, on the clock of the member that uploaded it. The state includes no
-    /// later write, but can lack those of the last 100 ms before this time, or more after a long outage of the store.
+    /// later write, but can lack those of the last 100 ms before this time, and at most of the last second. If the recorded times
+    /// cannot guarantee that, the point is refused.
     Time(SystemTime),
 }
 
@@ -49,6 +46,8 @@ pub struct Fetched {
     pub unencrypted_objects: u64,
     /// Damaged objects that were not needed, because others hold the same data.
     pub skipped: Vec<String>,
+    /// Signs that a second cluster has used the location, so that the state may not be that of the cluster you want.
+    pub warnings: Vec<String>,
 }
 
 impl Backup {
@@ -61,7 +60,7 @@ impl Backup {
     /// # Errors
     /// Fails if `out` exists, if the point is not in the backup, or if an object that it needs is missing, damaged or encrypted with
     /// another key. With keys, it also fails at an unencrypted object, unless that is [allowed](Self::allow_unencrypted). It
-    /// never returns an earlier state instead.
+    /// never returns an earlier state instead. If two clusters have uploaded, later points can be fetched only by index.
     ///
     /// # Cancel safety
     /// Dropping the future never leaves a partial archive at `out`.
@@ -77,8 +76,15 @@ impl Backup {
             return Err(Error::invalid(format!("{} already exists and was not overwritten", out.display())).into());
         }
         let chain = self.chain_of(cluster).await?;
-        let stretch = self.stretch_with(&chain, to)?;
-        let Mark { index, time_ms } = self.resolve(&chain, &stretch, to).await?;
+        let timeline = Timeline { chain: &chain, reading: Reading::new(self, |_, _| {}) };
+        let (stretch, index, time_ms) = self.resolve(&timeline, to).await?;
+        // A fork after the entry at a time can still be the reason that this entry was chosen.
+        let doubted = if matches!(to, Point::Index(_)) { index } else { index + 1 };
+        let warning = match timeline.reading.fork(&chain, doubted).await? {
+            Some(fork) if !matches!(to, Point::Index(_)) => return Err(fork),
+            fork => fork.map(|fork| fork.to_string()),
+        };
+        let warnings = warning.into_iter().chain(timeline.reading.rival(&chain)).collect();
         let reading = Reading::new(self, progress);
         let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut bases = chain.bases_in(&stretch);
@@ -95,25 +101,41 @@ impl Backup {
         let head = reading.replay(archive, logs, index, open, out).await?;
         let notes = reading.notes();
         let (unencrypted_objects, skipped) = (notes.unencrypted.len() as u64, notes.damage.clone());
-        Ok(Fetched { head, index, time: from_ms(time_ms), base_index: base.last, unencrypted_objects, skipped })
+        Ok(Fetched {
+            head,
+            index,
+            time: from_ms(time_ms),
+            base_index: base.last,
+            unencrypted_objects,
+            skipped,
+            warnings,
+        })
     }
 
-    /// Finds the stretch that holds a point, or says which points are nearest.
-    fn stretch_with(&self, chain: &Chain, point: Point) -> Result<Stretch, BackupError> {
-        let (stretches, url) = (chain.stretches(), self.url().to_owned());
-        let (wanted, range): (u64, RangeOf) = match point {
-            Point::Time(time) => (to_ms(time), |stretch| (to_ms(stretch.first_time), to_ms(stretch.last_time))),
-            Point::Index(index) => (index, |stretch| (stretch.first_index, stretch.last_index)),
-            Point::Latest => (u64::MAX, |stretch| (stretch.first_index, stretch.last_index)),
+    /// Finds the stretch, the entry and the time of a point, or says which points are nearest.
+    async fn resolve(&self, timeline: &Timeline<'_>, point: Point) -> Result<(Stretch, u64, u64), BackupError> {
+        let (chain, url) = (timeline.chain, self.url().to_owned());
+        let stretches = chain.stretches();
+        let (wanted, time_ms) = match point {
+            Point::Time(time) => match timeline.find(to_ms(time)).await? {
+                Position::At((index, time_ms)) => (Some(index), Some(time_ms)),
+                Position::Outside(after) => (after, None),
+            },
+            Point::Index(index) => (Some(index), None),
+            Point::Latest => (Some(u64::MAX), None),
         };
-        let begun = stretches.iter().take_while(|stretch| range(stretch).0 <= wanted).count();
+        let begun = stretches.iter().take_while(|stretch| Some(stretch.first_index) <= wanted).count();
         let (before, after) = (begun.checked_sub(1).map(|at| &stretches[at]), stretches.get(begun));
+        let wanted = wanted.unwrap_or(0);
         if let Some(stretch) = before {
-            match chain.missing_after(stretch) {
-                _ if wanted <= range(stretch).1 => return Ok(stretch.clone()),
-                Some(entries) => return Err(BackupError::Missing { url, entries }),
-                None if point == Point::Latest => return Ok(stretch.clone()),
-                None => {}
+            let index = wanted.min(stretch.last_index);
+            match (time_ms, chain.missing_after(stretch)) {
+                (Some(time_ms), _) => return Ok((stretch.clone(), index, time_ms)),
+                (_, missing) if point == Point::Index(index) || point == Point::Latest && missing.is_none() => {
+                    return Ok((stretch.clone(), index, timeline.time_of(index).await));
+                }
+                (_, Some(entries)) => return Err(BackupError::Missing { url, entries }),
+                (_, None) => {}
             }
         }
         let end = |stretch: &Stretch| format!("{} (entry {})", format_time(stretch.last_time), stretch.last_index);
@@ -132,53 +154,5 @@ impl Backup {
             ),
         };
         Err(BackupError::OutOfRange { why })
-    }
-
-    /// Finds the entry at a point in `stretch`. This downloads at most the log objects around that entry.
-    async fn resolve(&self, chain: &Chain, stretch: &Stretch, point: Point) -> Result<Mark, BackupError> {
-        let (bases, reading) = (chain.bases_in(stretch), Reading::new(self, |_, _| {}));
-        let Point::Time(time) = point else {
-            let index = if let Point::Index(index) = point { index } else { stretch.last_index };
-            let later = chain.logs.iter().chain(&bases).filter(|object| object.last >= index);
-            let nearest =
-                later.min_by_key(|object| (object.last, object.time_ms)).expect("a stretch ends with an object");
-            let mut time_ms = nearest.time_ms;
-            // If the object is damaged, the replay reports that.
-            if (nearest.first..nearest.last).contains(&index)
-                && let Some((_, Ok(log))) = reading.logs(vec![*nearest]).next().await
-            {
-                time_ms = log.marks.iter().find(|mark| mark.index >= index).map_or(time_ms, |mark| mark.time_ms);
-            }
-            return Ok(Mark { time_ms, index });
-        };
-        // Every scan stops at the first later time, so that a clock that was set back cannot bring in later writes.
-        let wanted = to_ms(time);
-        let base = bases.iter().take_while(|base| base.time_ms <= wanted).last().expect("the time is in the stretch");
-        let mut found = Mark { time_ms: base.time_ms, index: base.last };
-        let mut damage = None;
-        for object in chain.logs_between(base.last, stretch.last_index) {
-            if object.first > found.index + 1 {
-                break;
-            } else if object.last <= found.index {
-                continue;
-            }
-            let marks = match object.time_ms <= wanted {
-                true => vec![Mark { time_ms: object.time_ms, index: object.last }],
-                false => match reading.logs(vec![object]).next().await.expect("one object was requested").1 {
-                    Ok(log) => log.marks,
-                    Err(error) if error.is_damage() => {
-                        damage = Some(error);
-                        continue;
-                    }
-                    Err(error) => return Err(error),
-                },
-            };
-            let earlier = marks.iter().take_while(|mark| mark.time_ms <= wanted).last();
-            found = earlier.copied().filter(|mark| mark.index > found.index).unwrap_or(found);
-            if found.index < object.last {
-                return Ok(found);
-            }
-        }
-        damage.filter(|_| found.index < stretch.last_index).map_or(Ok(found), Err)
     }
 }

@@ -15,20 +15,34 @@
 //!
 //! [`Backup::fetch`] turns any retained point into an archive for [`d_engine::recovery::restore`].
 
+mod audit;
+mod bases;
 mod bucket;
 mod chain;
 mod claim;
+mod clock;
+mod directory;
 mod encryption;
 mod error;
 mod fetch;
+mod follow;
+mod histories;
+mod last_writes;
 mod location;
 mod log_object;
+mod marks;
 mod member;
 mod name;
 mod reading;
+mod record;
+mod requests;
+mod retention;
 mod time;
+mod timeline;
 mod upload;
 mod verify;
+mod writer;
+mod zone;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +108,7 @@ impl Default for BackupOptions {
 impl Backup {
     /// Creates a backup at the root of `store`. Use [`object_store::prefix::PrefixStore`] to place it elsewhere.
     pub fn new(store: Arc<dyn ObjectStore>, options: BackupOptions) -> Self {
-        let location = Location { url: store.to_string(), store, secrets: Vec::new() };
+        let location = Location::of(store.to_string(), store);
         Self { bucket: Bucket::new(location, options.keys.clone()), options }
     }
 
@@ -121,6 +135,13 @@ impl Backup {
         self
     }
 
+    /// Calls `notify` with the cause whenever a request begins to be retried. Reading a backup tolerates five minutes without progress.
+    #[must_use]
+    pub fn on_retry(mut self, notify: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.bucket.on_retry = Some(Arc::new(notify));
+        self
+    }
+
     /// Returns the location of the backup, as messages show it. It contains no credentials.
     pub fn url(&self) -> &str {
         self.bucket.url()
@@ -132,19 +153,28 @@ impl Backup {
     /// Returns [`BackupError::Store`] if the store cannot be listed.
     pub async fn list(&self) -> Result<Vec<Stretch>, BackupError> {
         let mut stretches = Vec::new();
-        for cluster in self.bucket.clusters().await? {
-            stretches.extend(self.bucket.chain(cluster, 0).await?.stretches());
+        for cluster in self.bucket.clusters(None).await? {
+            stretches.extend(self.bucket.chain(cluster).await?.stretches());
         }
         Ok(stretches)
     }
 
-    /// Lists the objects of `cluster`, or of the only cluster at this location.
     async fn chain_of(&self, cluster: Option<u128>) -> Result<chain::Chain, BackupError> {
-        let (url, found) = (self.url().to_owned(), self.bucket.clusters().await?);
+        let backup = self.patient();
+        backup.bucket.chain(backup.choose(cluster).await?).await
+    }
+
+    fn patient(&self) -> Self {
+        Self { bucket: self.bucket.patient(), options: self.options.clone() }
+    }
+
+    /// Returns `cluster` if it is at this location, or else the only one there.
+    async fn choose(&self, cluster: Option<u128>) -> Result<u128, BackupError> {
+        let (url, found) = (self.url().to_owned(), self.bucket.clusters(None).await?);
         match (cluster, &found[..]) {
             (_, []) => Err(BackupError::Empty { url }),
-            (None, [only]) => self.bucket.chain(*only, 0).await,
-            (Some(cluster), _) if found.contains(&cluster) => self.bucket.chain(cluster, 0).await,
+            (None, [only]) => Ok(*only),
+            (Some(cluster), _) if found.contains(&cluster) => Ok(cluster),
             (wanted, _) => Err(BackupError::WhichCluster { url, wanted, found }),
         }
     }

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::config::BackupSection;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3, Checksum};
 use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
+
+use crate::requests::PATIENCE;
 
 const FORMS: &str = "use s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///DIRECTORY";
 /// Parts of the names of variables whose values are secret.
@@ -23,6 +25,10 @@ type Environment = BTreeMap<String, String>;
 
 pub(crate) struct Location {
     pub(crate) store: Arc<dyn ObjectStore>,
+    /// The same store with minutes of retries. A caller cannot retry one part of a multipart upload.
+    pub(crate) multipart_store: Arc<dyn ObjectStore>,
+    /// The path of a `file://` URL.
+    pub(crate) directory: Option<PathBuf>,
     /// Without credentials.
     pub(crate) url: String,
     /// Values that must not appear in a message.
@@ -30,6 +36,10 @@ pub(crate) struct Location {
 }
 
 impl Location {
+    pub(crate) fn of(url: String, store: Arc<dyn ObjectStore>) -> Self {
+        Self { multipart_store: Arc::clone(&store), store, directory: None, url, secrets: Vec::new() }
+    }
+
     /// Sends no request. The error never repeats a URL that may contain credentials.
     pub(crate) fn open(
         section: &BackupSection,
@@ -38,8 +48,7 @@ impl Location {
         let text = section.url.as_deref().unwrap_or_default().trim();
         let url = parse(text)?;
         if url.scheme() == "file" {
-            let store = directory(&url).map_err(|why| format!("cannot use {text} for backups: {why}"))?;
-            return Ok(Self { store, url: url.as_str().trim_end_matches('/').to_owned(), secrets: Vec::new() });
+            return directory(&url).map_err(|why| format!("cannot use {text} for backups: {why}"));
         }
         // A secret that was saved with `echo` ends in a newline.
         let environment = environment.map(|(name, value)| (name, value.trim().to_owned()));
@@ -48,13 +57,21 @@ impl Location {
             ["AWS_", "GOOGLE_", "AZURE_"].iter().any(|cloud| name.starts_with(cloud))
                 && SECRET.iter().any(|part| name.contains(part))
                 && !name.ends_with("_FILE")
+                || name == "IDENTITY_HEADER"
         };
         let secrets: Vec<String> =
             environment.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| value.clone()).collect();
         let shown = url.as_str().trim_end_matches('/').to_owned();
-        let store = cloud(&url, &environment, section.instance_credentials)
-            .map_err(|why| format!("cannot use {shown}: {}", redact(&why, &secrets)))?;
-        Ok(Self { store, url: shown, secrets })
+        let open = |retry| {
+            cloud(&url, &environment, section.instance_credentials, retry)
+                .map_err(|why| format!("cannot use {shown}: {}", redact(&why, &secrets)))
+        };
+        // An error should be reported soon, even if the caller then retries.
+        let store =
+            open(RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() })?;
+        let backoff = BackoffConfig { init_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
+        let multipart_store = open(RetryConfig { backoff, max_retries: 300, retry_timeout: PATIENCE })?;
+        Ok(Self { store, multipart_store, directory: None, url: shown, secrets })
     }
 
     /// Describes a failed request in one line, without credentials.
@@ -70,6 +87,8 @@ impl Location {
             "; check the credentials, and that they may list, read, write and delete objects there"
         } else if text.contains("NoSuchBucket") || text.contains("ContainerNotFound") {
             "; check the URL, or create the bucket"
+        } else if text.contains("501 Not Implemented") || text.contains("x-amz-checksum") {
+            "; if the server does not support checksums, set AWS_CHECKSUM_ALGORITHM=none"
         } else if text.contains("error sending request") {
             "; check the endpoint and the network"
         } else {
@@ -125,25 +144,26 @@ fn resolved(path: &std::path::Path) -> PathBuf {
     })
 }
 
-/// The directory is created by the first upload.
-fn directory(url: &Url) -> Result<Arc<dyn ObjectStore>, String> {
+/// Does not touch the directory, whose mount may hang. The first upload creates it.
+fn directory(url: &Url) -> Result<Location, String> {
     let path = url.to_file_path().map_err(|()| "the path is not valid")?;
-    if let Some(file) = path.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
-        return Err(format!("{} is not a directory", file.display()));
-    }
     let prefix = Path::from_absolute_path(&path).map_err(|error| error.to_string())?;
-    Ok(Arc::new(PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix)))
+    let store = Arc::new(PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix));
+    Ok(Location { directory: Some(path), ..Location::of(url.as_str().trim_end_matches('/').to_owned(), store) })
 }
 
 /// Without credentials, object_store would ask the instance metadata service, and time out on most machines.
-fn cloud(url: &Url, environment: &Environment, use_instance: bool) -> Result<Arc<dyn ObjectStore>, String> {
+fn cloud(
+    url: &Url,
+    environment: &Environment,
+    use_instance: bool,
+    retry: RetryConfig,
+) -> Result<Arc<dyn ObjectStore>, String> {
     // Fails if the process already has a provider, which is then used.
     #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but is the provider that the node uses too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let bucket = url.host_str().unwrap_or_default();
     let prefix = Path::from_url_path(url.path()).map_err(|error| error.to_string())?;
-    // The uploader retries on its own, and a command should fail soon.
-    let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
     let require = |has_credentials: bool, variables: &str| match has_credentials || use_instance {
         true => Ok(()),
         false => Err(format!(
@@ -155,8 +175,16 @@ fn cloud(url: &Url, environment: &Environment, use_instance: bool) -> Result<Arc
     let store: Box<dyn ObjectStore> = match url.scheme() {
         "s3" => {
             let options = client_options(environment, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])?;
-            let builder = AmazonS3Builder::new().with_client_options(options);
-            let builder = settings(environment, "AWS_").fold(builder, |to, (key, value)| to.with_config(key, value));
+            let options = ca_bundle(environment)?.into_iter().fold(options, ClientOptions::with_root_certificate);
+            let mut builder = AmazonS3Builder::new().with_client_options(options);
+            let has_checksums =
+                environment.get("AWS_CHECKSUM_ALGORITHM").is_none_or(|name| !name.eq_ignore_ascii_case("none"));
+            if has_checksums {
+                // A bucket with Object Lock refuses uploads without one.
+                builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            }
+            let settings = settings(environment, "AWS_").filter(|(key, _)| has_checksums || *key != S3::Checksum);
+            let builder = settings.fold(builder, |to, (key, value)| to.with_config(key, value));
             let has = |key| builder.get_config_value(&key).is_some();
             require(
                 has(S3::AccessKeyId) && has(S3::SecretAccessKey)
@@ -183,8 +211,7 @@ fn cloud(url: &Url, environment: &Environment, use_instance: bool) -> Result<Arc
         }
         _ => {
             let options = client_options(environment, &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"])?;
-            let builder = MicrosoftAzureBuilder::new().with_client_options(options);
-            let builder = settings(environment, "AZURE_").fold(builder, |to, (key, value)| to.with_config(key, value));
+            let builder = azure(environment, options);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_secret = has(Azure::ClientSecret) || has(Azure::FederatedTokenFile);
             require(
@@ -203,6 +230,21 @@ fn cloud(url: &Url, environment: &Environment, use_instance: bool) -> Result<Arc
     Ok(Arc::new(PrefixStore::new(store, prefix)))
 }
 
+fn azure(environment: &Environment, options: ClientOptions) -> MicrosoftAzureBuilder {
+    // App Service and Container Apps name their token service in a variable without the prefix.
+    let settings = settings(environment, "IDENTITY_ENDPOINT").chain(settings(environment, "AZURE_"));
+    settings
+        .fold(MicrosoftAzureBuilder::new().with_client_options(options), |to, (key, value)| to.with_config(key, value))
+}
+
+fn ca_bundle(environment: &Environment) -> Result<Vec<Certificate>, String> {
+    let Some(path) = environment.get("AWS_CA_BUNDLE") else { return Ok(Vec::new()) };
+    let bytes =
+        std::fs::read(path).map_err(|error| format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}"))?;
+    let certificates = Certificate::from_pem_bundle(&bytes).ok().filter(|found| !found.is_empty());
+    certificates.ok_or_else(|| format!("AWS_CA_BUNDLE is {path}, which has no certificates in PEM format"))
+}
+
 /// Returns the variables of one cloud that object_store understands.
 fn settings<'a, K: std::str::FromStr>(
     environment: &'a Environment,
@@ -214,7 +256,8 @@ fn settings<'a, K: std::str::FromStr>(
 
 /// Checks the endpoint in the first of `variables` that is set. Writing `http://` there is enough to allow plain HTTP.
 fn client_options(environment: &Environment, variables: &[&str]) -> Result<ClientOptions, String> {
-    let options = ClientOptions::new().with_timeout(Duration::from_secs(60));
+    // `Requests` limits the time without progress instead. On a saturated link, even a handshake takes long.
+    let options = ClientOptions::new().with_timeout_disabled().with_connect_timeout(Duration::from_secs(15));
     let Some((name, endpoint)) = variables.iter().find_map(|name| environment.get_key_value(*name)) else {
         return Ok(options);
     };
@@ -223,6 +266,11 @@ fn client_options(environment: &Environment, variables: &[&str]) -> Result<Clien
         Ok(url) if ["http", "https"].contains(&url.scheme()) => Ok(options.with_allow_http(url.scheme() == "http")),
         _ => Err(format!("{name} is {endpoint}, but must have the form https://HOST[:PORT] or http://HOST[:PORT]")),
     }
+}
+
+/// Returns the status of a failed request. The type that holds it is private to object_store, so a test pins this wording.
+pub(crate) fn http_status(error: &object_store::Error) -> Option<u16> {
+    with_causes(error).split_once("non-2xx status code: ")?.1.get(..3)?.parse().ok()
 }
 
 /// Joins an error and those of its causes that it does not already mention.
@@ -283,7 +331,7 @@ mod tests {
             ("s3:/bucket", &S3, "names no bucket"),
             ("file://backups/prod", &S3, "three slashes"),
             ("file:backups", &S3, "three slashes"),
-            ("/dev/null/backups", &S3, "/dev/null is not a directory"),
+            ("s3://bucket", &[S3[0], S3[1], S3[2], ("AWS_CA_BUNDLE", "/dev/null")], "has no certificates"),
             ("ftp://host/a", &S3, "is not supported"),
             ("https://host/bucket", &S3, "AWS_ENDPOINT_URL"),
             ("s3://host:9000/bucket", &S3, "AWS_ENDPOINT_URL"),
@@ -300,6 +348,13 @@ mod tests {
             let why = open(text, environment).err().unwrap_or_else(|| panic!("{text} was accepted"));
             assert!(why.contains(cause) && !why.contains("hun"), "{text}: {why}");
         }
+    }
+
+    #[test]
+    fn the_identity_endpoint_of_azure_is_passed_on() {
+        let endpoint = "http://127.0.0.1:1/token".to_owned();
+        let builder = azure(&[("IDENTITY_ENDPOINT".to_owned(), endpoint.clone())].into(), ClientOptions::new());
+        assert_eq!(builder.get_config_value(&Azure::MsiEndpoint), Some(endpoint));
     }
 
     #[test]

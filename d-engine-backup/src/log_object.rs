@@ -7,6 +7,9 @@
 //! SHA-256 of all bytes before it
 //! ```
 //!
+//! The second half of the marks repeats the indexes of the first with their lower bounds, in which the highest bit is set. Version 0.3.1
+//! writes no such half, and reads past it as times in the far future.
+//!
 //! Numbers are little-endian. The magic, the version and the checksum keep their places in every version.
 //!
 //! The fuzz targets include this file, so it must not use the rest of this crate.
@@ -16,6 +19,7 @@ use d_engine::state_machine::{Entry, Error, Reader, Result, SnapshotChecksum};
 
 const MAGIC: [u8; 8] = *b"denglogs";
 const VERSION: u16 = 1;
+const LOWER_BOUND: u64 = 1 << 63;
 const CHECKSUM_LEN: usize = 32;
 /// LZ4 cannot compress by more than this factor.
 const EXPANSION_MAX: usize = 255;
@@ -25,6 +29,8 @@ const EXPANSION_MAX: usize = 255;
 pub(crate) struct Mark {
     pub(crate) time_ms: u64,
     pub(crate) index: u64,
+    /// The entries since the previous mark were committed after this time, which is 0 if it is unknown. `None` if 0.3.1 wrote the mark.
+    pub(crate) after_ms: Option<u64>,
 }
 
 /// A decoded log object, which has at least one entry.
@@ -54,8 +60,9 @@ impl LogObject {
         let (cluster, first, last) = (reader.u128()?, reader.u64()?, reader.u64()?);
         let mut marks = Vec::new();
         for _ in 0..reader.u32()? {
-            marks.push(Mark { time_ms: reader.u64()?, index: reader.u64()? });
+            marks.push(Mark { time_ms: reader.u64()?, index: reader.u64()?, after_ms: None });
         }
+        let marks = with_lower_bounds(&marks).unwrap_or(marks);
         let mut entries = Vec::new();
         while !reader.rest().is_empty() {
             decode_block(&mut reader, &mut entries)?;
@@ -69,6 +76,15 @@ impl LogObject {
         }
         Ok(Self { cluster, marks, entries })
     }
+}
+
+fn with_lower_bounds(stored: &[Mark]) -> Option<Vec<Mark>> {
+    let (marks, bounds) = stored.split_at(stored.len() / 2);
+    let join = |(mark, bound): (&Mark, &Mark)| {
+        let after_ms = bound.time_ms.checked_sub(LOWER_BOUND).filter(|_| bound.index == mark.index)?;
+        Some(Mark { after_ms: Some(after_ms), ..*mark })
+    };
+    (marks.len() == bounds.len()).then(|| marks.iter().zip(bounds).map(join).collect())?
 }
 
 fn decode_block(reader: &mut Reader<'_>, entries: &mut Vec<Entry>) -> Result<()> {
@@ -117,8 +133,10 @@ impl Builder {
         head.extend(VERSION.to_le_bytes());
         head.extend(cluster.to_le_bytes());
         head.extend([self.first, self.last].into_iter().flat_map(u64::to_le_bytes));
+        let bounds = marks.iter().filter_map(|mark| Some([mark.after_ms? | LOWER_BOUND, mark.index]));
+        let marks: Vec<_> = marks.iter().map(|mark| [mark.time_ms, mark.index]).chain(bounds).collect();
         head.extend((marks.len() as u32).to_le_bytes());
-        head.extend(marks.iter().flat_map(|mark| [mark.time_ms, mark.index]).flat_map(u64::to_le_bytes));
+        head.extend(marks.into_iter().flatten().flat_map(u64::to_le_bytes));
         let mut out = self.blocks;
         out.reserve_exact(head.len() + CHECKSUM_LEN);
         out.splice(..0, head);

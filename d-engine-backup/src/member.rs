@@ -1,36 +1,42 @@
-//! The backup task of every member: records when entries were applied, holds the log until it is uploaded, and reports the lag.
+//! The backup task of every member: records when entries were committed, holds the log until it is uploaded, and reports the lag.
 //!
-//! No fencing is needed. Only committed entries are uploaded, so a deposed leader can only add copies of what its successor uploads.
+//! The leaders of one cluster need no fencing. Only committed entries are uploaded, so a deposed leader can only add copies of what its
+//! successor uploads.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use d_engine::cluster::BackupReport;
-use d_engine::{Committed, Node};
+use d_engine::{ClientError, Committed, Node};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
 use crate::chain::Chain;
+use crate::clock::{Clock, Now};
 use crate::log_object::Mark;
-use crate::name::Kind;
-use crate::time::now_ms;
+use crate::marks::Marks;
+use crate::name::{Kind, Object};
+use crate::record::{Record, Writer};
+use crate::time::to_ms;
 use crate::{Backup, BackupError, BackupOptions};
 
-/// The time between two marks, which is the precision of a restore to a point in time.
+/// The time between two marks, which is the usual precision of a restore to a point in time.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// During a long outage, the marks are thinned when there are this many.
-const MARKS_MAX: usize = 100_000;
 /// Followers check the store, and failed bases are retried, after this many upload intervals.
 pub(crate) const SLOW: u32 = 12;
+pub(crate) const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(300);
+const LEADERS_MAX: usize = 1000;
 const LOG_AGAIN: Duration = Duration::from_secs(60);
 
 impl Backup {
     /// Backs up the node's cluster until the node shuts down or fails. Call this on every member.
     ///
     /// The leader uploads. The other members keep the entries that have not been uploaded, so that they can take over without a gap.
-    /// Errors from the store do not end this call: they are logged, appear in the node's report, and the upload is retried.
+    /// Errors from the store do not end this call: they are logged, appear in the node's report, and the upload is retried. Keep polling
+    /// the future during [`Node::shutdown`], which waits a few seconds for the upload of the last writes.
     ///
     /// # Errors
     /// Returns [`BackupError::Node`] if the node has already stopped.
@@ -38,18 +44,30 @@ impl Backup {
     /// # Cancel safety
     /// Dropping the future stops the backup on this member. It never leaves a partial object.
     pub async fn run(&self, node: &Node) -> Result<(), BackupError> {
+        let mut shutdown = node.delay_shutdown();
         let hold = node.committed(0)?;
         hold.set_max_held_bytes(self.options.backlog_bytes);
         // This stream holds and yields nothing, and so only reports that the node has stopped.
         let mut end = node.committed(0)?;
         end.release(u64::MAX - 1);
-        let member = Member { bucket: &self.bucket, options: &self.options, node, hold, state: Mutex::default() };
+        let (state, base_upload) = Default::default();
+        let mut member =
+            Member { bucket: &self.bucket.for_node(), options: &self.options, node, hold, state, base_upload };
         tokio::select! {
-            ended = end.next(1) => Ok(ended.map(drop)?),
+            ended = end.next(1) => return Ok(ended.map(drop)?),
+            _ = shutdown.changed() => {}
             never = member.keep_time() => match never {},
+            never = member.confirm_time() => match never {},
             never = member.follow() => match never {},
             never = member.lead() => match never {},
         }
+        let was_following = *shutdown.borrow() == Some(true);
+        if !was_following {
+            member.upload_last_writes().await;
+        }
+        drop(shutdown);
+        // The hold lasts as long as the node can purge.
+        Ok(end.next(1).await.map(drop)?)
     }
 }
 
@@ -57,74 +75,87 @@ pub(crate) struct Member<'a> {
     pub(crate) bucket: &'a Bucket,
     pub(crate) options: &'a BackupOptions,
     pub(crate) node: &'a Node,
-    hold: Committed,
+    pub(crate) hold: Committed,
+    /// Locked while a base is being uploaded.
+    pub(crate) base_upload: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// The last entry that is known to be restorable.
+    /// The last entry that is known to be stored.
     pub(crate) stored: Option<u64>,
     /// Whether this node is uploading the log after `stored`. Clearing it makes the uploader start again.
     pub(crate) is_uploading: bool,
+    /// Counts the starts of the uploader.
+    pub(crate) round: u64,
+    /// The last round in which an audit found the newest point restorable.
+    pub(crate) audited_round: u64,
+    /// The objects that this process has uploaded or read intact, as they were then.
+    pub(crate) intact: HashSet<Object>,
+    pub(crate) damaged: HashSet<Object>,
     /// The stored size of all log objects that this process has uploaded.
     pub(crate) uploaded_bytes: u64,
+
+    /// By index and time: when this process first saw each base, and its age then.
+    pub(crate) bases: BTreeMap<(u64, u64), (Instant, Duration)>,
+    /// Whether the newest base is lost or damaged.
+    pub(crate) needs_base: bool,
+    pub(crate) base_requests: Vec<Record>,
     /// The earliest time for another snapshot.
     pub(crate) next_snapshot: Option<Instant>,
+
+    /// The record with which this process last became the writer.
+    pub(crate) own_record: Option<Record>,
+    /// When the records last showed no other writer.
+    pub(crate) polled: Option<Instant>,
+    /// A previous writer that did not respond when it was asked.
+    pub(crate) silent_writer: Option<Writer>,
+    /// The terms that this process has seen, each with its leader.
+    pub(crate) leaders: BTreeSet<(u64, u64)>,
+
     uploaded_at_ms: Option<u64>,
-    /// For the entries after `stored`.
+    clock: Clock,
     marks: Marks,
-    /// By [`Job`]: the last error, and when one was last logged.
-    errors: [Option<(String, Instant)>; 3],
+    /// The last error of each job, and when one was last logged.
+    errors: BTreeMap<Job, (String, Instant)>,
 }
 
-/// A bounded list of marks, oldest first, whose precision is the same for old and new ones.
-#[derive(Default)]
-struct Marks {
-    list: VecDeque<Mark>,
-    /// Unless this is 0, time is divided into periods of this length, and only the last mark of each is kept. The oldest mark also
-    /// stays, because it gives the lag.
-    spacing_ms: u64,
-}
-
-impl Marks {
-    fn push(&mut self, mark: Mark) {
-        self.append(mark);
-        while self.list.len() >= MARKS_MAX {
-            self.spacing_ms = self.spacing_ms.max(TICK.as_millis() as u64).saturating_mul(2);
-            std::mem::take(&mut self.list).into_iter().for_each(|mark| self.append(mark));
-        }
+impl State {
+    pub(crate) fn is_audited(&self) -> bool {
+        self.is_uploading && self.audited_round == self.round
     }
 
-    fn append(&mut self, mark: Mark) {
-        let spacing = self.spacing_ms;
-        let is_replaced = |last: &Mark| spacing > 0 && last.time_ms / spacing == mark.time_ms / spacing;
-        if self.list.len() > 1 && self.list.back().is_some_and(is_replaced) {
-            self.list.pop_back();
-        }
-        self.list.push_back(mark);
+    /// Leaves out the objects that are known to be damaged.
+    pub(crate) fn usable(&self, chain: &Chain) -> Chain {
+        chain.without(&self.damaged)
     }
 
-    /// Drops the marks up to `index`, and returns to full precision once there is room.
-    fn release(&mut self, index: u64) {
-        self.list.retain(|mark| mark.index > index);
-        if self.list.len() < MARKS_MAX / 4 {
-            self.spacing_ms = 0;
-        }
+    /// Notes an upload, which may have replaced a damaged object.
+    pub(crate) fn note_upload(&mut self, object: Object) {
+        self.damaged.retain(|damaged| damaged.path() != object.path());
+        self.intact.insert(object);
     }
 }
 
 /// Work that can fail independently, in order of importance.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
     Log,
+    Records,
+    Audit,
     Base,
+    Rivals,
     Retention,
 }
 
 impl Member<'_> {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        self.state().clock.now()
     }
 
     async fn keep_time(&self) -> Infallible {
@@ -135,127 +166,119 @@ impl Member<'_> {
         }
     }
 
-    fn mark(&self) {
-        let index = self.node.status().applied;
+    /// Gives the marks their lower bounds. A node that restarts or is cut off applies entries long after their commit, so only a
+    /// linearizable read proves that an entry has not been committed yet.
+    async fn confirm_time(&self) -> Infallible {
+        loop {
+            let asked = self.now().earliest_ms;
+            if self.node.wait_ready(CONFIRM_WITHIN).await.is_ok() {
+                self.mark();
+                self.state().marks.after_ms = asked;
+            }
+            sleep(CONFIRM_INTERVAL).await;
+        }
+    }
+
+    /// Notes the applied index and the leader.
+    pub(crate) fn mark(&self) {
+        let (status, now) = (self.node.status(), self.now());
         let mut state = self.state();
-        if index > state.marks.list.back().map(|mark| mark.index).or(state.stored).unwrap_or(0) {
-            state.marks.push(Mark { time_ms: now_ms(), index });
+        state.marks.push(status.applied, now.latest_ms);
+        state.leaders.extend(status.leader.map(|leader| (status.term, leader)));
+        if state.leaders.len() > LEADERS_MAX {
+            state.leaders.pop_first();
         }
     }
 
     /// Returns the marks for the entries `first..=last`, which have been applied. The last mark is for `last`.
     pub(crate) fn marks(&self, first: u64, last: u64) -> Vec<Mark> {
-        let state = self.state();
-        let mut marks: Vec<Mark> =
-            state.marks.list.iter().filter(|mark| (first..last).contains(&mark.index)).copied().collect();
-        let time_ms = state.marks.list.iter().find(|mark| mark.index >= last).map_or_else(now_ms, |mark| mark.time_ms);
-        marks.push(Mark { time_ms, index: last });
-        marks
+        let (now, mut state) = (self.now(), self.state());
+        state.marks.push(last, now.latest_ms);
+        state.marks.of(first, last)
     }
 
     fn report(&self) {
-        let mut report = BackupReport::default();
+        let (mut report, is_leader) = (BackupReport::default(), self.node.is_leader());
         let state = self.state();
         report.url = self.bucket.url().to_owned();
         report.index = state.stored.unwrap_or(0);
         report.uploaded_at_ms = state.uploaded_at_ms;
-        report.pending_since_ms = state.marks.list.front().map(|mark| mark.time_ms);
-        report.error = state.errors.iter().flatten().next().map(|(error, _)| error.clone());
+        // Until the audit, the backup is not up to date, but its lag does not grow either.
+        let lag = state.marks.lag().or((is_leader && !state.is_audited()).then_some(Duration::ZERO));
+        report.pending_since_ms = lag.map(|lag| to_ms(SystemTime::now() - lag));
+        report.error = self.bucket.hang().or_else(|| state.errors.values().next().map(|(error, _)| error.clone()));
         drop(state);
         self.node.report_backup(report);
     }
 
-    /// Notes that everything up to `index` has been restorable since `time_ms`.
+    /// Notes that everything up to `index` has been stored since `time_ms`.
     pub(crate) fn note_stored(&self, index: u64, time_ms: Option<u64>) {
         // The entry at `index` stays, so that a new leader can compare it with the stored one.
         self.hold.release(index.saturating_sub(1));
         let mut state = self.state();
-        state.stored = Some(index);
-        state.uploaded_at_ms = state.uploaded_at_ms.max(time_ms);
-        state.marks.release(index);
+        if state.stored.replace(index) != Some(index) {
+            state.uploaded_at_ms = time_ms;
+        }
+        state.marks.set_uploaded(index);
+    }
+
+    /// Makes the uploader find the end of the backup again.
+    pub(crate) fn start_again(&self, why: impl std::fmt::Display) {
+        if std::mem::take(&mut self.state().is_uploading) {
+            tracing::warn!(node = self.node.id(), "uploading what {} lacks: {why}", self.bucket.url());
+        }
     }
 
     /// Notes and logs the outcome of an attempt.
     pub(crate) fn note(&self, job: Job, outcome: Result<(), BackupError>) {
-        let (node, mut state) = (self.node.id(), self.state());
-        let slot = &mut state.errors[job as usize];
-        match (outcome, slot.take()) {
-            (Ok(()), None) => {}
-            (Ok(()), Some(_)) => tracing::info!(node, "the backup works again"),
+        let (node, errors) = (self.node.id(), &mut self.state().errors);
+        match (outcome, errors.remove(&job)) {
+            (Ok(()), Some(_)) if errors.is_empty() => tracing::info!(node, "the backup works again"),
+            (Ok(()) | Err(BackupError::Node(ClientError::ShuttingDown)), _) => {}
             (Err(error), Some((_, logged))) if logged.elapsed() < LOG_AGAIN => {
-                *slot = Some((error.to_string(), logged))
+                errors.insert(job, (error.to_string(), logged));
             }
             (Err(error), _) => {
-                tracing::error!(node, "the backup failed and will be retried: {error}");
-                *slot = Some((error.to_string(), Instant::now()));
-            }
-        }
-    }
-
-    /// Finds out how far the leader has come, so that the log can be purged.
-    async fn follow(&self) -> Infallible {
-        loop {
-            let cluster = self.node.status().cluster;
-            if cluster == 0 || self.node.is_leader() {
-                sleep(self.options.interval).await;
-                continue;
-            }
-            let mut found = self.survey(cluster).await;
-            if matches!(found, Ok((_, Some(_)))) {
-                found = self.claim(cluster).await.and(found);
-            }
-            let has_base = !matches!(found, Ok((_, None)));
-            if !self.node.is_leader() {
-                if let Ok((chain, Some(index))) = &found {
-                    self.note_stored(*index, chain.bases.iter().chain(&chain.logs).map(|object| object.time_ms).max());
+                match job {
+                    Job::Rivals => tracing::warn!(node, "{error}"),
+                    _ => tracing::error!(node, "the backup failed and will be retried: {error}"),
                 }
-                self.note(Job::Log, found.map(drop));
-                self.note(Job::Base, Ok(()));
-                self.note(Job::Retention, Ok(()));
+                errors.insert(job, (error.to_string(), Instant::now()));
             }
-            sleep(self.options.interval.saturating_mul(if has_base { SLOW } else { 1 })).await;
         }
     }
 
-    /// Lists the end of the backup. Also returns the last entry that can be restored, unless there is no base.
-    pub(crate) async fn survey(&self, cluster: u128) -> Result<(Chain, Option<u64>), BackupError> {
-        let known = self.state().stored.unwrap_or(0);
-        let bases = self.bucket.list(Kind::Base, cluster, 0).await?;
-        let Some(base) = bases.iter().max_by_key(|base| (base.last, base.time_ms)).copied() else {
-            return match self.bucket.clusters().await?.into_iter().find(|found| *found != cluster) {
-                Some(found) => Err(BackupError::OtherCluster { url: self.bucket.url().to_owned(), found }),
-                None => Ok((Chain::new(Vec::new()), None)),
-            };
-        };
-        match self.bucket.check_key(&base).await {
-            // A damaged base is no reason to stop, because later ones will be intact.
-            Err(error) if !error.is_damage() => return Err(error),
-            _ => {}
-        }
-        let from = known.max(base.last);
-        let chain = Chain::new([bases, self.bucket.list(Kind::Log, cluster, from).await?].concat());
-        let end = chain.reach(from);
-        Ok((chain, Some(end)))
+    /// Drops what applies only to a leader.
+    pub(crate) fn step_down(&self) {
+        let mut state = self.state();
+        state.is_uploading = false;
+        state.errors.retain(|job, _| *job == Job::Log);
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Lists the bases, and the log from the newest usable base on, or from entry `known` if that is later.
+    pub(crate) async fn survey(&self, cluster: u128, known: u64) -> Result<Chain, BackupError> {
+        let bases = Chain::new(self.bucket.list(Kind::Base, cluster, 0).await?);
+        self.note_bases(&bases);
+        let base = self.state().usable(&bases).bases.pop();
+        match base {
+            None => self.check_alone(cluster).await?,
+            Some(base) if self.state().intact.contains(&base) => {}
+            // The audit replaces a damaged base.
+            Some(base) => self
+                .bucket
+                .check_key(&base)
+                .await
+                .or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?,
+        }
+        let logs = self.bucket.list(Kind::Log, cluster, base.map_or(0, |base| base.last).max(known)).await?;
+        Ok(Chain::new([bases.bases, logs].concat()))
+    }
 
-    #[test]
-    fn after_a_long_outage_old_and_new_marks_are_equally_precise() {
-        const DAY: u64 = 864_000;
-        let mark = |index| Mark { time_ms: 1_798_103_640_007 + index * 100, index };
-        let mut marks = Marks::default();
-        (1..=DAY).for_each(|index| marks.push(mark(index)));
-        let list = marks.list.make_contiguous();
-        assert!(list.len() < MARKS_MAX && list.iter().all(|kept| *kept == mark(kept.index)));
-        assert_eq!((list[0], list[list.len() - 1]), (mark(1), mark(DAY)));
-        assert_eq!(list.windows(2).map(|pair| pair[1].time_ms - pair[0].time_ms).max(), Some(1600));
-
-        marks.release(DAY);
-        (DAY + 1..=DAY + 10).for_each(|index| marks.push(mark(index)));
-        assert_eq!(marks.list.len(), 10, "the outage is over");
+    /// Fails if the location holds a cluster with another id.
+    pub(crate) async fn check_alone(&self, cluster: u128) -> Result<(), BackupError> {
+        match self.bucket.clusters(Some(cluster)).await?.pop() {
+            Some(found) => Err(BackupError::OtherCluster { url: self.bucket.url().to_owned(), found }),
+            None => Ok(()),
+        }
     }
 }

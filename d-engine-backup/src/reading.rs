@@ -1,6 +1,6 @@
 //! Reads a base and the log after it, for `fetch` and `verify`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -17,7 +17,7 @@ use crate::{Backup, BackupError, joined};
 
 /// Log objects are small and many, so up to this number are downloaded at once, as long as they fit into `AHEAD_BYTES`.
 const AHEAD: u64 = 32;
-const AHEAD_BYTES: u64 = 64 << 20;
+const AHEAD_BYTES: u64 = 16 << 20;
 
 /// One run of `fetch` or `verify`.
 #[derive(Clone)]
@@ -37,6 +37,7 @@ pub(crate) struct Notes {
     pub(crate) unencrypted: BTreeSet<object_store::path::Path>,
     /// The damaged objects that were found, each once.
     pub(crate) damage: Vec<String>,
+    pub(crate) damaged: HashSet<Object>,
     /// Why the entries ended early. A replay can pass on only the errors of `d_engine`.
     failure: Option<BackupError>,
 }
@@ -44,7 +45,12 @@ pub(crate) struct Notes {
 impl Reading {
     pub(crate) fn new(backup: &Backup, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
         let requires_encryption = backup.options.keys.is_some() && !backup.options.allow_unencrypted;
-        Self { bucket: backup.bucket.clone(), requires_encryption, progress: Arc::new(progress), notes: Arc::default() }
+        Self {
+            bucket: backup.bucket.patient(),
+            requires_encryption,
+            progress: Arc::new(progress),
+            notes: Arc::default(),
+        }
     }
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
@@ -67,7 +73,10 @@ impl Reading {
     }
 
     fn noted<T>(&self, object: &Object, read: Result<(T, bool), BackupError>) -> Result<T, BackupError> {
-        let (contents, is_encrypted) = read.inspect_err(|error| self.note_damage(error))?;
+        let (contents, is_encrypted) = read.inspect_err(|error| {
+            self.note_damage(error);
+            self.notes().damaged.extend(error.is_damage().then_some(*object));
+        })?;
         if !is_encrypted {
             if self.requires_encryption {
                 return Err(BackupError::Unencrypted { object: self.bucket.name(object) });
@@ -80,6 +89,10 @@ impl Reading {
     /// Downloads a base into an unnamed file in `dir`.
     pub(crate) async fn base(&self, object: &Object, dir: &Path) -> Result<Archive, BackupError> {
         self.noted(object, self.bucket.get_base(object, dir, |bytes| self.advance(bytes)).await)
+    }
+
+    pub(crate) async fn log(&self, object: Object) -> Result<LogObject, BackupError> {
+        self.logs(vec![object]).next().await.expect("one object was requested").1
     }
 
     /// Downloads and decodes log objects, in order.
@@ -104,7 +117,7 @@ impl Reading {
         };
         stream::iter(objects)
             .map(download)
-            .buffered((AHEAD_BYTES / largest).clamp(2, AHEAD) as usize)
+            .buffered((AHEAD_BYTES / largest).clamp(1, AHEAD) as usize)
             .then(decode)
             .boxed()
     }

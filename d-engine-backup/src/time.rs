@@ -4,12 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use chrono::{DateTime, Days, FixedOffset, Local, MappedLocalTime, NaiveDateTime, SecondsFormat, TimeZone, Utc};
 
-use crate::BackupError;
+use crate::{BackupError, zone};
 
 const EXAMPLES: &str =
     "write it like 2026-12-24T09:14:00Z, \"2026-12-24 10:14 +01:00\", \"2026-12-24 10:14 local\" or \"10 minutes ago\"";
 /// Dates such as 01/02/2026 are left out: their meaning depends on the country.
-const DATES: [&str; 6] = ["%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d %B %Y", "%B %d %Y", "%A %d %B %Y"];
+const DATES: [&str; 7] = ["%Y-%m-%d", "%A %Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d %B %Y", "%B %d %Y", "%A %d %B %Y"];
 const CLOCKS: [&str; 5] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p", "%H%M%S%.f"];
 /// ISO 8601, the names of objects, and the output of `date` and `git log`.
 const OTHERS: [&str; 5] =
@@ -23,7 +23,8 @@ pub fn format_time(time: SystemTime) -> String {
 
 /// Parses a date and time with a zone, a duration before `now` such as `10 minutes ago`, or Unix seconds such as `@1798103640`.
 ///
-/// The zone is `Z`, `UTC`, an offset, or `local` for the zone of this machine. The date can be `today` or `yesterday`.
+/// The zone is `Z`, `UTC`, an offset, or `local` for the zone of this machine. The date can be `today` or `yesterday`. In systemd's
+/// format, such as `Thu 2026-12-24 10:14:00 CET`, it can also be the abbreviation that this machine's zone had at that time.
 ///
 /// # Errors
 /// Returns [`BackupError::Config`] if the text is not a time or is ambiguous, for example because it has no zone.
@@ -38,6 +39,8 @@ pub fn parse_time(text: &str, now: SystemTime) -> Result<SystemTime, BackupError
         unix(seconds)
     } else if lower.split('.').next().is_some_and(|whole| whole.len() == 10) && lower.parse::<f64>().is_ok() {
         unix(&lower)
+    } else if let Some(time) = systemd(&lower) {
+        Ok(time)
     } else {
         calendar(&lower, now.into())
     };
@@ -57,6 +60,13 @@ fn ago(duration: &str, now: SystemTime) -> Result<SystemTime, String> {
 fn unix(seconds: &str) -> Result<SystemTime, String> {
     let time = NaiveDateTime::parse_from_str(seconds, "%s%.f").map_err(|_| not_understood())?;
     Ok(time.and_utc().into())
+}
+
+fn systemd(text: &str) -> Option<SystemTime> {
+    let (time, abbreviation) = text.rsplit_once(' ')?;
+    let time = NaiveDateTime::parse_from_str(time, "%a %Y-%m-%d %H:%M:%S%.f").ok()?;
+    let offset = zone::offset_of(&zone::local().ok()?, abbreviation, time.and_utc().timestamp())?;
+    Some(FixedOffset::east_opt(offset)?.from_local_datetime(&time).single()?.into())
 }
 
 fn not_understood() -> String {
@@ -87,7 +97,10 @@ fn calendar(text: &str, now: DateTime<Utc>) -> Result<SystemTime, String> {
     offsets.dedup();
     match (&offsets[..], is_local) {
         ([offset], false) if !has_named_zone => in_zone(&rest, offset, now),
-        ([], true) if !has_named_zone => in_zone(&rest, &Local, now),
+        ([], true) if !has_named_zone => match zone::local()? {
+            zone if zone == tz::TimeZone::utc() => in_zone(&rest, &Utc, now),
+            _ => in_zone(&rest, &Local, now),
+        },
         ([], false) => in_zone(&rest, &Utc, now).and(Err(match has_named_zone {
             true => "names a time zone, which can be ambiguous; use UTC, an offset such as +01:00, or local".to_owned(),
             false => "is ambiguous without a time zone; add UTC, an offset such as +01:00, or local".to_owned(),
@@ -197,6 +210,8 @@ mod tests {
             "Thu, 24 Dec 2026 09:14:00 GMT",
             "Thu Dec 24 09:14:00 UTC 2026",
             "December 24, 2026 at 9:14 AM UTC",
+            "Thu 2026-12-24 09:14:00 UTC",
+            "Thu 2026-12-24 12:14:00.000000 +03",
             "20261224T091400.000Z",
             "today 9:14am utc",
             "09:14 today UTC",

@@ -1,5 +1,7 @@
 //! Checks that a backup can be restored, by restoring all of it.
 
+use std::collections::HashSet;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use d_engine::Error;
@@ -25,8 +27,11 @@ pub struct Verified {
     pub compared: u64,
     /// The number of objects that are not encrypted. A key does not authenticate these.
     pub unencrypted_objects: u64,
-    /// One sentence for each damaged or missing object, and for each base that differs from the replay. Empty if the backup is intact.
+    /// One sentence for each damaged or missing object, each gap, each base that differs from the replay, and a second writer. Empty if
+    /// the backup is intact.
     pub problems: Vec<String>,
+    /// The entries within the range of the backup that cannot be restored because of these problems.
+    pub unrestorable: Vec<RangeInclusive<u64>>,
 }
 
 impl Backup {
@@ -67,10 +72,23 @@ impl Backup {
                 check.reading.note_damage(&BackupError::Missing { url: self.url().to_owned(), entries });
             }
         }
+        let fork = Reading::new(self, |_, _| {}).fork(&chain, u64::MAX).await?;
         let notes = check.reading.notes();
+        let mut problems = notes.damage.clone();
+        let missing: Vec<_> = stretches.iter().filter_map(|stretch| chain.missing_after(stretch)).collect();
+        for (first, last) in chain.unrestorable(&HashSet::new()).into_iter().map(RangeInclusive::into_inner) {
+            if !missing.iter().any(|entries| entries.contains(&first)) {
+                problems.push(format!(
+                    "{} has a gap from entry {first} to {last}; objects were deleted, or an outage exceeded backup.backlog_bytes",
+                    self.url()
+                ));
+            }
+        }
+        problems.extend(fork.map(|fork| fork.to_string()).into_iter().chain(check.reading.rival(&chain)));
         Ok(Verified {
+            unrestorable: chain.unrestorable(&notes.damaged),
             unencrypted_objects: notes.unencrypted.len() as u64,
-            problems: notes.damage.clone(),
+            problems,
             ..check.verified
         })
     }

@@ -451,6 +451,15 @@ impl Node {
         self.core.events.journal().is_marked()
     }
 
+    /// Makes a shutdown wait a few seconds for the receiver to be dropped, so that `d-engine-backup` can upload the last entries.
+    ///
+    /// The value is set once the node accepts no more writes, and says whether another node was the leader. Streams of committed entries
+    /// that are already open still work then.
+    #[doc(hidden)]
+    pub fn delay_shutdown(&self) -> watch::Receiver<Option<bool>> {
+        self.shutdown.last_call.subscribe()
+    }
+
     /// Returns the data directory that the node has opened.
     #[doc(hidden)]
     pub fn data_directory(&self) -> d_engine_core::directory::OpenDirectory {
@@ -470,6 +479,7 @@ impl Node {
     /// Shuts the node down gracefully.
     ///
     /// The node stops accepting requests and gives those in flight up to one second to finish. A leader then tries to transfer leadership.
+    /// A continuous backup gets a few seconds to upload the last writes.
     /// Finally, the node stops its threads and tasks, flushes the state machine and the log, and closes the storage, so that the data
     /// directory can be opened again. Unfinished writes fail with `Unknown`, and unfinished reads with `ShuttingDown`.
     ///

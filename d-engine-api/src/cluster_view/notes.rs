@@ -148,14 +148,31 @@ impl ClusterView {
         const TOPIC: &str = "backup";
         let Some(backup) = self.backup() else { return Vec::new() };
         let BackupReport { url, index, lag_ms, .. } = backup;
-        let text = match lag_ms {
-            0 => format!("{url} is up to date at entry {index}"),
-            _ => format!("{url} is {} behind, at entry {index}", duration(*lag_ms)),
+        let uploader = self
+            .leader()
+            .filter(|leader| self.reports().any(|(node, own)| node == leader.node && own.backup.is_some()));
+        let has_all = uploader.is_some_and(|leader| *index >= leader.applied);
+        let is_pending = *lag_ms > 0 || backup.pending_since_ms.is_some();
+        let text = if *lag_ms > 1000 || uploader.is_some() && !has_all {
+            format!("{url} is {} behind, at entry {index}", duration(*lag_ms))
+        } else if uploader.is_none() || backup.error.is_some() {
+            format!("{url} was at entry {index} when it was last checked")
+        } else if is_pending {
+            format!("{url} is at entry {index}, and is being checked")
+        } else {
+            format!("{url} is up to date at entry {index}")
         };
         let level = if *lag_ms > BACKUP_LAG_MS_MAX { NoteLevel::Problem } else { NoteLevel::Info };
         let mut notes = vec![ClusterNote::new(TOPIC, level, &[], text)];
         notes.extend(self.reports().filter_map(|(node, report)| {
             let text = format!("node {node}: {}", report.backup.as_ref()?.error.as_ref()?);
+            Some(ClusterNote::new(TOPIC, NoteLevel::Warning, &[node], text))
+        }));
+        notes.extend(self.reports().filter_map(|(node, report)| {
+            let other = &report.backup.as_ref().filter(|own| own.url != *url)?.url;
+            let text = format!(
+                "node {node} backs up to {other} instead; backup.url must name the same location on every member"
+            );
             Some(ClusterNote::new(TOPIC, NoteLevel::Warning, &[node], text))
         }));
         let without = self.voter_reports().filter(|report| report.backup.is_none());
@@ -278,6 +295,23 @@ mod tests {
             (Warning, "no backup runs on node 1; only the leader uploads".to_owned()),
         ];
         assert_eq!(with_lags([None, Some(600_000), Some(0)]), expected);
+    }
+
+    #[test]
+    fn the_backup_is_up_to_date_only_if_the_leader_has_stored_and_checked_everything() {
+        let with = |change: fn(u64, &mut BackupReport)| {
+            notes(|node, report| {
+                let backup = BackupReport { url: "s3://b".into(), index: 9, ..Default::default() };
+                report.status.applied = 9;
+                change(node, report.backup.insert(backup));
+            })
+        };
+        assert_eq!(with(|_, _| {}), [(Info, "s3://b is up to date at entry 9".to_owned())]);
+        assert!(with(|_, backup| backup.index = 8)[0].1.contains("behind"));
+        assert!(with(|_, backup| backup.pending_since_ms = Some(1))[0].1.contains("being checked"));
+        assert!(with(|_, backup| backup.error = Some("down".into()))[0].1.contains("last checked"));
+        let elsewhere = with(|node, backup| backup.url += if node == 3 { "2" } else { "" });
+        assert!(elsewhere[1].0 == Warning && elsewhere[1].1.starts_with("node 3 backs up to s3://b2"), "{elsewhere:?}");
     }
 
     #[test]

@@ -101,6 +101,17 @@ pub(crate) async fn wait_for_error(node: &Node, part: &str) {
     eventually(part, async || report(node).error.is_some_and(|error| error.contains(part))).await;
 }
 
+pub(crate) async fn up_to_date(node: &Node) {
+    let says_so = async || {
+        node.cluster_view()
+            .await
+            .notes()
+            .iter()
+            .any(|note| note.text.ends_with(&format!("up to date at entry {}", node.status().applied)))
+    };
+    eventually("the backup is up to date", says_so).await;
+}
+
 /// Waits until the backup reaches the entry.
 pub(crate) async fn stored(backup: &Backup, index: u64) {
     let has = async || backup.list().await.unwrap().last().is_some_and(|stretch| stretch.last_index >= index);
@@ -162,14 +173,24 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) async fn start(options: BackupOptions) -> Self {
+        Self::on(Engine::Mem, options).await
+    }
+
+    pub(crate) async fn on(engine: Engine, options: BackupOptions) -> Self {
         let (dir, store) = (tempfile::tempdir().unwrap(), Arc::new(Faulty::default()));
-        let node = start(dir.path(), Engine::Mem).await;
+        let node = start(&dir.path().join("data"), engine).await;
         let index = node.propose("a").await.unwrap().at.index;
         let mut setup =
             Self { node, backup: Backup::new(store.inner.clone(), options.clone()), store, task: None, dir };
         setup.restart(options).await;
-        eventually("the first base", async || report(&setup.node).index >= index).await;
+        setup.audited(index).await;
         setup
+    }
+
+    async fn audited(&self, index: u64) {
+        self.node.report_backup(BackupReport::default());
+        let is_audited = |report: BackupReport| report.index >= index && report.pending_since_ms.is_none();
+        eventually("the audit", async || is_audited(report(&self.node))).await;
     }
 
     /// Proposes a command, and returns its index.
@@ -191,6 +212,7 @@ impl Setup {
         self.restart(eager).await;
         eventually("a base", async || self.store.names("/base/").await.len() > before).await;
         self.restart(options).await;
+        self.audited(1).await;
     }
 
     pub(crate) async fn restart(&mut self, options: BackupOptions) {

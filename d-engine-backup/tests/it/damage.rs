@@ -106,5 +106,57 @@ async fn overlapping_objects_that_differ_are_refused() {
     for name in stores[1].0.names("/log/").await {
         stores[0].0.write(&name, stores[1].0.read(&name).await).await;
     }
-    assert!(refusal(&stores[0].1, Point::Latest).await.contains("differs from the same entry"));
+    assert!(refusal(&stores[0].1, Point::Latest).await.contains("two clusters"));
+    let last = stores[0].1.list().await.unwrap()[0].last_index;
+    assert!(refusal(&stores[0].1, Point::Index(last)).await.contains("differs from the same entry"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_leader_replaces_what_is_lost_or_damaged_and_keeps_the_times() {
+    for (kind, position, is_lost) in
+        [("/base/", 0, true), ("/base/", 0, false), ("/log/", 1, true), ("/log/", 1, false)]
+    {
+        let setup = Setup::start(options()).await;
+        let index = setup.upload("b").await;
+        let time = fetch(&setup.backup, Point::Index(index)).await.unwrap().1.time;
+        setup.upload("c").await;
+        let name = &setup.store.names(kind).await[position];
+        let mut bytes = setup.store.read(name).await;
+        let at = bytes.len() - 41;
+        bytes[at] ^= 1;
+        if is_lost {
+            setup.store.inner.delete(name).await.unwrap()
+        } else {
+            setup.store.write(name, bytes).await
+        }
+        let is_whole = async || fetch(&setup.backup, Point::Latest).await.is_ok_and(|(state, _)| state == "abc");
+        eventually("the newest point is back", is_whole).await;
+        if kind == "/log/" {
+            assert_eq!(fetch(&setup.backup, Point::Index(index)).await.unwrap().1.time, time);
+        } else {
+            let verified = verify(&setup.backup).await;
+            assert_eq!((verified.problems.len(), verified.unrestorable), (1, vec![index - 1..=index]));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_base_is_replaced_although_an_older_one_remains() {
+    let mut setup = Setup::start(options()).await;
+    let index = setup.upload("b").await;
+    setup.add_base(options()).await;
+    setup.store.write(&setup.store.names("/base/").await[1], Vec::new()).await;
+    eventually("a third base", async || setup.store.names("/base/").await.len() == 3).await;
+    let fetched = fetch(&setup.backup, Point::Latest).await.unwrap().1;
+    assert_eq!((fetched.base_index, fetched.skipped.len()), (index, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_loss_of_the_last_object_is_noticed_after_a_clean_stop() {
+    let setup = Setup::start(options()).await;
+    let index = setup.upload("b").await;
+    setup.node.shutdown().await.unwrap();
+    setup.store.inner.delete(&setup.store.names("/log/").await[1]).await.unwrap();
+    assert!(refusal(&setup.backup, Point::Latest).await.contains("is missing"));
+    assert_eq!(verify(&setup.backup).await.unrestorable, [index..=index]);
 }

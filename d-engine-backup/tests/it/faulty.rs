@@ -53,10 +53,13 @@ impl Faulty {
         }
     }
 
-    /// The names that contain `part`, in order.
+    /// The names that contain `part`, in order, without the records of the writers.
     pub(crate) async fn names(&self, part: &str) -> Vec<Path> {
         let all: Vec<ObjectMeta> = self.inner.list(None).try_collect().await.unwrap();
-        all.into_iter().map(|object| object.location).filter(|name| name.as_ref().contains(part)).collect()
+        all.into_iter()
+            .map(|object| object.location)
+            .filter(|name| name.as_ref().contains(part) && !name.as_ref().contains("/writer/"))
+            .collect()
     }
 
     pub(crate) async fn read(&self, name: &Path) -> Vec<u8> {

@@ -6,4 +6,7 @@ mod common;
 mod damage;
 mod faulty;
 mod golden;
+mod restarts;
+mod slow;
 mod uploads;
+mod writers;

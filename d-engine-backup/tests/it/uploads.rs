@@ -109,7 +109,9 @@ async fn a_hanging_store_stops_no_write_and_beyond_the_backlog_leaves_a_gap() {
     assert_eq!((stretches.len(), stretches[0].last_index), (2, before));
     assert!(refusal(&setup.backup, Point::Index(held)).await.contains("in a gap"));
     assert!(state(&setup.backup, Point::Latest).await == format!("abc{large}d"));
-    assert_eq!(verify(&setup.backup).await.problems, [""; 0]);
+    let verified = verify(&setup.backup).await;
+    assert!(verified.problems[0].contains("has a gap"), "{verified:?}");
+    assert_eq!(verified.unrestorable, [held..=stretches[1].first_index - 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

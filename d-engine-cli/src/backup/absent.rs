@@ -20,7 +20,7 @@ impl Uploader {
         None
     }
 
-    pub(crate) async fn run(&self, _: &Node) {
+    pub(crate) async fn run(&self, _: &Node) -> std::convert::Infallible {
         std::future::pending().await
     }
 }

@@ -1,7 +1,8 @@
-//! backup list, verify and fetch, and the uploader that `serve` runs.
+//! backup list, verify, fetch and base, and the uploader that `serve` runs.
 
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use d_engine::config::BackupSection;
 use d_engine::recovery::RebuildError;
@@ -19,11 +20,15 @@ use crate::common::signals::interrupted;
 use crate::common::text::{counted, thousands};
 use crate::program;
 
+/// The time between two lines about progress or retries.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// An interrupt leaves no temporary files behind.
 pub(crate) async fn backup(command: Backup) -> Result<(), Failure> {
     let run = async {
         match command {
             Backup::List(location) => list(&location).await,
+            Backup::Base { location, cluster, timeout } => base(&location, cluster, timeout).await,
             Backup::Verify { location, replay, work_dir } => verify(&location, replay, work_dir).await,
             Backup::Fetch { location, file, time, index, replay } => {
                 let time = time.map(|time| parse_time(&time, SystemTime::now())).transpose();
@@ -82,8 +87,9 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
     let Replay { cluster, engine, allow_unencrypted } = replay;
     let backup = location.open()?.allow_unencrypted(allow_unencrypted);
     available(engine)?;
-    let work_dir = work_dir.unwrap_or_else(std::env::temp_dir);
-    let verified = backup.verify(cluster, move |dir| program::stores(dir, engine), &work_dir, progress()).await;
+    let work_dir = work_dir.unwrap_or_else(default_work_dir);
+    let verified =
+        backup.verify(cluster, move |dir| program::stores(dir, engine), &work_dir, progress(location.output)).await;
     let verified = verified.map_err(|error| location.failure(&backup, &error))?;
     location.warn_of_unencrypted(verified.unencrypted_objects);
     let (objects, bytes, entries, compared) = (verified.objects, verified.bytes, verified.entries, verified.compared);
@@ -96,20 +102,48 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
         if entries == 1 { "entry" } else { "entries" },
         counted(compared, "later base"),
     );
+    let lost = verified.unrestorable.iter().map(|entries| (entries.start(), entries.end()));
+    let unrestorable: Vec<_> =
+        lost.clone().map(|(first, last)| json!({ "first_index": first, "last_index": last })).collect();
+    let lost = lost.map(|(first, last)| format!("entries {first} to {last} cannot be restored"));
     let verdict = problems.is_empty().then(|| "the backup is intact".to_owned());
     location.output.print(
-        [summary].into_iter().chain(problems.clone()).chain(verdict).collect::<Vec<_>>().join("\n"),
+        [summary].into_iter().chain(problems.clone()).chain(lost).chain(verdict).collect::<Vec<_>>().join("\n"),
         format_args!("{objects}\t{bytes}\t{entries}\t{compared}\t{}", problems.len()),
         json!({
             "ok": problems.is_empty(), "objects": objects, "bytes": bytes, "entries": entries, "compared": compared,
-            "unencrypted_objects": verified.unencrypted_objects, "problems": problems,
+            "unencrypted_objects": verified.unencrypted_objects, "problems": problems, "unrestorable": unrestorable,
         }),
     );
     if problems.is_empty() {
         return Ok(());
     }
     let why = format!("found {} in {}", counted(problems.len() as u64, "problem"), backup.url());
-    Err(Failure::new(why).next("d-engine snapshot save FILE  # keeps the current state safe"))
+    Err(Failure::new(why)
+        .next(format!("d-engine backup base {}  # keeps the current state safe", quoted(backup.url()))))
+}
+
+/// /tmp is often held in memory.
+fn default_work_dir() -> PathBuf {
+    let is_usable =
+        std::env::var_os("TMPDIR").is_none() && rustix::fs::access("/var/tmp", rustix::fs::Access::WRITE_OK).is_ok();
+    if is_usable { "/var/tmp".into() } else { std::env::temp_dir() }
+}
+
+async fn base(location: &Location, cluster: Option<u128>, seconds: u64) -> Result<(), Failure> {
+    let backup = location.open()?;
+    if location.output == Format::Table {
+        print_error(format_args!("waiting for the leader to upload a base to {}", backup.url()));
+    }
+    let Ok(index) = tokio::time::timeout(Duration::from_secs(seconds), backup.request_base(cluster)).await else {
+        let why = format!(
+            "no new base was stored within {seconds} s; check that a leader of version 0.3.2 or later uploads there"
+        );
+        return Err(Failure::new(why).next("d-engine status"));
+    };
+    let index = index.map_err(|error| location.failure(&backup, &error))?;
+    location.output.print(format_args!("stored a base at entry {index}"), index, json!({ "index": index }));
+    Ok(())
 }
 
 async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -> Result<(), Failure> {
@@ -122,9 +156,11 @@ async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -
     } else if file.symlink_metadata().is_ok() {
         return Err(Failure::new(format!("{name} already exists and was not overwritten")).next(another));
     }
-    let fetched = backup.fetch(cluster, point, move |dir| program::stores(dir, engine), file, progress()).await;
+    let fetched =
+        backup.fetch(cluster, point, move |dir| program::stores(dir, engine), file, progress(location.output)).await;
     let fetched = fetched.map_err(|error| location.failure(&backup, &error))?;
-    let Fetched { head, index, time, base_index, unencrypted_objects, skipped, .. } = fetched;
+    let Fetched { head, index, time, base_index, unencrypted_objects, skipped, warnings, .. } = fetched;
+    warnings.iter().for_each(|warning| print_error(format_args!("warning: {warning}")));
     location.warn_of_unencrypted(unencrypted_objects);
     skipped.iter().for_each(|damage| print_error(format_args!("warning: {damage}; other objects were used instead")));
     let (cluster, time) = (format!("{:032x}", head.metadata.cluster), format_time(time));
@@ -134,7 +170,7 @@ async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -
         json!({
             "file": name, "cluster": cluster, "index": index, "time": time, "base_index": base_index,
             "archive_index": head.metadata.last_included.index, "snapshot_bytes": head.metadata.size,
-            "unencrypted_objects": unencrypted_objects,
+            "unencrypted_objects": unencrypted_objects, "warnings": warnings,
         }),
     );
     if location.output == Format::Table {
@@ -144,16 +180,28 @@ async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -
     Ok(())
 }
 
-/// Draws a progress bar, which disappears when the callback is dropped.
-fn progress() -> impl Fn(u64, u64) + Send + Sync + 'static {
+/// Draws a progress bar, which disappears when the callback is dropped. Without a terminal, prints a line now and then.
+fn progress(output: Format) -> impl Fn(u64, u64) + Send + Sync + 'static {
     let bar = progress_bar(0, "{bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {eta} left");
     let bar: Option<ProgressBar> = bar.map(|bar| bar.with_finish(ProgressFinish::AndClear));
+    let printed = Mutex::new(Some(Instant::now()));
     move |done, total| {
         if let Some(bar) = &bar {
             bar.set_length(total);
             bar.set_position(done);
+        } else if output == Format::Table && is_line_due(&printed) {
+            print_error(format_args!("read {} of {}", HumanBytes(done), HumanBytes(total)));
         }
     }
+}
+
+fn is_line_due(printed: &Mutex<Option<Instant>>) -> bool {
+    let mut printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_due = printed.is_none_or(|at| at.elapsed() >= LINE_INTERVAL);
+    if is_due {
+        *printed = Some(Instant::now());
+    }
+    is_due
 }
 
 impl Location {
@@ -162,7 +210,14 @@ impl Location {
         section.url = Some(self.url.clone());
         section.key_file.clone_from(&self.key_file);
         section.instance_credentials = self.instance_credentials;
+        let (printed, is_table) = (Mutex::default(), self.output == Format::Table);
+        let warn = move |why: &str| {
+            if is_table && is_line_due(&printed) {
+                print_error(format_args!("warning: retrying for up to 5 minutes: {why}"));
+            }
+        };
         d_engine_backup::Backup::from_config(&section)
+            .map(|backup| backup.on_retry(warn))
             .map_err(|error| Failure::usage(error).next("d-engine backup list --help"))
     }
 
@@ -182,6 +237,9 @@ impl Location {
         Failure::new(error).next(match error {
             BackupError::Damaged { .. } => format!("d-engine backup verify {url}{}", key.unwrap_or_default()),
             BackupError::Missing { .. } | BackupError::OutOfRange { .. } => format!("d-engine backup list {url}"),
+            BackupError::Forked { index, .. } => {
+                format!("d-engine backup fetch {url} FILE --index {index}{}", key.unwrap_or_default())
+            }
             BackupError::WhichCluster { .. } => "d-engine backup … --cluster ID".to_owned(),
             BackupError::WrongKey { .. } => "d-engine backup … --key-file FILE".to_owned(),
             BackupError::Unencrypted { .. } => "d-engine backup … --allow-unencrypted".to_owned(),
@@ -206,7 +264,7 @@ impl Uploader {
     }
 
     /// Never returns: the backup ends only because the node has stopped, which `serve` reports.
-    pub(crate) async fn run(&self, node: &Node) {
+    pub(crate) async fn run(&self, node: &Node) -> std::convert::Infallible {
         if let Some(backup) = &self.0 {
             let _ = backup.run(node).await;
         }

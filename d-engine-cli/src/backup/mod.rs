@@ -21,13 +21,13 @@ pub(crate) enum Backup {
     /// Downloads and replays the whole backup to check that it can be restored
     ///
     /// Checks every object, replays the log from each base to the next, and compares the result with that base. Exits with 1 if an
-    /// object is damaged or missing.
+    /// object is damaged or missing, and lists the entries that cannot be restored.
     Verify {
         #[command(flatten)]
         location: Location,
         #[command(flatten)]
         replay: Replay,
-        /// Directory for temporary files, with room for about five copies of the data; the default is TMPDIR or /tmp
+        /// Directory for temporary files, with room for about five copies of the data; the default is TMPDIR or /var/tmp
         #[arg(long, value_name = "DIR")]
         work_dir: Option<PathBuf>,
     },
@@ -47,6 +47,19 @@ pub(crate) enum Backup {
         index: Option<u64>,
         #[command(flatten)]
         replay: Replay,
+    },
+    /// Asks the leader for a new base, and waits until it is stored
+    ///
+    /// The request goes through the store, so it requires permission to write there.
+    Base {
+        #[command(flatten)]
+        location: Location,
+        /// ID of the cluster, if the URL holds several
+        #[arg(long, value_name = "ID", value_parser = cluster)]
+        cluster: Option<u128>,
+        /// Maximum time to wait; the request remains afterwards
+        #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+        timeout: u64,
     },
 }
 
@@ -76,11 +89,20 @@ pub(crate) struct Replay {
     #[arg(long, value_name = "ID", value_parser = cluster)]
     cluster: Option<u128>,
     /// Storage engine on which the log is replayed; it does not affect the result
-    #[arg(long, value_parser = engine(), default_value = program::default_engine().name())]
+    #[arg(long, value_parser = engine(), default_value = replay_engine().name())]
     engine: Engine,
     /// Accepts unencrypted objects although a key is given, for a backup that was started without a key
     #[arg(long)]
     allow_unencrypted: bool,
+}
+
+/// The file engine keeps all data in memory, and a backup does not say how large its state will become.
+fn replay_engine() -> Engine {
+    let mut on_disk = ["redb", "rocksdb"].into_iter().filter_map(|name| name.parse::<Engine>().ok());
+    match program::default_engine() {
+        Engine::File => on_disk.find(|engine| engine.is_available()).unwrap_or(Engine::File),
+        engine => engine,
+    }
 }
 
 /// Also accepts the separators with which numbers are printed.

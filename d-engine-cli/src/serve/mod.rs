@@ -198,6 +198,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         };
         let etcd_server = etcd::serve(etcd_port, &node)?;
         let mut restarts = false;
+        let mut backing_up = std::pin::pin!(backup.run(&node));
         tokio::select! {
             () = &mut interrupted => info(format_args!("node {id} received a signal and is shutting down")),
             () = &mut parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
@@ -205,14 +206,17 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             () = events::log_until_end(&node, &warnings) => {}
             () = warnings.if_join_has_no_effect(&node) => {}
             () = exposure::warn_if_open(&node) => {}
-            () = backup.run(&node) => {}
+            never = &mut backing_up => match never {},
             () = supervisor::report(&node, request_timeout) => {}
         }
         if !restarts {
             supervisor::report_end();
         }
         etcd::stop(etcd_server).await;
-        let ended = node.shutdown().await;
+        let ended = tokio::select! {
+            ended = node.shutdown() => ended,
+            never = backing_up => match never {},
+        };
         // The stores must be closed before a repair can move them.
         if !restarts || matches!(ended, Err(StartupError::StillRunning { .. })) {
             info(format_args!("node {id} has stopped"));

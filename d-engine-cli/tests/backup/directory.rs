@@ -1,5 +1,7 @@
 //! A backup in a directory, and bad input.
 
+use std::os::unix::fs::PermissionsExt as _;
+
 use crate::Store;
 use crate::common::{Ran, free_address, json};
 
@@ -26,6 +28,10 @@ fn a_destroyed_node_is_restored_to_a_point_in_time() {
     store.backup("fetch", &[&out, "--time", "2020-07-01 12:00 local"]).failed(1, "2020-07-01T10:00:00.000Z is before");
     store.backup("fetch", &[&out, "--time", "2020-10-25 02:30 local"]).failed(2, "occurred twice");
     store.backup("fetch", &[&out, "--time", "2020-03-29 02:30 local"]).failed(2, "does not exist");
+    store.backup("fetch", &[&out, "--time", "Sun 2020-10-25 02:30:00 CEST"]).failed(1, "T00:30:00.000Z is before");
+    store.backup("fetch", &[&out, "--time", "Wed 2020-07-01 12:00:00 CET"]).failed(2, "names a time zone");
+    store.variables.push(("TZ", "Europe/Nowhere".to_owned()));
+    store.backup("fetch", &[&out, "--time", "2020-07-01 12:00 local"]).failed(2, "cannot be loaded");
 
     let cluster = dir.path().join("my backup").read_dir().unwrap().next().unwrap().unwrap().path();
     let log = cluster.join("log").read_dir().unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
@@ -76,4 +82,28 @@ fn a_wrong_url_or_missing_credentials_stop_serve_at_once_and_show_no_secret() {
         }
     }
     assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn a_directory_is_private_loses_its_partial_uploads_and_gets_a_base_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = |dir: &std::path::Path| dir.read_dir().unwrap().next().unwrap().unwrap().path();
+    let store = Store { url: format!("file://{}/backup", dir.path().display()), variables: Vec::new() };
+    let server = store.serve(&dir.path().join("data"), &free_address());
+    store.put(&server, "colour", "blue");
+    let cluster = first(&dir.path().join("backup"));
+    let base = first(&cluster.join("base"));
+    let (partial, foreign) = (base.with_extension("archive#1"), base.with_file_name("notes#1"));
+    [&partial, &foreign].into_iter().for_each(|path| std::fs::write(path, "x").unwrap());
+    assert!(json(&store.backup("base", &["--json"]).ok())["index"].is_u64());
+    assert_eq!((partial.exists(), foreign.exists()), (false, true));
+    let [of_cluster, of_base] = [cluster, base].map(|path| path.metadata().unwrap().permissions().mode());
+    assert_eq!((of_cluster & 0o077, of_base & 0o007), (0, 0));
+
+    store.put(&server, "colour", "red");
+    let last = server.json(&["put", "colour", "green"])["index"].as_u64();
+    assert_eq!(server.terminate(), 0);
+    assert!(json(&store.backup("list", &["--json"]).ok())["stretches"][0]["last_index"].as_u64() >= last);
+    let unserved = store.backup("base", &["--timeout", "1"]);
+    assert!(unserved.code == 1 && unserved.err.contains("no new base"), "{unserved:?}");
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod cloud;
 #[path = "../it/common/mod.rs"]
 mod common;
 mod directory;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::AbortHandle;
 
 use crate::node_core::NodeCore;
@@ -13,6 +13,8 @@ use crate::util::threads::{join_all, join_all_blocking};
 
 /// How long calls in flight may take to finish once the node ends.
 const DRAIN_MAX: Duration = Duration::from_millis(1000);
+/// How long a backup may delay the shutdown. Its own limit is lower.
+const BACKUP_MAX: Duration = Duration::from_secs(8);
 /// How long a thread may take to end: the disk finishes what it has begun.
 const JOIN_MAX: Duration = Duration::from_secs(30);
 /// How long dropping the last handle may block. Bounded, because a store that waits for the very runtime whose thread drops the handle
@@ -29,11 +31,19 @@ pub(crate) struct Shutdown {
     /// The threads that did not end.
     ended: OnceCell<Vec<String>>,
     watcher: Mutex<Option<AbortHandle>>,
+    /// See [`Node::delay_shutdown`](crate::Node::delay_shutdown).
+    pub(crate) last_call: watch::Sender<Option<bool>>,
 }
 
 impl Shutdown {
     pub(crate) fn new(node: Arc<NodeCore>, threads: Vec<JoinHandle<()>>) -> Self {
-        Self { node, threads: Mutex::new(threads), ended: OnceCell::new(), watcher: Mutex::default() }
+        Self {
+            node,
+            threads: Mutex::new(threads),
+            ended: OnceCell::new(),
+            watcher: Mutex::default(),
+            last_call: watch::Sender::default(),
+        }
     }
 
     /// Takes the task that waits for the builder's watch: it ends with the node.
@@ -76,7 +86,11 @@ impl Shutdown {
         };
         // Calls that have not finished by then get their errors when the event loop ends.
         let _ = tokio::time::timeout(DRAIN_MAX, drained).await;
+        let was_following = self.node.view.leader().is_some_and(|leader| leader != self.node.id());
         self.hand_over().await;
+        // After the transfer, so that a slow store does not keep the cluster from accepting writes.
+        self.last_call.send_replace(Some(was_following));
+        let _ = tokio::time::timeout(BACKUP_MAX, self.last_call.closed()).await;
         self.node.end_tasks();
         self.node.transport.shut_down().await;
         self.stop().await

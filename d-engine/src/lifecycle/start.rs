@@ -137,6 +137,9 @@ async fn run(setup: Setup) -> Started {
     if let Some(dir) = &dir {
         view.promotions.open(dir);
     }
+    if config.backup.url.is_some() {
+        view.holds.add_for_backup(config.backup.backlog_bytes);
+    }
     let work = Arc::new(Work::default());
     let is_networked = listener.is_some();
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);

@@ -236,6 +236,30 @@ impl Archive {
     }
 }
 
+/// Checks the length and the checksum of an archive without storing it, and returns its header.
+#[doc(hidden)]
+pub fn check_stream(input: impl Read) -> Result<ArchiveHead> {
+    struct Summed<R>(R, ChecksumWriter<std::io::Sink>);
+
+    impl<R: Read> Read for Summed<R> {
+        fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
+            let len = self.0.read(out)?;
+            std::io::Write::write_all(&mut self.1, &out[..len]).map(|()| len)
+        }
+    }
+
+    let unread = |error| Error::io("reading the archive", error);
+    let mut summed = Summed(input, ChecksumWriter::new(std::io::sink()));
+    let (head, _) = ArchiveHead::read(&mut summed)?;
+    std::io::copy(&mut (&mut summed).take(head.metadata.size), &mut std::io::sink()).map_err(unread)?;
+    let (Summed(input, sum), mut rest) = (summed, Vec::new());
+    input.take(TRAILER_LEN as u64 + 1).read_to_end(&mut rest).map_err(unread)?;
+    if rest != [sum.finish().1.as_ref(), &END_MAGIC[..]].concat() {
+        return Err(Error::corrupt("the contents do not match the checksum in the trailer"));
+    }
+    Ok(head)
+}
+
 /// Adds the path to what is wrong with a file.
 fn named(path: &Path, error: Error) -> Error {
     let path = path.display();

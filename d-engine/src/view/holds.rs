@@ -13,6 +13,8 @@ use d_engine_raft::{NodeId, Status};
 use super::log::{AppliedRange, SharedLog};
 use crate::util::sync::lock;
 
+/// The id of the hold that a node keeps for a backup that has yet to start. No stream has this id.
+pub(crate) const BACKUP_HOLD: u64 = 0;
 const DEFAULT_MAX_BYTES: u64 = 256 << 20;
 /// The bytes that are read at once, and the resolution of the measurement.
 const SPAN_BYTES: usize = 256 << 10;
@@ -75,6 +77,11 @@ impl Holds {
         let id = state.next_id;
         state.holds.insert(id, Hold { from, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false });
         id
+    }
+
+    /// Holds the whole log, which may include entries that were not uploaded before a restart.
+    pub(crate) fn add_for_backup(&self, max_bytes: u64) {
+        lock(&self.0).holds.insert(BACKUP_HOLD, Hold { from: 0, max_bytes, is_ignored: false });
     }
 
     pub(crate) fn remove(&self, id: u64) {

@@ -74,6 +74,8 @@ impl View {
 
     /// Records the backup's progress, and an event if it starts or stops failing.
     pub(crate) fn note_backup(&self, backup: BackupReport) {
+        // The backup is running, and has a hold of its own.
+        self.holds.remove(super::holds::BACKUP_HOLD);
         let error = backup.error.clone();
         let before = lock(&self.maintenance).backup.replace(backup).and_then(|before| before.error);
         match (before, error) {

@@ -31,7 +31,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let kinds = [EntryKind::Command, EntryKind::Noop, EntryKind::Membership];
     let seed = |count: usize| {
         let entry = |at: usize| Entry::new(5 + at as u64, 2, kinds[at % 3], "ab".repeat(at));
-        let marks: Vec<_> = (0..count as u64 / 3).map(|at| Mark { time_ms: 1000 + at, index: 5 + at }).collect();
+        let marks: Vec<_> = (0..count as u64 / 3)
+            .map(|at| Mark { time_ms: 1000 + at, index: 5 + at, after_ms: (count > 6).then_some(at) })
+            .collect();
         let mut bytes = encoded(&(0..count).map(entry).collect::<Vec<_>>(), 7, &marks, 4);
         bytes.truncate(bytes.len() - 32);
         bytes
