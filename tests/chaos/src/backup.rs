@@ -78,7 +78,11 @@ impl Backup {
             report.count("points restored", 1);
         }
         report.violations.extend(history::witness(&extended, changes).into_iter().map(|why| format!("restore: {why}")));
-        self.command("backup verify", &[&self.url]).await?;
+        let verified = self.command("backup verify", &[&self.url]).await?;
+        // A leader that has installed a snapshot may have to leave a gap, which is the only problem allowed.
+        if verified["problems"].as_array().map(Vec::len) != Some(stretches.len() - 1) {
+            return Err(format!("the backup holds {stretches:?}, but verify reports {verified}"));
+        }
         for read in operations.iter().filter(|operation| operation.client == u32::MAX) {
             if let Some([Seen::Record(Some(record))]) = read.answer.as_ref().map(|answer| &answer.seen[..]) {
                 self.earlier.insert(read.then[0].0, *record);
@@ -180,7 +184,9 @@ impl Backup {
         command.args(words.split(' ')).args(paths).args(["-o", "json"]).kill_on_drop(true);
         let ran = tokio::time::timeout(RECOVERY_TIMEOUT * 10, command.output()).await;
         let output = ran.map_err(|_| format!("d-engine {words} hangs"))?.map_err(|error| error.to_string())?;
-        let json = serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success());
+        let json = serde_json::from_slice(&output.stdout)
+            .ok()
+            .filter(|json: &Json| output.status.success() || json["ok"] == false);
         let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         json.ok_or_else(|| format!("d-engine {words} ended with {}: {out}{err}", output.status))
     }

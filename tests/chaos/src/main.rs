@@ -280,6 +280,7 @@ fn run_accidents(arguments: &Arguments) -> ExitCode {
             engines: &arguments.engine,
             parallel: arguments.parallel,
             json: arguments.json,
+            backup: arguments.backup,
         })
     });
     match passed.inspect_err(|error| eprintln!("error: {error}")) {

@@ -359,6 +359,14 @@ pub(super) const STEPS: &[Step] = &[
     ),
     step(
         Backup,
+        "backup-accidents",
+        "under accidents and outages of the store, each fetch equals the history or fails",
+        Xtask(
+            "chaos --json --backup --repair=on --accidents=clock-ahead@leader,killed@all,cloned@all,flipped-state@leader",
+        ),
+    ),
+    step(
+        Backup,
         "backup-lints",
         "clippy finds nothing in continuous backup",
         Cargo(concat!("clippy", backup!(), released_backup!(), "--all-targets -- -D warnings")),

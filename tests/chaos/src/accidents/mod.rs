@@ -3,6 +3,7 @@
 //! `catalog` lists the accidents, `plan` combines them into trials, and `findings` states the rules. Each trial runs with automatic
 //! repair off and then on. `limits` lists the trials that cannot satisfy a rule.
 
+mod backup;
 mod catalog;
 mod checks;
 mod clients;
@@ -40,7 +41,7 @@ pub(crate) struct Options {
     /// Linux and cc
     #[arg(long, value_name = "TRIALS", num_args = 0..=1, value_delimiter = ',', default_missing_value = "all", group = "trials",
         conflicts_with_all = [
-            "upgrade_from", "etcd", "app", "secure", "degraded", "memory_mib", "sabotage", "damage", "backup", "only", "faults",
+            "upgrade_from", "etcd", "app", "secure", "degraded", "memory_mib", "sabotage", "damage", "only", "faults",
             "operations", "minutes", "nodes", "keep_members", "seed", "pause_ms",
         ])]
     accidents: Vec<String>,
@@ -77,6 +78,7 @@ pub(crate) struct Common<'a> {
     pub(crate) engines: &'a [String],
     pub(crate) parallel: NonZeroUsize,
     pub(crate) json: bool,
+    pub(crate) backup: bool,
 }
 
 fn shard(text: &str) -> Result<(usize, usize), String> {
@@ -109,7 +111,7 @@ impl Options {
                 trials.extract_if(.., |trial| needs_tmpfs(trial)).map(|trial| trial.to_string()).collect();
         }
         let directory = tempfile::Builder::new().prefix("d-engine-accidents-").tempdir()?;
-        let rig = Rig::new(common.program, directory.path(), Duration::from_secs(self.guard))?;
+        let rig = Rig::new(common.program, directory.path(), Duration::from_secs(self.guard), common.backup)?;
         summary.runs = self.run_all(&rig, trials, common);
         summary.seconds = started.elapsed().as_secs();
         if common.json {
@@ -184,5 +186,6 @@ fn again(run: &Run, common: &Common) -> String {
     let repair = if is_compared { String::new() } else { format!(" --repair {}", run.repair) };
     let engine = run.engine.as_ref().map(|engine| format!(" --engine {engine}")).unwrap_or_default();
     let program = if common.names_program { format!(" --program {}", common.program.display()) } else { String::new() };
-    format!("cargo xtask chaos --accidents {}{repair}{engine}{program}", run.trial)
+    let backup = if common.backup { " --backup" } else { "" };
+    format!("cargo xtask chaos --accidents {}{backup}{repair}{engine}{program}", run.trial)
 }

@@ -15,6 +15,8 @@ pub(super) struct Rig {
     pub(super) shim: PathBuf,
     /// Whether the binary knows `node.identity_file`. The nodes then set it, as those of the Debian package do.
     pub(super) has_identity_file: bool,
+    /// Whether the nodes run a continuous backup, which is then checked too.
+    pub(super) backs_up: bool,
     /// How long a trial waits for something that must happen.
     pub(super) guard: Duration,
     /// Runs the clients and proxies. Each trial has a thread of its own, which may block.
@@ -23,12 +25,12 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    pub(super) fn new(program: &Path, directory: &Path, guard: Duration) -> io::Result<Self> {
+    pub(super) fn new(program: &Path, directory: &Path, guard: Duration, backs_up: bool) -> io::Result<Self> {
         // The shim compares paths with those in /proc, which are canonical.
         let (program, directory) = (std::path::absolute(program)?, directory.canonicalize()?);
         let shim = shim::build(&directory, &program)?;
         let keys = Command::new(&program).args(["config", "reference"]).env_clear().output()?;
         let has_identity_file = String::from_utf8_lossy(&keys.stdout).contains("`identity_file`");
-        Ok(Self { program, shim, has_identity_file, guard, runtime: Handle::current(), directory })
+        Ok(Self { program, shim, has_identity_file, backs_up, guard, runtime: Handle::current(), directory })
     }
 }

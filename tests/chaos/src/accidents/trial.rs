@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use super::backup;
 use super::checks::{self, Outcome};
 use super::findings::{Findings, Rule, Violation};
 use super::ledger::Ledger;
@@ -94,7 +95,9 @@ fn carry_out(
     without_repair: Option<Outcome>,
     directory: &Path,
 ) -> io::Result<Outcome> {
+    site.rig.backs_up.then(|| backup::configure(site, directory)).transpose()?;
     let cluster = setup::set_up(site, trial, limits.allow(Allowance::SecondCluster))?;
+    let witness = site.rig.backs_up.then(|| backup::Witness::start(site, directory, cluster)).transpose()?;
     for (accident, place) in &trial.strikes {
         accident.begin.apply(site, place.nodes())?;
     }
@@ -109,6 +112,7 @@ fn carry_out(
         accident.end.apply(site, place.nodes())?;
     }
     let outcome = checks::aftermath(site, cluster, limits, without_repair)?;
+    witness.map(|witness| witness.finish(site, outcome, limits)).transpose()?;
     if !site.findings.violations().is_empty() {
         for command in ["status", "doctor"] {
             fs::write(directory.join(command), site.run(&[command], &site.endpoints())?.1)?;
