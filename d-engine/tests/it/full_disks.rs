@@ -67,12 +67,13 @@ async fn a_node_starts_on_a_full_disk_serves_reads_and_deletes_and_resumes_once_
         let filler = fill(&disk);
         let node = ready(backend(disk.dir())).await;
         assert!(is_short(&node));
+        until("a load balancer would route the deletes", || node.readiness().is_ok()).await;
         assert_refused(node.put("refused", "value").await);
         node.delete("deleted").await.unwrap();
         assert_eq!(node.get("kept").await.unwrap().value.unwrap(), "value");
 
         fs::remove_file(filler).unwrap();
-        until("the node is ready", || node.readiness().is_ok()).await;
+        until("the node has room", || !is_short(&node)).await;
         node.put("accepted", "value").await.unwrap();
         assert_eq!(node.digest().await.unwrap().keys, 2);
         node.shutdown().await.unwrap();

@@ -89,7 +89,10 @@ pub(super) fn list() -> String {
 
 fn readiness(node: &dyn NodeService) -> Response<Bytes> {
     match node.readiness() {
-        Ok(()) => text(StatusCode::OK, "ready"),
+        Ok(()) => match node.status().failure {
+            Some(warning) => text(StatusCode::OK, format!("ready, but {warning}")),
+            None => text(StatusCode::OK, "ready"),
+        },
         Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
     }
 }
