@@ -17,6 +17,8 @@ const SHORTAGES: [(&str, Errno); 3] = [
     ("Too many open files", Errno::MFILE),
     ("Cannot allocate memory", Errno::NOMEM),
 ];
+/// The faults that a node waits out. It recognises them by their code, which RocksDB reports only as text.
+const DISK_FAULTS: [(&str, Errno); 2] = [("Read-only file system", Errno::ROFS), ("Input/output error", Errno::IO)];
 
 /// What follows from what RocksDB said while `doing` was done.
 pub(crate) fn name_error(doing: &str, error: &rocksdb::Error) -> Error {
@@ -25,6 +27,9 @@ pub(crate) fn name_error(doing: &str, error: &rocksdb::Error) -> Error {
         ErrorKind::Corruption => Error::corrupt(format!("{doing}: {said}")),
         ErrorKind::IOError if NO_SPACE.iter().any(|words| said.contains(words)) => {
             Error::io(doing, io::Error::new(io::ErrorKind::StorageFull, said.to_owned()))
+        }
+        ErrorKind::IOError if let Some((_, code)) = DISK_FAULTS.iter().find(|(words, _)| said.contains(words)) => {
+            Error::io(format!("{doing}: {said}"), (*code).into())
         }
         // RocksDB looks only for files that its own records name.
         ErrorKind::IOError if said.contains("No such file or directory") => {
