@@ -13,6 +13,8 @@ use tokio::time::sleep;
 use super::log::warn;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A full disk often still has room for a small file.
+const PROBE_BYTES: usize = 1 << 20;
 const EIO: i32 = 5;
 
 /// Completes once the disk of a failed node has been seen to recover, and returns what the data directory is again. Never completes
@@ -20,7 +22,7 @@ const EIO: i32 = 5;
 pub(super) async fn until_over(node: &Node) -> &'static str {
     let dir = node.data_directory();
     match node.report().failure_kind {
-        Some(FailureKind::ReadOnly) => {
+        Some(FailureKind::ReadOnly | FailureKind::DiskFull) => {
             warn(format_args!("node {} will restart when its data directory is writable again", node.id()));
             until_ok(move || dir.check().and_then(|()| write_in(dir.path()))).await;
             return "writable";
@@ -49,7 +51,7 @@ async fn until_ok(probe: impl Fn() -> io::Result<()> + Clone + Send + 'static) {
 
 fn write_in(dir: &Path) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(b"probe")?;
+    file.write_all(&vec![1; PROBE_BYTES])?;
     file.as_file().sync_all()
 }
 

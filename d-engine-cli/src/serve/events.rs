@@ -119,9 +119,7 @@ impl Logged {
 /// The remedy for an unhealthy node, or an empty string if none is known.
 fn remedy(report: &NodeReport, warnings: &Warnings) -> String {
     match report.failure_kind {
-        Some(FailureKind::DiskFull) if report.status.has_failed() => {
-            "; free up disk space, then restart the node".to_owned()
-        }
+        Some(FailureKind::DiskFull) if report.status.has_failed() => "; free up disk space".to_owned(),
         Some(FailureKind::NotAdmitted) => warnings.way_back(),
         _ => String::new(),
     }

@@ -172,8 +172,8 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let mut repaired = None;
     let working_dir = std::env::current_dir().ok();
     loop {
-        // A repair may take long. Clients try another node sooner if the port is closed meanwhile.
-        let etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
+        // A repair or a wait may take long. Clients try another node sooner if the port is closed meanwhile.
+        let mut etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
         let node = tokio::select! {
             biased;
             () = &mut interrupted => {
@@ -182,7 +182,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             }
             started = async {
                 supervisor::report_start();
-                repair::start(&config, repaired.take()).await
+                repair::start(&config, repaired.take(), || etcd_port = None).await
             } => started.map_err(|error| start_failure(&error, &config))?,
         };
         // With port 0 the system has chosen one, which a restart keeps.

@@ -15,33 +15,34 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often a failed node is asked whether the cause was damage.
 const POLL: Duration = Duration::from_millis(100);
 
-/// Starts the node. While its repair must wait for the other members, this logs why, serves that as its status, and retries.
+/// Starts the node. While it must wait for a repair or for disk space, this logs why, serves that as its status, and retries.
 ///
 /// `repaired` is the directory whose repair is due. If its volume has been unmounted, a start could found a cluster in its place.
-pub(super) async fn start(config: &NodeConfig, mut repaired: Option<OpenDirectory>) -> Result<Node, StartupError> {
+pub(super) async fn start(
+    config: &NodeConfig,
+    mut repaired: Option<OpenDirectory>,
+    mut on_wait: impl FnMut(),
+) -> Result<Node, StartupError> {
     let attempts = async {
         let (mut logged, notice) = (String::new(), RepairNotice::default());
         loop {
             let dir = repaired.get_or_insert_with(|| OpenDirectory::at(&config.node.data_dir));
             dir.check().map_err(|source| StartupError::DirectoryReplaced { source })?;
-            match program::builder(config.clone()).repair_notice(notice.clone()).start().await {
-                Err(error @ StartupError::RepairPending { .. }) => {
-                    let why = error.to_string();
-                    notice.show(config, &why).await;
-                    if why != logged {
-                        warn(format_args!("node {}: {why}", config.node.id));
-                        supervisor::report_waiting(&why);
-                        logged = why;
-                    }
-                    tokio::time::sleep(RETRY_AFTER).await;
-                }
-                started => return started,
+            let started = program::builder(config.clone()).repair_notice(notice.clone()).start().await;
+            let Err(error) = &started else { return started };
+            let Some(why) = notice.show(config, error).await else { return started };
+            on_wait();
+            if why != logged {
+                warn(format_args!("node {}: {why}", config.node.id));
+                supervisor::report_waiting(&why);
+                logged = why;
             }
+            tokio::time::sleep(RETRY_AFTER).await;
         }
     };
     tokio::select! {
         started = attempts => started,
-        never = supervisor::report_life_while_starting(), if config.repair.automatic => match never {},
+        never = supervisor::report_life_while_starting() => match never {},
     }
 }
 

@@ -31,12 +31,12 @@ pub(super) fn report_start() {
     tell(&[NotifyState::Status("loading data")]);
 }
 
-/// Ends the service manager's wait for the start, because the node's repair depends on other nodes.
+/// Ends the service manager's wait for the start, because the node is waiting for other nodes or for disk space.
 pub(super) fn report_waiting(why: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(&format!("unhealthy: {why}"))]);
 }
 
-/// Sends signs of life during a start that includes a repair. The watchdog is already running if the node has restarted.
+/// Sends signs of life during a start. The watchdog is already running if the node has restarted or is waiting.
 pub(super) async fn report_life_while_starting() -> std::convert::Infallible {
     let Some(within) = sd_notify::watchdog_enabled().filter(|within| !within.is_zero()) else {
         return std::future::pending().await;

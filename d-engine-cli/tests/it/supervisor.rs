@@ -24,11 +24,15 @@ impl Manager {
         Self { socket, unread: VecDeque::new(), directory }
     }
 
-    /// Starts a node that reports here, and is to give a sign of life every 300 ms.
     fn start(&self, more: &[&str]) -> Server {
+        Server::start_as(self.command(), &self.directory.path().join("n1"), &free_address(), more)
+    }
+
+    /// The binary, set up to report here, with a watchdog of 300 ms.
+    fn command(&self) -> std::process::Command {
         let mut command = d_engine(&[]);
         command.env("NOTIFY_SOCKET", self.directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
-        Server::start_as(command, &self.directory.path().join("n1"), &free_address(), more)
+        command
     }
 
     /// What it has been told since the last call, up to this line.
@@ -112,6 +116,34 @@ fn a_node_that_is_stopped_while_it_starts_exits_with_code_0() {
     manager.wait_for("STATUS=loading data");
     assert_eq!(node.end_by("TERM"), 0);
     Server::alone(&manager.directory.path().join("n1")).run(&["put", "k", "v"]).ok();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_without_space_for_its_first_files_says_so_and_starts_once_there_is_room() {
+    use std::io::Write as _;
+
+    use d_engine_test_suite::{FileSystem, LoopDisk};
+
+    // Written to the stream itself, because the test harness hides what passing tests print.
+    let report = |why| drop(writeln!(std::io::stderr().lock(), "a start on a full disk: not checked, {why}"));
+    let Ok(disk) = LoopDisk::make(FileSystem::Ext4).map_err(report) else { return };
+    let filler = std::fs::File::create(disk.dir().with_file_name("filler")).unwrap();
+    // The failed call keeps what it has allocated.
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, 1 << 30).unwrap_err();
+
+    let (mut manager, address) = (Manager::new(), free_address());
+    let mut command = manager.command();
+    command.args(["serve", "--exit-with-parent", "--listen", &address, "--data"]).arg(disk.dir());
+    let node = crate::common::Program::start(command);
+    node.wait_for_line("will start once there is room");
+    manager.wait_for("READY=1");
+    manager.wait_for("WATCHDOG=1");
+    run(&["health", &address]).failed(1, "the disk is full");
+
+    filler.set_len(0).unwrap();
+    node.wait_for_line("listens on");
+    run(&["put", "k", "v", "--endpoints", &address]).ok();
 }
 
 #[test]

@@ -78,7 +78,10 @@ fn kind_of(error: &Error) -> FailureKind {
         _ if is_disk_full(error) => FailureKind::DiskFull,
         Error::Io { source, .. } if source.kind() == std::io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
         // Of a failure on one of its own threads, a store keeps only the message.
-        Error::Poisoned { why } if FailureKind::of_text(why) == FailureKind::ReadOnly => FailureKind::ReadOnly,
+        Error::Poisoned { why } => match FailureKind::of_text(why) {
+            kind @ (FailureKind::ReadOnly | FailureKind::DiskFull) => kind,
+            _ => FailureKind::Other,
+        },
         Error::Corrupt { .. } => FailureKind::Damaged,
         _ => FailureKind::Other,
     }

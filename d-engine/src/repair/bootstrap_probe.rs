@@ -31,7 +31,7 @@ pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result
     };
     let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
     let starting =
-        || Starting { node: config.node.id, why: Arc::new(Mutex::new(WHY.into())), kind: FailureKind::Other };
+        || Starting { node: config.node.id, failure: Arc::new(Mutex::new((FailureKind::Other, WHY.into()))) };
     let service = Arc::new(notice.service(config).unwrap_or_else(starting));
     notice.hide().await;
     let (listener, _) = bind(address).await?;
@@ -66,13 +66,12 @@ pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result
 /// Refuses clients, and says why.
 pub(super) struct Starting {
     pub(super) node: u64,
-    pub(super) why: Arc<Mutex<String>>,
-    pub(super) kind: FailureKind,
+    pub(super) failure: Arc<Mutex<(FailureKind, String)>>,
 }
 
 impl Starting {
     fn why(&self) -> String {
-        lock(&self.why).clone()
+        lock(&self.failure).1.clone()
     }
 }
 
@@ -100,7 +99,7 @@ impl NodeService for Starting {
 
     fn report(&self) -> NodeReport {
         let mut report = NodeReport::new(self.status());
-        report.failure_kind = Some(self.kind);
+        report.failure_kind = Some(lock(&self.failure).0);
         report
     }
 

@@ -1,6 +1,6 @@
-//! Tells `status` and `doctor` why a node cannot start while its repair is waiting.
+//! Tells `status` and `doctor` why a node cannot start while it waits for a repair or for disk space.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_api::FailureKind;
 use d_engine_net::{PeerSink, Peers, serve};
@@ -8,9 +8,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::bootstrap_probe::Starting;
-use crate::NodeConfig;
+use crate::damage::is_disk_full;
 use crate::lifecycle::start::{bind, hello};
 use crate::util::sync::lock;
+use crate::{NodeConfig, StartupError};
 
 /// Serves the reason on the node's port, across the attempts of a program that retries the start.
 ///
@@ -20,17 +21,27 @@ pub struct RepairNotice(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Empty until the notice is first shown.
-    why: Arc<Mutex<String>>,
+    /// Unset until the notice is first shown.
+    failure: OnceLock<Arc<Mutex<(FailureKind, String)>>>,
     /// Dropping the sender stops the server.
     server: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
 impl RepairNotice {
-    /// Starts to serve `why`, or replaces the previous reason. Does nothing if the port is unavailable.
-    pub async fn show(&self, config: &NodeConfig, why: &str) {
-        why.clone_into(&mut lock(&self.0.why));
+    /// If waiting can cure `error`, returns the reason for the wait, and serves it unless the port is unavailable.
+    pub async fn show(&self, config: &NodeConfig, error: &StartupError) -> Option<String> {
+        let (kind, why) = match error {
+            StartupError::RepairPending { .. } => (FailureKind::Damaged, error.to_string()),
+            StartupError::Storage { source, .. } if is_disk_full(source) => (
+                FailureKind::DiskFull,
+                format!("the disk is full, and this node will start once there is room: {error}"),
+            ),
+            _ => return None,
+        };
+        let failure = || (kind, why.clone());
+        *lock(self.0.failure.get_or_init(|| Arc::new(Mutex::new(failure())))) = failure();
         self.resume(config).await;
+        Some(why)
     }
 
     /// Serves the latest reason again, if there is one.
@@ -60,7 +71,6 @@ impl RepairNotice {
     }
 
     pub(super) fn service(&self, config: &NodeConfig) -> Option<Starting> {
-        let service = || Starting { node: config.node.id, why: Arc::clone(&self.0.why), kind: FailureKind::Damaged };
-        (!lock(&self.0.why).is_empty()).then(service)
+        self.0.failure.get().map(|failure| Starting { node: config.node.id, failure: Arc::clone(failure) })
     }
 }
