@@ -11,7 +11,7 @@ use three_nodes::Result;
 use tokio::time::{sleep, timeout};
 
 /// How long a node may take for any step; a step takes a few seconds on an idle machine.
-const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The binary whose nodes are measured.

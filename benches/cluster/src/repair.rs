@@ -1,6 +1,7 @@
 //! The cost of recovery: how long an emptied or killed replica is out of service, and how much a consistency check slows down writes.
 
 mod restart;
+mod rolling;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -39,6 +40,8 @@ enum Part {
     Check,
     /// Each node is killed and restarted
     Restart,
+    /// Nodes are restarted in turn under load, each across a snapshot
+    Rolling,
 }
 
 #[derive(Debug, Args)]
@@ -49,7 +52,7 @@ pub(crate) struct Repair {
     #[command(flatten)]
     binary: Binary,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Small, Part::Large, Part::Check, Part::Restart])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Small, Part::Large, Part::Check, Part::Restart, Part::Rolling])]
     only: Vec<Part>,
     /// MiB of state in the large cluster
     #[arg(long, default_value_t = 1024)]
@@ -63,6 +66,12 @@ pub(crate) struct Repair {
     /// Entries that a restarted node replays
     #[arg(long, default_value_t = 200_000)]
     entries: u64,
+    /// Restarts in the rolling restart
+    #[arg(long, default_value_t = 20)]
+    restarts: usize,
+    /// MiB of state in the rolling restart
+    #[arg(long, default_value_t = 256)]
+    rolling_mib: u64,
 }
 
 impl Repair {
@@ -75,6 +84,7 @@ impl Repair {
                 Part::Large => rejoin(&program, dir.path(), self.state_mib, 60.0).await,
                 Part::Check => self.check(&program, dir.path()).await,
                 Part::Restart => restart::measure(self, &program, dir.path()).await,
+                Part::Rolling => rolling::measure(self, &program, dir.path()).await,
             };
             let measured = measured.map_err(|why| format!("{why}{}", log_tails(dir.path())).into());
             report::print(&cluster_bench::name(part), measured);
