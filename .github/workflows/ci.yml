@@ -50,7 +50,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    timeout-minutes: 120
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:

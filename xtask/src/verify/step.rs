@@ -28,7 +28,7 @@ pub(super) enum Lane {
     Rocksdb,
     /// Continuous backup, also against an S3 server on loopback; requires SeaweedFS
     Backup,
-    /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler and the git history
+    /// Long simulations, chaos, accidents, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history
     Soak,
     /// Clients in other languages, the test suites of etcd's clients, load balancers, the browser and OpenTelemetry
     Clients,

@@ -157,6 +157,12 @@ pub(super) const STEPS: &[Step] = &[
         "a cluster repairs 8 random corruptions of one node without an operator",
         Programs(&["chaos --json --seed=1 --corruptions=8 --parallel=4 --engine=file,redb"]),
     ),
+    built(
+        Everyday,
+        "accidents",
+        "a cluster with automatic repair survives a sample of operating accidents",
+        Programs(&["chaos --json --accidents=sample --repair=on --parallel=12"]),
+    ),
     built(Manual, "pages", "commands print what the manual shows", Xtask("book")),
     step(Manual, "book", "mdBook builds the manual", Xtask("book --html")).with(MDBOOK),
     built(
@@ -244,6 +250,18 @@ pub(super) const STEPS: &[Step] = &[
         Programs(&[
             "chaos --json --damage --seed=1 --faults=1",
             "chaos --json --seed=100 --corruptions=60 --engine=file,redb",
+        ]),
+    ),
+    // In shards, because the hang guard applies to each program.
+    built(
+        Soak,
+        "accidents-all",
+        "every operating accident and every pair, and the sample on redb and sled",
+        Programs(&[
+            "chaos --json --accidents=all --parallel=12 --shard=1/3",
+            "chaos --json --accidents=all --parallel=12 --shard=2/3",
+            "chaos --json --accidents=all --parallel=12 --shard=3/3",
+            "chaos --json --accidents=sample --engine=redb,sled",
         ]),
     ),
     built(
@@ -419,6 +437,15 @@ pub(super) const STEPS: &[Step] = &[
             "rocksdb-corruptions",
             "a cluster on RocksDB repairs 16 random corruptions of one node",
             Programs(&["chaos --json --seed=1 --corruptions=16 --engine=rocksdb"]),
+        )
+    },
+    Step {
+        needs: &["build", "rocksdb-build"],
+        ..step(
+            Soak,
+            "rocksdb-accidents",
+            "the sample of operating accidents on RocksDB",
+            Programs(&["chaos --json --accidents=sample --engine=rocksdb"]),
         )
     },
     on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),

@@ -171,6 +171,12 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         ..PLAIN
     },
     Accident {
+        name: "over-quota",
+        begin: Each(|machine| machine.switches.set(Switch::OverQuota, 1)),
+        end: Each(|machine| machine.switches.set(Switch::OverQuota, 0)),
+        ..PLAIN
+    },
+    Accident {
         name: "stalled",
         begin: Each(|machine| machine.switches.set(Switch::Stalled, 1)),
         end: Each(|machine| machine.switches.set(Switch::Stalled, 0)),

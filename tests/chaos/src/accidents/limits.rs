@@ -1,4 +1,4 @@
-//! The table of limits: trials that no implementation can pass, and the outcome that they must have instead.
+//! The table of limits: trials that cannot satisfy a rule, and the outcome that they must have instead.
 
 use super::catalog::Harm;
 use super::plan::Trial;
@@ -60,6 +60,13 @@ pub(super) const LIMITS: &[Limit] = &[
         reason: "no copy of its writes may be left",
         outcome: "only the writes in that batch are lost",
         applies: |trial, _| losses(trial) > 1 && !trial.harmed(Harm::DamagedTail).is_empty(),
+        allows: &[LastWrite],
+    },
+    Limit {
+        name: "the last batch is damaged on sled",
+        reason: "sled discards it without an error",
+        outcome: "only the writes in that batch are lost",
+        applies: |trial, _| trial.engine.as_deref() == Some("sled") && !trial.harmed(Harm::DamagedTail).is_empty(),
         allows: &[LastWrite],
     },
     Limit {
@@ -126,12 +133,21 @@ mod tests {
 
     #[test]
     fn every_row_applies_to_a_trial_and_none_excuses_an_accident_that_leaves_the_data_intact() {
-        let trials = [plan::singles(), plan::pairs()].concat();
+        let on_sled = plan::sample().into_iter().map(|trial| Trial { engine: Some("sled".into()), ..trial });
+        let trials = [plan::singles(), plan::pairs(), on_sled.collect()].concat();
         for limit in LIMITS {
             assert!(trials.iter().any(|trial| (limit.applies)(trial, false)), "{}", limit.name);
         }
         for trial in trials.iter().filter(|trial| losses(trial) == 0 && trial.harmed(Harm::Cloned).is_empty()) {
             assert!([false, true].iter().all(|repairs| Limits::of(trial, *repairs).names().is_empty()), "{trial}");
+        }
+    }
+
+    #[test]
+    fn the_manual_lists_every_limit() {
+        let manual = include_str!("../../../../docs/verification.md").replace('`', "").to_lowercase();
+        for Limit { name, reason, outcome, .. } in LIMITS {
+            assert!(manual.contains(&format!("| {name} | {reason} | {outcome} |")), "{name}");
         }
     }
 

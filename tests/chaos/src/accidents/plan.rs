@@ -16,7 +16,7 @@ const SAMPLE: &[&str] = &[
     "read-errors@two",
     "download@leader",
     "late-network@all",
-    "clock-ahead@leader",
+    "over-quota@all",
     "flipped-state@leader+emptied@follower",
     "repair@leader+emptied@leader",
     "damaged-state@leader+full@leader",

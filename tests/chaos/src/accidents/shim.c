@@ -11,13 +11,14 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
 // The words of the file that ACCIDENTS_SWITCHES names, in the order of `Switch` in `shim.rs`.
-enum { LOADED, READ_ERRORS, READ_ONLY, STALLED, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
+enum { LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
 
 static int64_t all_off[SWITCHES];
 static volatile int64_t *switches = all_off;
@@ -40,14 +41,22 @@ __attribute__((constructor)) static void map_switches(void) {
     if (mapped == MAP_FAILED) return;
     switches = mapped;
     switches[LOADED] = 1;
+    // One process carries the traffic of all clusters. If their nodes starved it, every link would exceed the election timeout.
+    if (address) setpriority(PRIO_PROCESS, 0, getpriority(PRIO_PROCESS, getppid()) + 5);
 }
 
-static int path_is_on_disk(const char *path) { return strncmp(path, disk, strlen(disk)) == 0; }
+static int is_below_disk(const char *path) { return strncmp(path, disk, strlen(disk)) == 0; }
 
 static int file_is_on_disk(int file) {
     char link[32], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    return readlink(link, path, sizeof path - 1) > 0 && path_is_on_disk(path);
+    return readlink(link, path, sizeof path - 1) > 0 && is_below_disk(path);
+}
+
+// Nodes reach their files through an open directory.
+static int path_is_on_disk(const char *path) {
+    int directory;
+    return sscanf(path, "/proc/self/fd/%d", &directory) == 1 ? file_is_on_disk(directory) : is_below_disk(path);
 }
 
 static int read_fails(int file) {
@@ -58,12 +67,12 @@ static int read_fails(int file) {
 
 // Waits for the end of a stall first. The target is `path`, or else `file`.
 static int write_fails(int file, const char *path) {
-    if (!switches[STALLED] && !switches[READ_ONLY]) return 0;
+    if (!switches[STALLED] && !switches[READ_ONLY] && !switches[OVER_QUOTA]) return 0;
     if (!(path ? path_is_on_disk(path) : file_is_on_disk(file))) return 0;
     while (switches[STALLED]) usleep(50000);
-    if (!switches[READ_ONLY]) return 0;
-    errno = EROFS;
-    return 1;
+    int error = switches[READ_ONLY] ? EROFS : switches[OVER_QUOTA] && !path ? EDQUOT : 0;
+    if (error) errno = error;
+    return error != 0;
 }
 
 #define FAILS_IF(condition, type, name, parameters, arguments) \

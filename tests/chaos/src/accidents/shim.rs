@@ -25,6 +25,8 @@ pub(super) enum Switch {
     ReadErrors,
     /// Writes fail with `EROFS`.
     ReadOnly,
+    /// Writes and fsyncs fail with `EDQUOT`, although the file system reports free space.
+    OverQuota,
     /// Writes and fsyncs block.
     Stalled,
     /// Seconds that are added to the wall clock.
@@ -84,7 +86,7 @@ mod tests {
         let (root, disk) = (directory.path(), directory.path().join("disk"));
         let library = build(root, Path::new("cat")).unwrap();
         let switches = Switches::create(root.join("machine")).unwrap();
-        fs::create_dir(&disk).unwrap();
+        fs::create_dir_all(disk.join("data")).unwrap();
         let succeeds = |script: &str| {
             let mut shell = Command::new("sh");
             switches.preload(shell.args(["-c", script]).current_dir(root), &library, &disk);
@@ -97,5 +99,6 @@ mod tests {
         switches.set(Switch::ReadErrors, 0).unwrap();
         switches.set(Switch::ReadOnly, 1).unwrap();
         assert_eq!(["rm b", "unlink \"$PWD/disk/a\"", scripts[2]].map(succeeds), [true, false, true]);
+        assert_eq!(["mkdir /proc/self/fd/7/c 7<.", "mkdir /proc/self/fd/7/c 7<disk/data"].map(succeeds), [true, false]);
     }
 }
