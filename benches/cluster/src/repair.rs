@@ -52,7 +52,8 @@ pub(crate) struct Repair {
     #[command(flatten)]
     binary: Binary,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Small, Part::Large, Part::Check, Part::Restart, Part::Rolling])]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(default_values_t = [Part::Small, Part::Large, Part::Check, Part::Restart, Part::Rolling])]
     only: Vec<Part>,
     /// MiB of state in the large cluster
     #[arg(long, default_value_t = 1024)]
