@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use d_engine_core::command::{AppError, AppStatus, KvChange, Stamp, app_event_key};
+use d_engine_core::command::{AppEdit, AppError, AppStatus, AppSubmission, KvChange, app_event_key};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord};
 
 use super::{
@@ -23,7 +23,39 @@ impl KeyValue {
     /// `Rejected` with [`Reason::App`] if the command cannot be decoded, is newer than the active version or panics. The
     /// application's own error is part of the response.
     pub async fn app_call(&self, app: &str, command: impl Into<Bytes>) -> Result<AppCallResponse> {
-        let command = KvCommand::AppCall { stamp: Stamp::default(), app: app.to_owned(), command: command.into() };
+        self.app_submit(app, AppSubmission::new(command)).await
+    }
+
+    /// Like [`app_call`](Self::app_call), with the version that the command requires or an idempotency key.
+    ///
+    /// # Errors
+    /// The same as for [`app_call`](Self::app_call). A key is rejected unless the application runs on the leader.
+    pub async fn app_submit(&self, app: &str, call: AppSubmission) -> Result<AppCallResponse> {
+        let (needed, plain) = (call.since, (call.since > 1 && call.key.is_none()).then(|| call.command.clone()));
+        match (self.app_write(call.into_command(app.to_owned())).await, plain) {
+            // A node below feature level 4 cannot decode the request, so the version is checked here.
+            (
+                Err(ClientError::Rejected { why: Reason::Malformed { .. } | Reason::Unsupported { .. } }),
+                Some(plain),
+            ) => {
+                let active = Box::pin(self.app_status(app)).await?.active_version;
+                if active < needed {
+                    return Err(AppError::TooNew { needed, active }.into());
+                }
+                Box::pin(self.app_write(AppSubmission::new(plain).into_command(app.to_owned()))).await
+            }
+            (response, _) => response,
+        }
+    }
+
+    /// Changes a row or a timer without running the application's code. With access control on, this requires an admin.
+    ///
+    /// Returns `None` if there was nothing to delete, cancel or retry. Otherwise, returns the previous value of a row, or empty bytes.
+    pub async fn app_edit(&self, app: &str, edit: AppEdit) -> Result<Option<Bytes>> {
+        Ok(self.app_write(KvCommand::AppEdit { app: app.to_owned(), edit }).await?.result.ok())
+    }
+
+    async fn app_write(&self, command: KvCommand) -> Result<AppCallResponse> {
         let (at, KvOutcome::AppCalled { revision, succeeded, output }) = self.in_session().propose(command).await?
         else {
             return Err(another_outcome());

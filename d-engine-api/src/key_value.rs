@@ -350,6 +350,9 @@ pub fn check_is_for_callers(command: &KvCommand) -> Result<()> {
         KvCommand::AppFire { .. } => {
             Err(Reason::Unsupported { why: "only the leader can fire an application's timers".to_owned() }.into())
         }
+        KvCommand::AppPlace { .. } | KvCommand::AppMigrate { .. } | KvCommand::AppEffects { .. } => {
+            Err(Reason::Unsupported { why: "only the leader can replicate an application's effects".to_owned() }.into())
+        }
         KvCommand::Restored | KvCommand::Jump { .. } => {
             Err(Reason::Unsupported { why: "only a restore or recovery can move the revision".to_owned() }.into())
         }

@@ -90,6 +90,22 @@ pub struct AppReport {
     pub version: u32,
     /// The node's wall-clock time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// Whether the node's build wants only the leader to run commands. `None` if it cannot, and then reports none of the following.
+    pub wants_leader: Option<bool>,
+    /// The active version, or 0 if the application is not installed yet.
+    pub active_version: u32,
+    /// Whether only the leader runs commands.
+    pub is_on_leader: bool,
+    /// The version that the rows are being migrated from.
+    pub migrating_from: Option<u32>,
+    /// The number of timers that have failed repeatedly, and no longer fire.
+    pub parked_timers: u64,
+    /// Whether the node could not run commands as the leader.
+    pub cannot_execute: bool,
+    /// The application's current and recent problems on this node.
+    pub problems: Vec<String>,
+    /// A random number that changes when the node restarts.
+    pub process: u64,
 }
 
 /// The feature level of a member, as another member knows it.

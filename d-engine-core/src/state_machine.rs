@@ -357,6 +357,12 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
+    /// Returns the `d_engine_kv::app::Runtime`, through which the node runs an application's code on other threads.
+    #[doc(hidden)]
+    fn app_runtime(&self) -> Option<Arc<dyn std::any::Any + Send + Sync>> {
+        self.wrapped()?.app_runtime()
+    }
+
     // The node calls none of the following. Released programs implement or call them.
 
     #[doc(hidden)]

@@ -12,12 +12,11 @@ use d_engine_core::{
 use crate::app::Handler;
 use crate::change::Change;
 use crate::deferred::{self, Deferred};
-use crate::layout::{Bookkeeping, result_key};
+use crate::layout::Bookkeeping;
 use crate::outcome_buffer::OutcomeBuffer;
 use crate::overlay::{Deferral, Overlay};
 use crate::past;
 use crate::run::Run;
-use crate::sessions::Admission;
 use crate::tables::Tables;
 
 /// A chunk's effects, not yet written.
@@ -197,19 +196,14 @@ fn run_in_session(
     handler: Option<&dyn Handler>,
     outcomes: &mut OutcomeBuffer,
 ) -> Result<Bytes> {
-    match tables.sessions.admit(header, index) {
-        Err(reject) => Ok(KvOutcome::Rejected(reject).encode()),
-        Ok(Admission::Known(response)) => Ok(response),
-        Ok(Admission::Stored) => overlay.store().get(&result_key(header.session, header.sequence))?.ok_or_else(|| {
-            let SessionHeader { session, sequence, .. } = header;
-            Error::corrupt(format!(
-                "key-value state: the result for sequence number {sequence} of session {session} is missing"
-            ))
-        }),
-        Ok(Admission::Fresh) => {
-            let response = outcomes.encode(&run(work, index, overlay, tables, handler)?);
-            tables.sessions.done(header, &response);
-            Ok(response)
-        }
+    if let Some(response) = tables.sessions.respond(header, index, overlay.store())? {
+        return Ok(response);
     }
+    let outcome = run(work, index, overlay, tables, handler)?;
+    let response = outcomes.encode(&outcome);
+    // The leader submits a stale command again under the same sequence number.
+    if !matches!(outcome, KvOutcome::AppStale) {
+        tables.sessions.done(header, &response);
+    }
+    Ok(response)
 }

@@ -5,6 +5,7 @@ use std::io::Read;
 use d_engine_core::snapshot::SnapshotReader;
 use d_engine_core::{LogId, Result, SnapshotChecksum};
 
+use crate::app::Summary;
 use crate::snapshot::Content;
 
 /// A summary of a portable snapshot of the key-value state machine.
@@ -38,6 +39,14 @@ impl SnapshotContent {
     /// Returns `Corrupt` if the input is corrupt or is not a portable snapshot, `Unsupported` if a newer version wrote it, and
     /// `Io` if reading fails.
     pub fn read(input: impl Read) -> Result<Self> {
+        Self::read_with_app(input).map(|(content, _)| content)
+    }
+
+    /// Like [`read`](Self::read), and also returns the application that the snapshot belongs to, if any.
+    ///
+    /// # Errors
+    /// The same as for [`read`](Self::read).
+    pub fn read_with_app(input: impl Read) -> Result<(Self, Option<Summary>)> {
         let mut reader = SnapshotReader::new(input)?;
         let mut content = Content::default();
         while let Some((key, value)) = reader.next_record()? {
@@ -46,7 +55,7 @@ impl SnapshotContent {
         content.check()?;
         let header = reader.header();
         let footer = reader.footer().cloned().unwrap_or_default();
-        Ok(Self {
+        let summary = Self {
             last_applied: header.last_included,
             revision: header.revision,
             keys: content.keys,
@@ -56,6 +65,7 @@ impl SnapshotContent {
             access_is_on: content.tables.access.is_on(),
             bytes: footer.bytes,
             digest: footer.digest,
-        })
+        };
+        Ok((summary, content.tables.app.as_ref().map(Summary::of)))
     }
 }

@@ -6,6 +6,7 @@
 //! | `0x00 "G"` + name | the role: its grants |
 //! | `0x00 "K"` + lease + user key | empty: marks that the key belongs to the lease |
 //! | `0x00 "L"` + lease | the lease: its TTL, remaining time and renewals |
+//! | `0x00 "P"` + number | a part of an application's effects, until the last part arrives |
 //! | `0x00 "R"` + session + number | the outcome of that command of the session |
 //! | `0x00 "S"` + session | the session: lowest unanswered number, last entry |
 //! | `0x00 "U"` + name | the user: its permissions, and hashes of its secrets |
@@ -42,6 +43,7 @@ const ADVERTISED: u8 = b'A';
 const ROLE: u8 = b'G';
 const LEASED: u8 = b'K';
 const LEASE: u8 = b'L';
+const APP_PART: u8 = b'P';
 const RESULT: u8 = b'R';
 const SESSION: u8 = b'S';
 const USER: u8 = b'U';
@@ -209,6 +211,8 @@ pub(crate) enum Place<'a> {
     Settings,
     /// The installed application.
     App,
+    /// A part of the application's effects.
+    AppPart,
     /// A user's key.
     User,
     /// An earlier record of a user's key.
@@ -251,6 +255,7 @@ impl<'a> Place<'a> {
         match (*kind, rest) {
             (LEASED, key) if !key.is_empty() => Some(Self::Leased { lease: number, key }),
             (ADVERTISED, []) => Some(Self::Advertised(number)),
+            (APP_PART, []) => Some(Self::AppPart),
             (LEASE, []) => Some(Self::Lease(number)),
             (SESSION, []) => Some(Self::Session(number)),
             (RESULT, rest) => {
@@ -268,6 +273,11 @@ fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     out.put_u64(number);
     out.put_slice(rest);
     out.freeze()
+}
+
+/// The key of a part of an application's effects.
+pub(crate) fn app_part_key(number: usize) -> Bytes {
+    numbered(APP_PART, number as u64, &[])
 }
 
 /// The key that says that a user's key belongs to a lease.

@@ -1,8 +1,9 @@
 //! The key-value state machine: a single writer applies entries to one store, and any thread may read.
 
+use std::any::Any;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use d_engine_core::{
     KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateMachine, WatchSink, WriteBatch,
 };
 
-use crate::app::{self, Handler};
+use crate::app::{self, Applied, Attached, Handler};
 use crate::bookkeeping_cache::BookkeepingCache;
 use crate::cluster_label;
 use crate::deferred_delete::SweptStore;
@@ -56,7 +57,7 @@ pub struct KvStateMachine {
     has_views: bool,
     /// Held exclusively while a chunk is applied or the state is replaced. If the store has no views, readers hold it
     /// shared, so that several reads see the same state.
-    applying: RwLock<Live>,
+    applying: Arc<RwLock<Live>>,
     /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
     book: BookkeepingCache,
     /// The numbers of leases and sessions, readable while a chunk is being applied.
@@ -70,8 +71,7 @@ pub struct KvStateMachine {
     watches: Watches,
     access: Arc<AccessControl>,
     handler: Option<Arc<dyn Handler>>,
-    /// The application's active version, or 0. Readable while a chunk is being applied.
-    app_version: AtomicU32,
+    app: Attached,
     /// Whether the revision bump that follows a restore is still pending. Readable while a chunk is being applied.
     awaits_jump: AtomicBool,
     compression: SnapshotCompression,
@@ -90,6 +90,15 @@ struct Live {
     cluster: Option<u128>,
     /// Whether the store is known to record `cluster`.
     is_labelled: bool,
+}
+
+impl Applied for RwLock<Live> {
+    fn between_chunks(&self, read: &mut dyn FnMut(&Tables)) {
+        let live = read_lock(self);
+        if !live.stale {
+            read(&live.tables);
+        }
+    }
 }
 
 /// The state that depends on this node's clock.
@@ -124,21 +133,18 @@ impl KvStateMachine {
         tables.access.show(&access);
         let paging = Paging::default();
         let retention = Retention::new(tables.settings.history, book.revision, &paging.holds);
+        let (leases, sessions, awaits_jump) =
+            (tables.leases.len(), tables.sessions.len(), tables.settings.awaits_jump());
+        let live = Live { tables, stale: false, saved_history, retention, cluster: None, is_labelled: false };
+        let applying = Arc::new(RwLock::new(live));
         Ok(Self {
-            leases_count: AtomicU64::new(tables.leases.len() as u64),
-            sessions_count: AtomicU64::new(tables.sessions.len() as u64),
+            leases_count: AtomicU64::new(leases as u64),
+            sessions_count: AtomicU64::new(sessions as u64),
             handler: None,
-            app_version: AtomicU32::new(tables.app.as_ref().map_or(0, |app| app.version)),
-            awaits_jump: AtomicBool::new(tables.settings.awaits_jump()),
+            app: Attached::new(store.clone(), Arc::<RwLock<Live>>::downgrade(&applying)),
+            awaits_jump: AtomicBool::new(awaits_jump),
             has_views,
-            applying: RwLock::new(Live {
-                tables,
-                stale: false,
-                saved_history,
-                retention,
-                cluster: None,
-                is_labelled: false,
-            }),
+            applying,
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
             book: BookkeepingCache::new(book),
@@ -154,7 +160,7 @@ impl KvStateMachine {
 
     /// Sets the application that runs inside this state machine. Every member of the cluster needs the same one.
     ///
-    /// Once the leader has installed it, a state machine without it, or with a version below the active one, fails to start.
+    /// Once the leader has installed it, a node without it, or with a version below the active one, fails to start.
     #[must_use]
     pub fn with_handler(mut self, handler: Arc<dyn Handler>) -> Self {
         self.handler = Some(handler);
@@ -202,6 +208,9 @@ impl KvStateMachine {
         let deferral = Deferral { direct_keys_max: self.store.direct_keys_max(), room: &room };
         let mut evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
+            if let Some(installed) = &live.tables.app {
+                self.app.before_write(installed, self.handler.as_deref(), &evaluated.changes)?;
+            }
             live.saved_history.iter().for_each(|key| batch.delete(key.clone()));
             if let Some((key, value)) = live.cluster.filter(|_| !live.is_labelled).map(cluster_label::pair) {
                 batch.put(key, value);
@@ -286,6 +295,7 @@ impl KvStateMachine {
         // Publish the snapshot's access settings before its keys become readable.
         live.stale = true;
         verified.access.show(&self.access);
+        self.app.interrupt_queries();
         self.paging.holds.interrupt();
         let install = || verified.install(&*self.store, live.cluster, is_durable);
         let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
@@ -311,7 +321,7 @@ impl KvStateMachine {
 
     fn show_counts(&self, Live { tables, retention, .. }: &Live) {
         self.history_bytes.store(retention.bytes(), Ordering::Relaxed);
-        self.app_version.store(tables.app.as_ref().map_or(0, |app| app.version), Ordering::Relaxed);
+        self.app.publish(tables.app.as_ref());
         self.leases_count.store(tables.leases.len() as u64, Ordering::Relaxed);
         self.sessions_count.store(tables.sessions.len() as u64, Ordering::Relaxed);
         self.awaits_jump.store(tables.settings.awaits_jump(), Ordering::Release);
@@ -350,7 +360,7 @@ impl KvStateMachine {
             return self.get_record(key);
         }
         let handler = self.handler.as_deref();
-        if let Some(answer) = app::answer_without_state(query, handler, self.app_version.load(Ordering::Relaxed)) {
+        if let Some(answer) = app::answer_without_state(query, handler, || self.app.active_version()) {
             return Ok((answer, self.last_applied()));
         }
         let _page = match query {
@@ -409,8 +419,14 @@ impl StateMachine for KvStateMachine {
             if handler.version() == 0 {
                 return Err(Error::invalid("the application's version is 0; versions count from 1"));
             }
+            if handler.oldest_version() > handler.version() {
+                return Err(Error::invalid("the application's oldest supported version is above its version"));
+            }
         }
-        if let Some(installed) = &read_lock(&self.applying).tables.app {
+        // Offline tools apply effects without the application's code. A node checks for it in `Runtime::serve`.
+        if let Some(installed) = &read_lock(&self.applying).tables.app
+            && (self.handler.is_some() || !installed.is_on_leader())
+        {
             app::require(self.handler.as_deref(), &installed.name, installed.version)?;
         }
         self.running.store(true, Ordering::Release);
@@ -462,6 +478,10 @@ impl StateMachine for KvStateMachine {
 
     fn is_key_value(&self) -> bool {
         true
+    }
+
+    fn app_runtime(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        Some(Arc::new(self.app.runtime(self.handler.clone())))
     }
 
     fn check_command(&self, command: &[u8]) -> Result<(), Error> {
@@ -563,6 +583,7 @@ impl StateMachine for KvStateMachine {
     async fn reset(&self) -> Result<(), Error> {
         let mut live = write_lock(&self.applying);
         self.paging.holds.interrupt();
+        self.app.interrupt_queries();
         let emptied = || self.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
         let book = self.book.change(emptied)?;
         self.replaced(&mut live, book)

@@ -159,9 +159,14 @@ impl Run<'_, '_> {
             }
             KvCommand::Restored => self.mark_restored()?,
             KvCommand::Jump { by, to } => self.jump(by, to),
-            KvCommand::AppInstall { .. } | KvCommand::AppCall { .. } | KvCommand::AppFire { .. } => {
-                app::run(command, self.handler, self.overlay, self.tables)?
-            }
+            KvCommand::AppInstall { .. }
+            | KvCommand::AppCall { .. }
+            | KvCommand::AppFire { .. }
+            | KvCommand::AppSubmit { .. }
+            | KvCommand::AppEdit { .. }
+            | KvCommand::AppPlace { .. }
+            | KvCommand::AppMigrate { .. }
+            | KvCommand::AppEffects { .. } => app::run(command, self.index, self.handler, self.overlay, self.tables)?,
             _ => {
                 return Err(Error::unsupported("this state machine does not implement the requested command").into());
             }
@@ -206,6 +211,9 @@ impl Run<'_, '_> {
             }
             if let Some(app) = app {
                 app.next_event = moved(app.next_event);
+                if app.is_on_leader() {
+                    app.state = self.index;
+                }
                 *is_app_changed = true;
             }
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use d_engine_core::command::{CHOSEN_SESSION_MIN, KvReject, SessionHeader};
-use d_engine_core::{Error, Reader, Result, WriteBatch};
+use d_engine_core::{Error, KvOutcome, KvStore, Reader, Result, WriteBatch};
 use hashbrown::HashMap;
 
 use crate::layout::{result_key, session_key};
@@ -38,7 +38,7 @@ struct Session {
 
 /// What to do with a command of a session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+enum Admission {
     /// Carry it out, and tell [`Sessions::done`].
     Fresh,
     /// It was applied; answer this.
@@ -114,11 +114,35 @@ impl Sessions {
         evicted
     }
 
+    /// Returns whether the command with this header would be executed now, without using the session.
+    pub(crate) fn is_fresh(&self, header: SessionHeader) -> bool {
+        self.sessions.get(&header.session).is_some_and(|session| {
+            let offset = header.sequence.checked_sub(session.lowest.max(header.lowest));
+            offset.is_some_and(|offset| offset < WINDOW) && session.done.get(header.sequence).is_none()
+        })
+    }
+
+    /// Uses the session for the entry `index`. Returns the command's first response or a rejection, or `None` if the caller must
+    /// execute the command and then call [`done`](Self::done).
+    pub(crate) fn respond(&mut self, header: SessionHeader, index: u64, store: &dyn KvStore) -> Result<Option<Bytes>> {
+        let SessionHeader { session, sequence, .. } = header;
+        match self.admit(header, index) {
+            Err(reject) => Ok(Some(KvOutcome::Rejected(reject).encode())),
+            Ok(Admission::Fresh) => Ok(None),
+            Ok(Admission::Known(response)) => Ok(Some(response)),
+            Ok(Admission::Stored) => store.get(&result_key(session, sequence))?.map(Some).ok_or_else(|| {
+                Error::corrupt(format!(
+                    "key-value state: the result for sequence number {sequence} of session {session} is missing"
+                ))
+            }),
+        }
+    }
+
     /// Decides what the command with this header, in the entry `index`, is to its session.
     ///
     /// # Errors
     /// `SessionExpired`, `OutOfWindow`.
-    pub(crate) fn admit(&mut self, header: SessionHeader, index: u64) -> Result<Admission, KvReject> {
+    fn admit(&mut self, header: SessionHeader, index: u64) -> Result<Admission, KvReject> {
         let SessionHeader { session: id, sequence, lowest } = header;
         let Some(session) = self.sessions.get_mut(&id) else {
             return Err(KvReject::SessionExpired { session: id });

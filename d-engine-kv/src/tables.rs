@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_core::{Direction, Error, KvView, Reader, Result, WriteBatch};
 
 use crate::access::Access;
-use crate::installed::Installed;
+use crate::installed::{Installed, Parts};
 use crate::layout::{APP_KEY, BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
 use crate::leases::Leases;
 use crate::scan::Scan;
@@ -140,6 +140,7 @@ pub(crate) struct Tables {
     pub(crate) app: Option<Installed>,
     /// Whether the present chunk may have changed `app`.
     pub(crate) is_app_changed: bool,
+    pub(crate) app_parts: Parts,
     pub(crate) settings: Settings,
     /// What the store holds.
     stored: Settings,
@@ -174,6 +175,7 @@ impl Tables {
             Some(Place::AccessRole(name)) => self.access.load_role(name, value)?,
             Some(Place::Advertised(_)) => {}
             Some(Place::App) => self.app = Some(Installed::decode(value)?),
+            Some(Place::AppPart) => self.app_parts.load(value),
             Some(Place::Settings) => {
                 self.settings = Settings::decode(value)?;
                 self.stored = self.settings;
@@ -199,6 +201,7 @@ impl Tables {
         self.leases.write(batch);
         self.sessions.write(batch);
         self.access.write(batch);
+        self.app_parts.write(batch);
         while let Some((node, urls)) = self.advertised.pop_first() {
             batch.put(advertised_key(node), urls);
         }

@@ -27,8 +27,8 @@ pub use access::{
     check_user_name, format_token, shown_name, unix_time_ms, user_of_token,
 };
 pub use app::{
-    APP_EVENTS_KEPT, AppError, AppStatus, MAX_APP_VALUE_LEN, MAX_TIMERS_FIRED, Stamp, app_event_key, app_prefix,
-    check_app_name,
+    APP_EVENTS_KEPT, AppCaller, AppEdit, AppError, AppStatus, AppSubmission, MAX_APP_VALUE_LEN, MAX_TIMERS_FIRED,
+    Stamp, app_event_key, app_prefix, check_app_name,
 };
 use codec::codec;
 pub use lease::{KvLease, LeaseMark, LeaseTime};
@@ -198,6 +198,50 @@ pub enum KvCommand {
         /// The minimum value of each counter afterwards.
         to: u64,
     },
+    /// An [`AppCall`](KvCommand::AppCall) with more details. It is a request to the leader, and never enters the log.
+    AppSubmit {
+        /// The application's name.
+        app: String,
+        /// The command and its details.
+        call: Box<AppSubmission>,
+    },
+    /// Changes a row or a timer of an application without running its code.
+    AppEdit {
+        /// The application's name.
+        app: String,
+        /// The change.
+        edit: AppEdit,
+    },
+    /// Selects where an application's commands run, and installs it if necessary. The leader proposes this command.
+    AppPlace {
+        /// The application's name.
+        app: String,
+        /// The version to install. An installed application keeps its version.
+        version: u32,
+        /// Whether only the leader runs the commands, instead of every replica.
+        on_leader: bool,
+    },
+    /// The effects and results of commands that the leader has executed. Large effects span several entries, and become visible
+    /// with the last one.
+    AppEffects {
+        /// The number of the application state that they were computed from. In any other state, the entry has no effect.
+        base: u64,
+        /// The number of the state after this entry.
+        next: u64,
+        /// How many parts precede this one.
+        part: u32,
+        /// Whether this is the last part.
+        is_last: bool,
+        /// The effects, in a format that `d-engine-kv` defines.
+        effects: Bytes,
+    },
+    /// Like [`AppInstall`](KvCommand::AppInstall), and every replica also runs the migration. The leader proposes this command.
+    AppMigrate {
+        /// The application's name.
+        app: String,
+        /// The version to activate.
+        version: u32,
+    },
 }
 
 const SUBJECT: &str = "key-value command";
@@ -227,12 +271,17 @@ codec! { enum KvCommand "{} of kind" {
     22 = AppFire { stamp, app },
     23 = Restored,
     24 = Jump { by, to },
+    25 = AppSubmit { app, call },
+    26 = AppEdit { app, edit },
+    27 = AppPlace { app, version, on_leader },
+    28 = AppEffects { base, next, part, is_last, effects },
+    29 = AppMigrate { app, version },
 } }
 
 impl KvCommand {
     /// Encodes the command for proposal as `version u8 = 1 | flags u8 = 0 | tag u8 | fields`. The fields are `key value` (put,
     /// tag 1), `key` (delete, tag 2) or `key expected? value?` (compare-and-swap, tag 3). A field is a little-endian `u32` length
-    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 24,
+    /// followed by the bytes. An optional field (`?`) is preceded by a presence byte, 0 or 1. The other commands, tags 4 to 29,
     /// encode their fields in declaration order. A list is preceded by a `u32` count.
     ///
     /// # Panics
@@ -300,12 +349,36 @@ impl KvCommand {
             Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Restored | Self::Jump { .. } => Ok(()),
             Self::Advertise { urls, .. } => check_value(Some(urls), MAX_KEY_LEN),
             Self::Access(change) => change.check(),
-            Self::AppInstall { app, .. } | Self::AppFire { app, .. } => Ok(check_app_name(app)?),
+            Self::AppInstall { app, .. } | Self::AppFire { app, .. } | Self::AppPlace { app, .. } => {
+                Ok(check_app_name(app)?)
+            }
+            Self::AppEdit { app, .. } | Self::AppMigrate { app, .. } => Ok(check_app_name(app)?),
+            Self::AppEffects { .. } => Ok(()),
+            Self::AppSubmit { app, call } => {
+                check_app_name(app)?;
+                call.check()?;
+                check_value(Some(&call.command), max_value_len)
+            }
             Self::AppCall { app, command, .. } => {
                 check_app_name(app)?;
                 check_value(Some(command), max_value_len)
             }
         }
+    }
+
+    /// Records the caller of an application's command, and returns whether this is one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_app_caller(&mut self, caller: impl FnOnce() -> AppCaller) -> bool {
+        if let Self::AppCall { app, command, .. } = self {
+            *self = Self::AppSubmit {
+                app: std::mem::take(app),
+                call: Box::new(AppSubmission::new(std::mem::take(command))),
+            };
+        }
+        let Self::AppSubmit { call, .. } = self else { return false };
+        call.caller = caller();
+        true
     }
 
     /// Returns the feature level that a member needs to decode this command. A member with a lower level stops if it has to apply
@@ -317,6 +390,11 @@ impl KvCommand {
             Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
             Self::AppInstall { .. } | Self::AppCall { .. } | Self::AppFire { .. } => 3,
             Self::Restored | Self::Jump { .. } => 3,
+            Self::AppSubmit { .. }
+            | Self::AppEdit { .. }
+            | Self::AppPlace { .. }
+            | Self::AppMigrate { .. }
+            | Self::AppEffects { .. } => 4,
             Self::Txn(txn) if txn.is_of_level_3() => 3,
             Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }

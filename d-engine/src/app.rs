@@ -51,6 +51,10 @@ mod handler;
 mod key;
 #[cfg(feature = "testing")]
 pub mod laws;
+#[cfg(feature = "testing")]
+mod local;
+mod scan;
+mod shape;
 mod table;
 
 use std::sync::Arc;
@@ -61,12 +65,16 @@ use serde::de::DeserializeOwned;
 use crate::NodeBuilder;
 
 pub use context::{Context, View};
-pub use d_engine_types::command::{AppError, AppStatus};
+pub use d_engine_kv::app::Progress;
+pub use d_engine_types::command::{AppCaller as Caller, AppError, AppStatus};
 pub use handle::{Events, Handle};
 pub use key::Key;
+#[cfg(feature = "testing")]
+pub use local::Local;
+pub use scan::{Prefix, Scan};
 pub use table::Table;
 
-/// Logic that every replica runs on the same commands, in the same order.
+/// Replicated logic. The leader runs the commands one at a time, and replicates their effects.
 ///
 /// An application has no fields: all of its state is in [`Table`]s. Values are stored and sent as MessagePack with field names.
 pub trait App: Sized + 'static {
@@ -75,9 +83,20 @@ pub trait App: Sized + 'static {
 
     /// The version of this code, from 1.
     ///
-    /// Raise it whenever a command would have another effect than before, which includes a new field in a row, a result or an event.
-    /// The code must keep the old behaviour while [`View::version`] is lower.
+    /// Raise it when a command, row, result or event changes its format. While [`View::version`] is lower, the code must write only
+    /// what the older version can read.
     const VERSION: u32 = 1;
+
+    /// The oldest version whose rows this code can read or [migrate](App::migrate). On older rows, the node is not ready and runs
+    /// no command or query.
+    const OLDEST_VERSION: u32 = 1;
+
+    /// Set this to `false` to replicate commands instead of their effects, which suits small commands with large effects.
+    ///
+    /// Every replica then runs [`apply`](App::apply), also at each replay, so it must be deterministic, and each change of its
+    /// behaviour must depend on [`View::version`]. There is no time limit, [`Context::caller`] identifies only timers, and
+    /// [`Handle::call_once`] is refused.
+    const RUNS_ON_LEADER: bool = true;
 
     /// A request to change the state.
     type Command: Data;
@@ -92,10 +111,9 @@ pub trait App: Sized + 'static {
     /// What commands report to [subscribers](Handle::subscribe).
     type Event: Data;
 
-    /// Applies a committed command atomically. Other writes wait until this returns.
+    /// Executes a command atomically. The application's other commands wait until this returns.
     ///
-    /// The effect must depend only on `command` and `cx`: do not read a clock, a random number generator, a file or a global variable,
-    /// and do not iterate over a `HashMap`. Use [`Context::now`] and [`Context::random`] instead.
+    /// It may run more than once for a command, of which one run takes effect. It must therefore change nothing outside of `cx`.
     ///
     /// # Errors
     /// An error discards the command's writes, events and timers, and is returned to the caller. A panic discards them too, and the caller
@@ -111,6 +129,14 @@ pub trait App: Sized + 'static {
     fn since(_command: &Self::Command) -> u32 {
         1
     }
+
+    /// Runs one short step of the migration of the rows from version `from` to the next one.
+    ///
+    /// After an [upgrade](Handle::upgrade), the leader calls it until it returns [`Progress::Done`]. Each step is atomic, and must
+    /// leave its progress in the tables. Commands, timers and queries wait until the migration has finished.
+    fn migrate(_cx: &mut Context<'_, Self>, _from: u32) -> Progress {
+        Progress::Done
+    }
 }
 
 /// A value that can be stored and sent. Every `Send` type that implements serde's traits is one.
@@ -121,9 +147,11 @@ impl<T: Serialize + DeserializeOwned + Send> Data for T {}
 impl NodeBuilder {
     /// Runs the application `A` in the node's key-value state machine.
     ///
-    /// Every member must run the same application. The leader activates it once all members do.
+    /// Every member must run the same application. The leader activates it once all members do. If this method is called
+    /// twice, the node fails to start.
     #[must_use]
-    pub fn app<A: App>(self) -> Self {
+    pub fn app<A: App>(mut self) -> Self {
+        self.parts.apps.push(A::NAME);
         self.extend_machine(|machine| Ok(machine.with_handler(Arc::new(handler::Typed::<A>::new()))))
     }
 }

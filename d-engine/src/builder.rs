@@ -84,6 +84,8 @@ impl NodeBuilder {
     /// Like [`Node::builder`], which supersedes it, but the node also shuts down when a value is sent on `shutdown` or when the sender
     /// is dropped while the node is running. If the sender is dropped before the node starts, the channel is ignored.
     ///
+    /// If the program drops the [`Node`] without ever using it, the node keeps running until that signal.
+    ///
     /// For compatibility with version 0.3.0, a builder whose channel is already closed has no defaults: it requires either a
     /// backend, or both a storage engine and a state machine.
     #[doc(hidden)]

@@ -22,7 +22,7 @@
 //!
 //! # Your own logic
 //!
-//! A typed application defines commands and queries. Every replica applies each command once:
+//! A typed application defines commands and queries. The leader runs each command, and replicates its effects:
 //!
 //! ```
 //! # #[cfg(all(feature = "app", feature = "embedded"))]

@@ -43,7 +43,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 /// fatal error has stopped the node.
 #[derive(Clone)]
 pub struct Node {
-    core: Arc<NodeCore>,
     shutdown: Arc<Shutdown>,
     key_value: KeyValue,
     /// The core's configuration, without what the node has learned about its cluster.
@@ -54,25 +53,29 @@ impl Node {
     pub(crate) fn new(core: Arc<NodeCore>, shutdown: Arc<Shutdown>, declared: crate::ClusterSection) -> Self {
         let mut config = core.config.clone();
         config.cluster = declared;
-        let key_value = KeyValue::new(core.clone());
-        Self { core, shutdown, key_value, config: Arc::new(config) }
+        let key_value = KeyValue::new(core);
+        Self { shutdown, key_value, config: Arc::new(config) }
+    }
+
+    fn core(&self) -> &Arc<NodeCore> {
+        self.shutdown.used()
     }
 
     /// Returns the node id.
     pub fn id(&self) -> NodeId {
-        self.core.id()
+        self.core().id()
     }
 
     /// Returns the listen address, or `None` if the node has no network.
     ///
     /// If port 0 was configured, the address contains the port that the operating system assigned.
     pub fn listen_address(&self) -> Option<&str> {
-        self.core.config.node.listen.as_deref()
+        self.core().config.node.listen.as_deref()
     }
 
     /// Returns the address of the separate HTTP port (`http.listen`), if one is configured.
     pub fn http_address(&self) -> Option<&str> {
-        self.core.config.http.listen.as_deref()
+        self.core().config.http.listen.as_deref()
     }
 
     /// Returns the configuration that the node is running with.
@@ -83,27 +86,27 @@ impl Node {
     /// The node as a server of another protocol calls it.
     #[doc(hidden)]
     pub fn service(&self) -> Arc<dyn NodeService> {
-        Arc::new(Service(Arc::downgrade(&self.core)))
+        Arc::new(Service(Arc::downgrade(self.core())))
     }
 
     /// The certificates of the node's main port, if it uses TLS.
     #[cfg(feature = "server")]
     #[doc(hidden)]
     pub fn tls(&self) -> Option<&d_engine_net::NodeTls> {
-        self.core.transport.tls()
+        self.core().transport.tls()
     }
 
     /// Asks the leader's key-value machine, which alone counts the time of leases.
     #[doc(hidden)]
     pub async fn ask_leader(&self, query: KvQuery) -> Result<(LogId, KvAnswer)> {
-        self.core.ask_leader(query).await
+        self.core().ask_leader(query).await
     }
 
     /// Returns the disk space used by the data directory, in bytes.
     ///
     /// This blocks while it reads the size of every file.
     pub fn size_on_disk(&self) -> u64 {
-        size_on_disk(&self.core.config.node.data_dir)
+        size_on_disk(&self.core().config.node.data_dir)
     }
 
     /// Proposes a command and returns the state machine's response once the command is committed and applied.
@@ -117,7 +120,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not withdraw the command, which may still be applied.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply> {
-        self.core.propose(command.into(), Forward::ToLeader).await
+        self.core().propose(command.into(), Forward::ToLeader).await
     }
 
     /// Performs a linearizable read by passing `query` to [`StateMachine::read_at`](crate::StateMachine::read_at).
@@ -141,7 +144,7 @@ impl Node {
     /// # Errors
     /// Same as [`read`](Node::read).
     pub async fn read_in_mode(&self, query: impl Into<Bytes>, mode: ReadMode) -> Result<Reply> {
-        self.core.read(query.into(), mode).await
+        self.core().read(query.into(), mode).await
     }
 
     /// Queries this node's state machine without contacting other nodes. The response may be stale.
@@ -169,31 +172,31 @@ impl Node {
     /// # Errors
     /// Same as [`read`](Node::read).
     pub async fn read_key_in_mode(&self, key: impl AsRef<[u8]>, mode: ReadMode) -> Result<Option<Bytes>> {
-        self.core.read_bytes(key.as_ref(), mode).await
+        self.core().read_bytes(key.as_ref(), mode).await
     }
 
     /// Returns this node's current view of itself and its cluster, without contacting other nodes.
     pub fn status(&self) -> NodeStatus {
-        self.core.status()
+        self.core().status()
     }
 
     /// Returns the status together with counters, recent events, and the results of checks, repairs and the backup.
     pub fn report(&self) -> NodeReport {
-        self.core.node_report()
+        self.core().node_report()
     }
 
     /// Publishes the progress of a continuous backup in this node's report, in its metrics, and in `status`, `doctor` and `/ui`.
     ///
     /// `d-engine-backup` calls this; you need it only for a backup of your own. The node computes `lag_ms` from `pending_since_ms`.
     pub fn report_backup(&self, backup: BackupReport) {
-        self.core.view.note_backup(backup);
+        self.core().view.note_backup(backup);
     }
 
     /// Returns the size of the data and the quota that limits the cluster, without contacting other nodes.
     ///
     /// Returns `None` if no quota applies, for example because the data is on disk or the state machine is a custom one.
     pub fn quota(&self) -> Option<Quota> {
-        self.core.quota()
+        self.core().quota()
     }
 
     /// Checks whether the node is ready to serve requests, without contacting other nodes.
@@ -204,21 +207,21 @@ impl Node {
     /// # Errors
     /// Returns a one-line reason if the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
-        self.core.readiness()
+        self.core().readiness()
     }
 
     /// Returns the metrics of this process in Prometheus format, as served at `/metrics`.
     ///
     /// Returns `None` unless the built-in recorder is installed; see [`metrics`](crate::metrics).
     pub fn metrics_text(&self) -> Option<String> {
-        self.core.metrics_text()
+        self.core().metrics_text()
     }
 
     /// Returns a channel that tracks the current term and leader as seen by this node.
     ///
     /// Changes arrive in order, but a slow receiver may miss intermediate ones.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
-        self.core.view.leadership()
+        self.core().view.leadership()
     }
 
     /// Runs a task only while this node is the leader, and returns the task's output.
@@ -247,18 +250,18 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future drops the task.
     pub async fn while_leader<F: Future>(&self, task: impl FnMut(u64) -> F) -> Result<F::Output> {
-        self.core.while_leader(task).await
+        self.core().while_leader(task).await
     }
 
     /// Returns a receiver that is false while the node has failed, was removed or has not joined its cluster.
     #[doc(hidden)]
     pub fn watch_availability(&self) -> watch::Receiver<bool> {
-        self.core.watch_availability()
+        self.core().watch_availability()
     }
 
     /// Returns whether this node believes that it is the leader. A newer leader may already have been elected.
     pub fn is_leader(&self) -> bool {
-        self.core.view.leader() == Some(self.id())
+        self.core().view.leader() == Some(self.id())
     }
 
     /// Adds the node at `address` to the cluster as a learner, and promotes it to a voter once it has caught up.
@@ -314,7 +317,7 @@ impl Node {
     /// Returns [`ClientError::Unavailable`] if that node does not respond or this node has no network.
     pub async fn status_at(&self, address: &str) -> Result<NodeStatus> {
         const ANY: NodeId = 0;
-        self.core.transport.ask_status(ANY, address).await.map_err(ClientError::unavailable)
+        self.core().transport.ask_status(ANY, address).await.map_err(ClientError::unavailable)
     }
 
     /// Queries all members and summarizes the cluster: which members are participating, which are lagging, and how many more failures it
@@ -322,12 +325,12 @@ impl Node {
     ///
     /// This waits up to 300 ms for slow members. The result is cached for just under a second.
     pub async fn cluster_view(&self) -> Arc<ClusterView> {
-        self.core.cluster_view().await
+        self.core().cluster_view().await
     }
 
     /// Returns the expiry time of this node's TLS certificate in seconds since the Unix epoch, or `None` if TLS is off.
     pub fn certificate_expires_at(&self) -> Option<u64> {
-        self.core.transport.certificate_expires_at()
+        self.core().transport.certificate_expires_at()
     }
 
     /// Transfers leadership to the voter `to`.
@@ -346,7 +349,7 @@ impl Node {
     /// # Errors
     /// Same as [`add_learner`](Node::add_learner).
     pub async fn operate(&self, operation: Operation) -> Result<Operated> {
-        self.core.operate(operation, Forward::ToLeader).await
+        self.core().operate(operation, Forward::ToLeader).await
     }
 
     /// Compares the state of all replicas, and returns the verdict.
@@ -362,7 +365,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not cancel the check.
     pub async fn verify(&self) -> Result<CheckReport> {
-        self.core.verify().await
+        self.core().verify().await
     }
 
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.
@@ -373,7 +376,7 @@ impl Node {
     /// # Errors
     /// Returns [`ClientError::Unavailable`] with the cause if the snapshot fails. The node keeps running.
     pub async fn snapshot(&self) -> Result<LogId> {
-        self.core.snapshot().await
+        self.core().snapshot().await
     }
 
     /// Takes a snapshot for a backup and returns its contents as a stream, which [`archive::save`](crate::archive::save) can write to a
@@ -385,7 +388,7 @@ impl Node {
     /// # Errors
     /// Returns [`ClientError::Unavailable`] if the snapshot fails, or if `local` is false and no leader has a quorum.
     pub async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {
-        self.core.fetch_snapshot(local).await
+        self.core().fetch_snapshot(local).await
     }
 
     /// Opens a stream of this node's committed log entries that starts at index `from`, or at the oldest entry in the log if `from`
@@ -397,7 +400,7 @@ impl Node {
     /// # Errors
     /// Fails if the node has shut down or was removed. If entry `from` is already purged, [`Committed::next`] reports that.
     pub fn committed(&self, from: u64) -> Result<Committed> {
-        self.core.committed(from)
+        self.core().committed(from)
     }
 
     /// Waits until the node is ready to serve requests, for at most `deadline`.
@@ -412,10 +415,10 @@ impl Node {
     pub async fn wait_ready(&self, deadline: Duration) -> Result<(), StartupError> {
         let ready = async {
             loop {
-                match self.core.confirm_read(false).await {
+                match self.core().confirm_read(false).await {
                     Ok(()) => return Ok(()),
                     Err(ClientError::ShuttingDown) => return Err(ClientError::ShuttingDown.to_string()),
-                    Err(error) if self.core.view.failure().is_some() && !self.core.will_rejoin() => {
+                    Err(error) if self.core().view.failure().is_some() && !self.core().will_rejoin() => {
                         return Err(error.to_string());
                     }
                     // No leader within a call's deadline; this one's may be longer.
@@ -426,7 +429,7 @@ impl Node {
         match tokio::time::timeout(deadline, ready).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(why)) => Err(StartupError::NotReady { why }),
-            Err(_) => Err(StartupError::NotReady { why: self.core.situation() }),
+            Err(_) => Err(StartupError::NotReady { why: self.core().situation() }),
         }
     }
 
@@ -441,14 +444,14 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn failed(&self) -> StartupError {
-        StartupError::Failed { why: self.core.view.failed().await }
+        StartupError::Failed { why: self.core().view.failed().await }
     }
 
     /// Returns whether the node has failed because its data is damaged or differs from the majority's.
     ///
     /// With `repair.automatic`, the next start repairs the data directory.
     pub fn needs_repair(&self) -> bool {
-        self.core.events.journal().is_marked()
+        self.core().events.journal().is_marked()
     }
 
     /// Makes a shutdown wait a few seconds for the receiver to be dropped, so that `d-engine-backup` can upload the last entries.
@@ -463,7 +466,7 @@ impl Node {
     /// Returns the data directory that the node has opened.
     #[doc(hidden)]
     pub fn data_directory(&self) -> d_engine_core::directory::OpenDirectory {
-        let opened = self.core.events.journal().directory().cloned();
+        let opened = self.core().events.journal().directory().cloned();
         opened.unwrap_or_else(|| d_engine_core::directory::OpenDirectory::at(&self.config().node.data_dir))
     }
 
@@ -492,11 +495,12 @@ impl Node {
     /// # Cancel safety
     /// Once started, the shutdown continues in the background even if the future is dropped.
     pub async fn shutdown(&self) -> Result<(), StartupError> {
+        self.shutdown.used();
         let hanging = self.shutdown.shut_down().await;
         if !hanging.is_empty() {
             return Err(StartupError::StillRunning { threads: hanging.join(", ") });
         }
-        match self.core.view.failure() {
+        match self.core().view.failure() {
             None => Ok(()),
             Some(why) => Err(StartupError::Failed { why }),
         }
@@ -508,6 +512,7 @@ impl Deref for Node {
     type Target = KeyValue;
 
     fn deref(&self) -> &KeyValue {
+        self.shutdown.used();
         &self.key_value
     }
 }

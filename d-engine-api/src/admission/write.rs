@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine_core::command::{CHOSEN_SESSION_MIN, EncodedPut, Permissions, RANDOM_LEASE_MIN};
+use d_engine_core::command::{AppCaller, CHOSEN_SESSION_MIN, EncodedPut, Permissions, RANDOM_LEASE_MIN};
 use d_engine_core::{KvCommand, KvRequest};
 
-use super::Caller;
 use super::audit::Action;
 use super::response_size::check_response_len;
+use super::{Caller, Proof};
 use crate::{ClientError, NodeService, ReadMode, Reply, Result, check_has_users, check_is_for_callers, outcome_of};
 
 /// The maximum encoded length of a put that takes the fast path. Such a put cannot exceed the limit on keys or responses.
@@ -81,7 +81,8 @@ impl Caller {
                 },
                 Write::Opaque(command) => {
                     self.catch_up_for(forward).await?;
-                    if !self.is_checked() {
+                    let is_for_app = KvRequest::is_for_app(&command) && node.has_users();
+                    if !self.is_checked() && !is_for_app {
                         return Ok(Admitted { command, is_key_value: false });
                     }
                     self.permit("write", &[]).await?;
@@ -98,9 +99,27 @@ impl Caller {
                     (request.command, encoded) = (command, None);
                 }
             }
+            if self.name_in(&mut request.command)? {
+                encoded = None;
+            }
             check_response_len(node, &request.command, response_len_max).await?;
             Ok(Admitted { command: encoded.unwrap_or_else(|| request.encode()), is_key_value: true })
         }
+    }
+
+    /// Records the user in an application's command, or removes a caller that a client has claimed. Returns whether it changed.
+    fn name_in(&self, command: &mut KvCommand) -> Result<bool> {
+        let is_claimed = match command {
+            _ if matches!(self.proof(), Proof::Node) => return Ok(false),
+            KvCommand::AppCall { .. } => false,
+            // Without access control, a member that forwards its own call may look like any client.
+            KvCommand::AppSubmit { call, .. } => !matches!(call.caller, AppCaller::Anonymous | AppCaller::Local),
+            _ => return Ok(false),
+        };
+        Ok(match self.permissions()? {
+            Some(permissions) => command.set_app_caller(|| AppCaller::User(permissions.user().to_owned())),
+            None => is_claimed && command.set_app_caller(|| AppCaller::Anonymous),
+        })
     }
 
     async fn authorize_write(&self, command: &KvCommand) -> Result<()> {

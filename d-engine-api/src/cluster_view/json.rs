@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::{ClusterNote, ClusterView, NodeView, NoteLevel};
 use crate::{
-    BackupReport, CertificateStatus, CheckReport, DigestReport, ListenerStatus, NodeReport, Quota, RepairReport,
-    ScrubReport,
+    AppReport, BackupReport, CertificateStatus, CheckReport, DigestReport, ListenerStatus, NodeReport, Quota,
+    RepairReport, ScrubReport,
 };
 
 impl ClusterView {
@@ -28,6 +28,7 @@ impl ClusterView {
             "quorum": self.quorum(),
             "may_fail": self.may_fail(),
             "quota": self.quota().map(quota),
+            "application": self.app().map(app),
             "check": self.last_check().map(check),
             "backup": self.backup().map(backup),
             "notes": self.notes().iter().map(note).collect::<Vec<_>>(),
@@ -54,6 +55,7 @@ impl NodeReport {
         fields["quota"] = self.quota.map(quota).into();
         fields["listeners"] = self.listeners.iter().map(listener).collect();
         fields["leader_priority"] = self.leader_priority.into();
+        fields["application_version"] = self.app.as_ref().map(|app| app.version).into();
         fields["digest"] = self.digest.as_ref().map(digest).into();
         fields["check"] = self.check.as_ref().map(check).into();
         fields["scrub"] = self.scrub.as_ref().map(scrub).into();
@@ -61,6 +63,16 @@ impl NodeReport {
         fields["backup"] = self.backup.as_ref().map(backup).into();
         fields
     }
+}
+
+fn app(app: &AppReport) -> Value {
+    json!({
+        "name": app.name,
+        "version": app.wants_leader.map(|_| app.active_version),
+        "runs_on_leader": app.is_on_leader,
+        "migrating_from": app.migrating_from,
+        "parked_timers": app.parked_timers,
+    })
 }
 
 fn note(note: &ClusterNote) -> Value {

@@ -2,6 +2,7 @@
 //!
 //! `status`, `top`, `/cluster.json` and the page `/ui` show this view, so that they agree.
 
+mod app;
 mod events;
 mod identity;
 #[cfg(feature = "json")]

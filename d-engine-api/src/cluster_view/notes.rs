@@ -17,7 +17,7 @@ const REPAIR_NOTES_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterNote {
-    /// `identity`, `consistency`, `scrub`, `repair`, `backup`, `priority` or `settings`.
+    /// `identity`, `consistency`, `scrub`, `repair`, `backup`, `priority`, `settings` or `application`.
     pub topic: &'static str,
     /// Whether an operator needs to act.
     pub level: NoteLevel,
@@ -46,7 +46,7 @@ impl ClusterNote {
 
 impl ClusterView {
     /// Describes duplicate and superseded members, the last consistency check and scrub, the latest repairs, the backup, unequal
-    /// leader priorities, and settings that differ.
+    /// leader priorities, settings that differ, and the application.
     pub fn notes(&self) -> Vec<ClusterNote> {
         let mut notes = self.identity_notes();
         notes.extend(self.check_note());
@@ -55,6 +55,7 @@ impl ClusterView {
         notes.extend(self.backup_notes());
         notes.extend(self.priority_note());
         notes.extend(self.settings_notes());
+        notes.extend(self.app_notes());
         notes
     }
 

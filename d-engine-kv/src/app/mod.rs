@@ -2,10 +2,17 @@
 //!
 //! An application's rows are ordinary keys with the prefix `app/NAME/`, so reads, watches, history, permissions and snapshots cover
 //! them. Only its commands can write them. This module works on bytes; `d_engine::app` adds types.
+//!
+//! Commands run either on the leader alone, which replicates their effects, or on every replica ([`Handler::runs_on_leader`]).
 
 mod commands;
 mod context;
+mod edits;
+mod effects;
+mod executor;
+mod patched;
 mod queries;
+mod runtime;
 mod view;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,13 +23,20 @@ use d_engine_core::{Error, Result};
 
 pub(crate) use commands::run;
 pub use context::Context;
+#[doc(hidden)]
+pub use executor::{Executor, Limits, Task, Work};
 pub(crate) use queries::{answer, answer_without_state};
+#[doc(hidden)]
+pub use runtime::Runtime;
+pub use runtime::Summary;
+pub(crate) use runtime::{Applied, Attached};
 pub use view::View;
 
 /// The code of an application. Register it with [`KvStateMachine::with_handler`](crate::KvStateMachine::with_handler).
 ///
-/// Every replica runs [`apply`](Handler::apply) for every command, so its effects may depend only on the command and the
-/// [`Context`]. A new build also replays old commands, so changed behaviour must depend on [`View::version`].
+/// By default, every replica runs [`apply`](Handler::apply) for every command, so its effects may depend only on the command and
+/// the [`Context`]. A new build also replays old commands, so changed behaviour must depend on [`View::version`].
+/// [`runs_on_leader`](Handler::runs_on_leader) removes both requirements.
 ///
 /// A panic in [`since`](Handler::since), [`apply`](Handler::apply) or [`query`](Handler::query) fails that request with
 /// [`AppError::Panicked`], and the node keeps running.
@@ -46,11 +60,38 @@ pub trait Handler: Send + Sync + 'static {
     /// An error discards the command's writes, events and timers.
     fn apply(&self, cx: &mut Context<'_>, command: &[u8]) -> Result<Bytes, Failure>;
 
-    /// Evaluates a query at one point in time. It may run on a thread of the async runtime, so it should be quick.
+    /// Evaluates a query at one point in time.
     ///
     /// # Errors
     /// Returns the reason why the query cannot be decoded.
     fn query(&self, view: &View<'_>, query: &[u8]) -> Result<Bytes, String>;
+
+    /// Returns whether only the leader runs commands, and replicates their effects. It takes effect once all members agree.
+    ///
+    /// [`apply`](Handler::apply) may then run more than once for a command, of which one run takes effect.
+    fn runs_on_leader(&self) -> bool {
+        false
+    }
+
+    /// Returns the oldest version whose rows this build can read or migrate.
+    fn oldest_version(&self) -> u32 {
+        1
+    }
+
+    /// Runs one step of the migration from version `from` to the next one. After an upgrade, it is called until it is done.
+    fn migrate(&self, _cx: &mut Context<'_>, _from: u32) -> Progress {
+        Progress::Done
+    }
+}
+
+/// Whether work that runs in steps has finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use = "the work may need more steps"]
+pub enum Progress {
+    /// It has finished.
+    Done,
+    /// It needs another step.
+    More,
 }
 
 /// The reason why [`Handler::apply`] did not execute a command.
@@ -58,8 +99,8 @@ pub trait Handler: Send + Sync + 'static {
 pub enum Failure {
     /// The application's own error, which the caller receives.
     Refused(Bytes),
-    /// The command cannot be decoded. If [`Handler::since`] cannot decode it either, this replica stops: the leader could, so
-    /// skipping the command would make the replicas diverge.
+    /// The command cannot be decoded. If every replica runs it and [`Handler::since`] cannot decode it either, this replica
+    /// stops: the leader could, so skipping the command would make the replicas diverge.
     Undecodable(String),
 }
 
@@ -76,6 +117,18 @@ pub(crate) fn require<'a>(handler: Option<&'a dyn Handler>, name: &str, version:
     Err(Error::unsupported(format!(
         "the data belongs to version {version} of the application '{name}', but this program {found}; start a build \
          that includes that version or a later one"
+    )))
+}
+
+/// Checks that the handler still supports rows of `version`.
+fn check_not_retired(handler: &dyn Handler, version: u32) -> Result<()> {
+    let (name, oldest) = (handler.name(), handler.oldest_version());
+    if version >= oldest {
+        return Ok(());
+    }
+    Err(Error::unsupported(format!(
+        "the data belongs to version {version} of the application '{name}', but this build requires version {oldest} or \
+         later; start the previous build, run `d-engine app upgrade`, and let the migration finish"
     )))
 }
 

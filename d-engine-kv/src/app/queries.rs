@@ -3,19 +3,23 @@
 use d_engine_core::command::{AppError, AppStatus, MAX_PREV_BYTES};
 use d_engine_core::{KvAnswer, KvQuery, KvReject, KvView, Result};
 
-use super::view::View;
+use super::view::{Rows, View};
 use super::{Handler, check_command, contain, require};
 use crate::installed::Installed;
 
 /// Answers the queries that the node asks for every call, or before it has started. Returns `None` for any other query.
-pub(crate) fn answer_without_state(query: &KvQuery, handler: Option<&dyn Handler>, active: u32) -> Option<KvAnswer> {
+pub(crate) fn answer_without_state(
+    query: &KvQuery,
+    handler: Option<&dyn Handler>,
+    active: impl FnOnce() -> u32,
+) -> Option<KvAnswer> {
     match query {
         KvQuery::AppRunning => {
             let (name, version) = handler.map_or(("", 0), |handler| (handler.name(), handler.version()));
             Some(KvAnswer::AppRunning { name: name.to_owned(), version })
         }
         KvQuery::AppCheck { app, command } => {
-            let checked = named(handler, app).and_then(|handler| check_command(handler, command, active));
+            let checked = named(handler, app).and_then(|handler| check_command(handler, command, active()));
             Some(checked.map_or_else(rejected, |()| KvAnswer::AppChecked))
         }
         _ => None,
@@ -45,10 +49,20 @@ pub(crate) fn answer(
         status.name = app.name;
         return Ok(KvAnswer::AppStatus(status));
     };
-    let view = View::new(&rows, &app);
+    evaluate(handler, &rows, &app, query, revision)
+}
+
+/// Runs the application's code for a query.
+pub(super) fn evaluate(
+    handler: &dyn Handler,
+    rows: &dyn Rows,
+    app: &Installed,
+    query: &[u8],
+    revision: u64,
+) -> Result<KvAnswer> {
+    let view = View::new(rows, app);
     let answer = contain(|| handler.query(&view, query));
-    view.finish()?;
-    Ok(match answer {
+    Ok(match view.finish()?.and(answer) {
         Ok(Ok(answer)) if answer.len() > MAX_PREV_BYTES => {
             KvAnswer::Rejected(KvReject::ResultTooLarge { limit: MAX_PREV_BYTES as u64 })
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use d_engine_core::command::MAX_KEY_LEN;
+use d_engine_core::command::{AppError, MAX_KEY_LEN};
 use d_engine_core::{Direction, Error, KvView, Result};
 
 use crate::installed::Installed;
@@ -24,6 +24,9 @@ pub struct View<'a> {
     pub(super) app: &'a Installed,
     /// What the current command has written, by full key. `None` deletes the key.
     pub(super) writes: Writes,
+    pub(super) next_event: u64,
+    /// The first rule that the request broke.
+    pub(super) misuse: OnceCell<AppError>,
     fault: OnceCell<Error>,
     /// Stays set if the store panics, which must not be mistaken for a panic of the application.
     is_reading: Cell<bool>,
@@ -33,7 +36,15 @@ pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 impl<'a> View<'a> {
     pub(super) fn new(rows: &'a dyn Rows, app: &'a Installed) -> Self {
-        Self { rows, app, writes: Writes::new(), fault: OnceCell::new(), is_reading: Cell::new(false) }
+        Self {
+            rows,
+            app,
+            writes: Writes::new(),
+            next_event: app.next_event,
+            misuse: OnceCell::new(),
+            fault: OnceCell::new(),
+            is_reading: Cell::new(false),
+        }
     }
 
     /// Returns the value of a row.
@@ -67,7 +78,30 @@ impl<'a> View<'a> {
         self.app.time_ms
     }
 
+    /// Returns the number that the next event will get. A subscription from it delivers exactly the events after this state.
+    pub fn next_event(&self) -> u64 {
+        self.next_event
+    }
+
+    /// Returns whether only the leader runs the application's commands at present.
+    pub fn is_on_leader(&self) -> bool {
+        self.app.is_on_leader()
+    }
+
+    /// Makes the request fail with [`AppError::Misuse`], whatever the handler returns.
+    pub fn fail(&self, why: String) {
+        self.misuse.get_or_init(|| AppError::Misuse { why });
+    }
+
+    /// Ends the application's code if it has been abandoned, which frees the thread of most endless loops.
+    fn unwind_if_abandoned(&self) {
+        if self.rows.is_abandoned() && cfg!(panic = "unwind") && !std::thread::panicking() {
+            std::panic::resume_unwind(Box::new("the request was abandoned"));
+        }
+    }
+
     pub(super) fn full_key(&self, parts: &[&[u8]]) -> Vec<u8> {
+        self.unwind_if_abandoned();
         let prefix = &self.app.keys.start;
         let mut key = Vec::with_capacity(prefix.len() + parts.iter().map(|part| part.len()).sum::<usize>());
         key.extend_from_slice(prefix);
@@ -103,10 +137,9 @@ impl<'a> View<'a> {
         };
         let start = bound(start);
         let end = end.map_or_else(|| self.app.keys.end.as_deref().unwrap_or_default().to_vec(), bound);
-        let range = StoreRange::of_keys(&start, Some(&end));
-        let written = self.writes.range(start..end);
+        let written = self.writes.range::<Vec<u8>, _>(&start..&end);
         let deleted = written.clone().filter(|(_, value)| value.is_none()).count();
-        let mut found = self.read(|| self.rows.scan(range, direction, limit.saturating_add(deleted)));
+        let mut found = self.read(|| self.rows.scan(&start, &end, direction, limit.saturating_add(deleted)));
         if written.clone().next().is_some() {
             let mut merged: BTreeMap<_, _> = found.into_iter().map(|(key, value)| (key, Some(value))).collect();
             merged.extend(written.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())));
@@ -131,12 +164,13 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Returns the writes, or the store's error: a local fault must never become a replicated result.
-    pub(super) fn finish(self) -> Result<Writes> {
+    /// Returns the writes. The inner error is the first rule that the request broke. The outer one comes from the store, and must
+    /// never become a replicated result.
+    pub(super) fn finish(self) -> Result<Result<Writes, AppError>> {
         match self.fault.into_inner() {
             Some(error) => Err(error),
             None if self.is_reading.get() => Err(Error::backend("the store panicked while an application read it")),
-            None => Ok(self.writes),
+            None => Ok(self.misuse.into_inner().map_or(Ok(self.writes), Err)),
         }
     }
 }
@@ -155,7 +189,12 @@ pub(super) fn is_row_key(key: &[u8]) -> bool {
 /// The values that a view reads, by full key.
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
-    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+    fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+
+    /// Whether nobody waits for the request any more.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
 }
 
 /// For commands. The overlay keeps each record, so a chunk reads it only once.
@@ -166,9 +205,9 @@ impl Rows for RefCell<&mut Overlay<'_>> {
         Ok(overlay.record(place).cloned().map(Record::into_value))
     }
 
-    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+    fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let mut found = Vec::new();
-        self.borrow().walk(range, direction).each(&mut |key, record| {
+        self.borrow().walk(StoreRange::of_keys(start, Some(end)), direction).each(&mut |key, record| {
             found.push((user_key(&key), record.into_value()));
             Ok(found.len() < limit)
         })?;
@@ -183,9 +222,10 @@ impl Rows for Option<&dyn KvView> {
         Ok(with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?.map(Record::into_value))
     }
 
-    fn scan(&self, range: StoreRange, direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+    fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let Some(view) = self else { return Ok(Vec::new()) };
-        let (mut scan, mut found) = (Scan::new(*view, range, direction, limit), Vec::new());
+        let (mut scan, mut found) =
+            (Scan::new(*view, StoreRange::of_keys(start, Some(end)), direction, limit), Vec::new());
         while let Some((key, record)) = scan.next()? {
             found.push((key, record.into_value()));
         }

@@ -1,5 +1,7 @@
 //! An application's commands, timers and events inside the state machine.
 
+mod on_leader;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

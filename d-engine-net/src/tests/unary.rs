@@ -56,7 +56,12 @@ async fn every_operation_goes_there_and_back() {
 async fn the_app_service_carries_sessions_results_and_errors() {
     let (server, channel) = start().await;
     let (mut client, app) = (v1::app_client::AppClient::new(channel), || "a".to_owned());
-    let call = |command, session| v1::AppCallRequest { app: app(), command: Bytes::from_static(command), session };
+    let call = |command, session| v1::AppCallRequest {
+        app: app(),
+        command: Bytes::from_static(command),
+        session,
+        ..Default::default()
+    };
     for _ in 0..2 {
         let session = Some(v1::SessionHeader { session: 1, sequence: 1, lowest: 1 });
         let called = client.call(call(b"c", session)).await.unwrap().into_inner();

@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 
-use super::codec::codec;
-use super::{KeySpan, KvReject};
+use super::codec::{Field, Source, codec};
+use super::{KeySpan, KvCommand, KvReject};
 
 /// The maximum number of timers that one [`AppFire`](super::KvCommand::AppFire) runs.
 pub const MAX_TIMERS_FIRED: usize = 128;
-/// The number of an application's newest events that are kept.
+/// The maximum number of an application's events that are kept.
 pub const APP_EVENTS_KEPT: u64 = 10_000;
 /// The maximum size of an application's row, event, timer command or output, in bytes.
 pub const MAX_APP_VALUE_LEN: usize = 2 << 20;
 const NAME_LEN_MAX: usize = 64;
+const ONCE_KEY_LEN_MAX: usize = 256;
 
 /// The inputs of a command that differ between nodes. The leader fills them in, so that every replica uses the same ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,6 +34,119 @@ impl Stamp {
 }
 
 codec! { struct Stamp { time_ms, seed, [is_full] } }
+
+/// A command for an application, with the details that only the leader needs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct AppSubmission {
+    /// The command, in the application's own encoding.
+    pub command: Bytes,
+    /// The first version of the application that understands the command, or 0 if the caller does not say.
+    pub since: u32,
+    /// The idempotency key: 1 to 256 bytes. A later call of the same user with this key returns the first result.
+    pub key: Option<Bytes>,
+    /// The node that receives the call sets this field.
+    pub caller: AppCaller,
+}
+
+impl AppSubmission {
+    /// Creates a call without any details.
+    pub fn new(command: impl Into<Bytes>) -> Self {
+        Self { command: command.into(), ..Self::default() }
+    }
+
+    /// Returns the request for the application `app`, at the lowest feature level that can express it.
+    pub fn into_command(self, app: String) -> KvCommand {
+        match self {
+            Self { command, since: ..=1, key: None, caller: AppCaller::Anonymous } => {
+                KvCommand::AppCall { stamp: Stamp::default(), app, command }
+            }
+            call => KvCommand::AppSubmit { app, call: Box::new(call) },
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), AppError> {
+        match self.key.as_ref().map(Bytes::len) {
+            None | Some(1..=ONCE_KEY_LEN_MAX) => Ok(()),
+            Some(len) => Err(AppError::Misuse {
+                why: format!("the idempotency key is {len} bytes long; use 1 to {ONCE_KEY_LEN_MAX} bytes"),
+            }),
+        }
+    }
+}
+
+codec! { struct AppSubmission { command, since, key, caller } }
+
+impl Field for Box<AppSubmission> {
+    fn encoded_len(&self) -> usize {
+        (**self).encoded_len()
+    }
+
+    fn encode_into(&self, out: &mut Vec<u8>) {
+        (**self).encode_into(out);
+    }
+
+    fn decode_from(source: &mut Source<'_>) -> crate::Result<Self> {
+        AppSubmission::decode_from(source).map(Self::new)
+    }
+}
+
+/// The origin of an application's command.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum AppCaller {
+    /// A client while access control is off, or any caller of an application that runs on every replica.
+    #[default]
+    Anonymous,
+    /// A client that has authenticated as this user.
+    User(String),
+    /// The process of a member. While access control is off, a client can claim this too.
+    Local,
+    /// One of the application's timers.
+    Timer,
+}
+
+codec! { enum AppCaller "{}: caller" {
+    1 = Anonymous,
+    2 = User(name),
+    3 = Local,
+    4 = Timer,
+} }
+
+/// An admin's change to an application's data. Keys are relative to the application's [prefix](app_prefix).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AppEdit {
+    /// Inserts or replaces a row.
+    SetRow {
+        /// The row's key.
+        key: Bytes,
+        /// Its value, in the application's own encoding.
+        value: Bytes,
+    },
+    /// Deletes a row.
+    DeleteRow {
+        /// The row's key.
+        key: Bytes,
+    },
+    /// Removes a waiting or parked timer.
+    CancelTimer {
+        /// The timer's name.
+        name: String,
+    },
+    /// Makes a parked timer due.
+    RetryTimer {
+        /// The timer's name.
+        name: String,
+    },
+}
+
+codec! { enum AppEdit "{}: edit" {
+    1 = SetRow { key, value },
+    2 = DeleteRow { key },
+    3 = CancelTimer { name },
+    4 = RetryTimer { name },
+} }
 
 /// The state of an application on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -84,7 +198,7 @@ pub enum AppError {
     /// The application's code panicked. The message is not included, because it can differ between replicas.
     #[error("the application panicked, so the request changed no data; see the node's output for the panic message")]
     Panicked,
-    /// The application broke a rule of the engine, such as a size limit.
+    /// The application broke a rule of the engine, such as a size or time limit.
     #[error("{why}")]
     Misuse {
         /// The rule.
@@ -108,7 +222,7 @@ pub enum AppError {
         /// Which member, and what to do about it.
         why: String,
     },
-    /// The requested events are older than the newest [`APP_EVENTS_KEPT`].
+    /// The requested events are no longer kept.
     #[error("the events before number {first} have been discarded; query the current state, then subscribe again")]
     EventsDiscarded {
         /// The oldest event that is kept.

@@ -154,6 +154,13 @@ pub enum KvOutcome {
         /// How many of them panicked or exceeded a limit.
         failed: u64,
     },
+    /// The effects of an application's commands were applied. Only the leader sees this outcome.
+    AppApplied {
+        /// The encoded outcome of each command.
+        outcomes: Vec<Bytes>,
+    },
+    /// The entry was made for another state of the application, and changed nothing. The leader handles the request again.
+    AppStale,
 }
 
 /// The result of one operation.
@@ -226,6 +233,8 @@ codec! { enum KvOutcome "{} of kind" {
     17 = AppInstalled { revision, version },
     18 = AppCalled { revision, succeeded, output },
     19 = AppFired { revision, fired, failed },
+    20 = AppApplied { outcomes },
+    21 = AppStale,
 } }
 
 impl KvOutcome {

@@ -10,6 +10,9 @@ use crate::{Error, Result};
 const ACCESS: u8 = 15;
 const APP_INSTALL: u8 = 20;
 const APP_FIRE: u8 = 22;
+const APP_SUBMIT: u8 = 25;
+const APP_EDIT: u8 = 26;
+const APP_MIGRATE: u8 = 29;
 
 /// Identifies a command within a session, so that it is applied only once even if it is proposed repeatedly.
 ///
@@ -103,12 +106,12 @@ impl KvRequest {
         out.into()
     }
 
-    /// Returns whether an encoded request changes the access settings, the history or an application's version. Reads only the
-    /// envelope.
+    /// Returns whether an encoded request changes the access settings, the history or an application's version, or edits an
+    /// application's data. Reads only the envelope.
     pub fn is_administrative(bytes: &[u8]) -> bool {
         const HISTORY_LIMIT: u8 = 17;
         const COMPACT: u8 = 18;
-        matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT | APP_INSTALL, ..])
+        matches!(bytes, [VERSION, _, ACCESS | HISTORY_LIMIT | COMPACT | APP_INSTALL | APP_EDIT, ..])
     }
 
     /// Returns whether an encoded request changes the access settings. Reads only the envelope.
@@ -116,9 +119,9 @@ impl KvRequest {
         matches!(bytes, [VERSION, _, ACCESS, ..])
     }
 
-    /// Returns whether an encoded request is an `AppInstall`, `AppCall` or `AppFire`. Reads only the envelope.
+    /// Returns whether an encoded request is for an application. Reads only the envelope.
     pub fn is_for_app(bytes: &[u8]) -> bool {
-        matches!(bytes, [VERSION, _, APP_INSTALL..=APP_FIRE, ..])
+        matches!(bytes, [VERSION, _, APP_INSTALL..=APP_FIRE | APP_SUBMIT..=APP_MIGRATE, ..])
     }
 
     /// Decodes the output of [`encode`](KvRequest::encode) or [`KvCommand::encode`]. Keys and values are slices of `bytes`.

@@ -4,6 +4,8 @@ use rmp_serde::decode::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::shape;
+
 /// The deepest nesting of arrays and maps in a command or a query.
 const DEPTH_MAX: usize = 64;
 
@@ -15,6 +17,22 @@ pub(super) fn try_encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, St
     match rmp_serde::encode::write_named(&mut bytes, value) {
         Ok(()) => Ok(bytes),
         Err(error) => Err(format!("cannot encode a value of type {}: {error}", std::any::type_name::<T>())),
+    }
+}
+
+/// Encodes a value only if decoding it gives the same value back.
+pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, String> {
+    let (bytes, name) = (try_encode(value)?, std::any::type_name::<T>());
+    match decode::<T>(&bytes) {
+        Ok(decoded) if shape::of(&decoded) == shape::of(value) => Ok(bytes),
+        Ok(_) => Err(format!(
+            "a value of type {name} would be read back as a different one; replace `Some(None)` and `Some(())` with an enum \
+             or a bool, and check its untagged enums and skipped fields"
+        )),
+        Err(why) => Err(format!(
+            "a value could not be read back ({why}); check its skipped fields, and note that serde's `tag`, `untagged` and \
+             `flatten` cannot hold 128-bit numbers or types with a compact form, such as `IpAddr`"
+        )),
     }
 }
 

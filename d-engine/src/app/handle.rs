@@ -3,7 +3,9 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use bytes::Bytes;
 use d_engine_api::{AppEvents, ClientError, KeyValue, ReadMode, Reason};
+use d_engine_core::command::AppSubmission;
 
 use super::{App, AppStatus, Data, codec};
 
@@ -32,8 +34,32 @@ impl<A: App> Handle<A> {
     /// # Cancel safety
     /// Dropping the future does not cancel the command; it may still be applied.
     pub async fn call(&self, command: A::Command) -> Result<Result<A::Output, A::Error>, ClientError> {
-        let command = codec::try_encode(&command).map_err(ClientError::malformed)?;
-        match self.store.app_call(A::NAME, command).await?.result {
+        self.submit(None, command).await
+    }
+
+    /// Like [`call`](Handle::call), but safe to repeat after [`ClientError::Unknown`] or a crash of the caller.
+    ///
+    /// For 24 hours, further calls with this `key` return the first output or error of [`App::apply`], whatever their command. A key
+    /// is 1 to 256 bytes long, and each user has separate keys.
+    ///
+    /// # Errors
+    /// The same as for [`call`](Handle::call). A rejected call does not use up the key.
+    pub async fn call_once(
+        &self,
+        key: impl AsRef<[u8]>,
+        command: A::Command,
+    ) -> Result<Result<A::Output, A::Error>, ClientError> {
+        self.submit(Some(Bytes::copy_from_slice(key.as_ref())), command).await
+    }
+
+    async fn submit(
+        &self,
+        key: Option<Bytes>,
+        command: A::Command,
+    ) -> Result<Result<A::Output, A::Error>, ClientError> {
+        let mut call = AppSubmission::new(codec::encode_exactly(&command).map_err(ClientError::malformed)?);
+        (call.since, call.key) = (A::since(&command), key);
+        match self.store.app_submit(A::NAME, call).await?.result {
             Ok(output) => codec::decode(&output).map(Ok).map_err(|why| {
                 tracing::warn!(app = A::NAME, why, "a command was applied, but its output cannot be decoded");
                 ClientError::Unknown
@@ -55,7 +81,7 @@ impl<A: App> Handle<A> {
     /// # Errors
     /// The same as for [`query`](Handle::query).
     pub async fn query_in_mode(&self, query: A::Query, mode: ReadMode) -> Result<A::Answer, ClientError> {
-        let query = codec::try_encode(&query).map_err(ClientError::malformed)?;
+        let query = codec::encode_exactly(&query).map_err(ClientError::malformed)?;
         decode::<A, _>("the answer to a query", &self.store.app_query(A::NAME, query, mode).await?.answer)
     }
 
@@ -71,6 +97,8 @@ impl<A: App> Handle<A> {
     }
 
     /// Activates the [`App::VERSION`] that the members run, and returns it. This cannot be undone, and requires the admin permission.
+    ///
+    /// It returns after the first step of the [migration](App::migrate). If that step fails, the old version stays active.
     ///
     /// # Errors
     /// `Rejected` with [`AppError::MemberBehind`](super::AppError::MemberBehind) if a member is unreachable or runs older code.

@@ -7,7 +7,7 @@ use d_engine_core::Direction;
 use d_engine_kv::app::{self as untyped, Failure, Handler};
 
 use super::context::{Reads, Writes};
-use super::{App, Context, View, codec};
+use super::{App, Caller, Context, Progress, View, codec};
 
 pub(super) struct Typed<A>(PhantomData<fn() -> A>);
 
@@ -18,9 +18,10 @@ impl<A: App> Typed<A> {
 
     pub(super) fn apply_to(writes: &mut dyn Writes, command: &[u8]) -> Result<Bytes, Failure> {
         let command = codec::decode_request(command).map_err(Failure::Undecodable)?;
-        match A::apply(&mut Context::new(writes), command) {
-            Ok(output) => Ok(codec::encode(&output).into()),
-            Err(error) => Err(Failure::Refused(codec::encode(&error).into())),
+        let mut cx = Context::new(writes);
+        match A::apply(&mut cx, command) {
+            Ok(output) => Ok(cx.encode(&output).into()),
+            Err(error) => Err(Failure::Refused(cx.encode(&error).into())),
         }
     }
 }
@@ -43,8 +44,20 @@ impl<A: App> Handler for Typed<A> {
     }
 
     fn query(&self, view: &untyped::View<'_>, query: &[u8]) -> Result<Bytes, String> {
-        let answer = A::query(&View::new(view), codec::decode_request(query)?);
-        Ok(codec::encode(&answer).into())
+        let view = View::new(view);
+        Ok(view.encode(&A::query(&view, codec::decode_request(query)?)).into())
+    }
+
+    fn runs_on_leader(&self) -> bool {
+        A::RUNS_ON_LEADER
+    }
+
+    fn oldest_version(&self) -> u32 {
+        A::OLDEST_VERSION
+    }
+
+    fn migrate(&self, cx: &mut untyped::Context<'_>, from: u32) -> Progress {
+        A::migrate(&mut Context::new(cx), from)
     }
 }
 
@@ -72,6 +85,14 @@ macro_rules! reads_through_view {
 
             fn now_ms(&self) -> u64 {
                 untyped::View::now_ms(self)
+            }
+
+            fn next_event(&self) -> u64 {
+                untyped::View::next_event(self)
+            }
+
+            fn fail(&self, why: String) {
+                untyped::View::fail(self, why);
             }
         }
     };
@@ -103,5 +124,17 @@ impl Writes for untyped::Context<'_> {
 
     fn random(&mut self) -> u64 {
         untyped::Context::random(self)
+    }
+
+    fn clear(&mut self, start: &[u8], end: Option<&[u8]>) -> Progress {
+        untyped::Context::clear(self, start, end)
+    }
+
+    fn caller(&self) -> &Caller {
+        untyped::Context::caller(self)
+    }
+
+    fn checks_values(&self) -> bool {
+        self.is_on_leader()
     }
 }

@@ -1,6 +1,6 @@
 //! The order-preserving encoding of a table's keys.
 
-/// A key of a [`Table`](super::Table): an integer, `bool`, `String`, `Vec<u8>`, byte array, `()`, or a tuple of up to four keys.
+/// A key of a [`Table`](super::Table): an integer, `bool`, `String`, `Vec<u8>`, byte array, `()`, or a tuple of up to eight keys.
 ///
 /// Encoded keys sort like the values. Integers are big-endian. A string at the end of a key is stored unchanged, so the row `alice` of the
 /// table `accounts` is the key `app/NAME/accounts/alice`.
@@ -129,22 +129,27 @@ impl Key for () {
 
 macro_rules! tuple {
     ($($part:ident $index:tt),*; $last:ident $last_index:tt) => {
-        impl<$($part: Key,)* $last: Key> Key for ($($part,)* $last) {
+        impl<$($part: Key,)* $last: Key> Key for ($($part,)* $last,) {
             fn encode(&self, is_last: bool, out: &mut Vec<u8>) {
                 $(self.$index.encode(false, out);)*
                 self.$last_index.encode(is_last, out);
             }
 
             fn decode(is_last: bool, input: &mut &[u8]) -> Option<Self> {
-                Some(($($part::decode(false, input)?,)* $last::decode(is_last, input)?))
+                Some(($($part::decode(false, input)?,)* $last::decode(is_last, input)?,))
             }
         }
     };
 }
 
+tuple!(; A 0);
 tuple!(A 0; B 1);
 tuple!(A 0, B 1; C 2);
 tuple!(A 0, B 1, C 2; D 3);
+tuple!(A 0, B 1, C 2, D 3; E 4);
+tuple!(A 0, B 1, C 2, D 3, E 4; F 5);
+tuple!(A 0, B 1, C 2, D 3, E 4, F 5; G 6);
+tuple!(A 0, B 1, C 2, D 3, E 4, F 5, G 6; H 7);
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,12 @@
-//! Laws that find non-determinism and incompatible changes in an application. [`app_tests!`](crate::app_tests) runs them as tests.
+//! Laws that find panics and incompatible changes in an application. [`app_tests!`](crate::app_tests) runs them as tests.
 //!
 //! The laws build a log from generated commands, with timers and with an upgrade to each version in turn. They apply it to the real state
-//! machine, and compare the result, rows, events and timers of each command between runs. They cannot find a fault in code that the
-//! generated commands do not reach.
+//! machine, and check the result, rows, events and timers of each command. If every replica runs the application
+//! ([`App::RUNS_ON_LEADER`]), they also check that it is deterministic. They cannot find a fault in code that the generated commands
+//! do not reach.
 
 mod effects;
+mod formats;
 mod names;
 mod recording;
 mod replica;
@@ -126,7 +128,12 @@ impl<A: App> Laws<A> {
     /// Checks that the same log has the same effects when it is applied again, and when another process applies it a second later.
     ///
     /// `test` is the path of the calling test, including the crate, as `module_path!` gives it. The second process runs that test.
+    ///
+    /// An application that runs on the leader passes without a check, because its replicas only copy rows.
     pub fn replicas_agree(&self, test: &str) -> Result<(), Violation> {
+        if A::RUNS_ON_LEADER {
+            return Ok(());
+        }
         if let Some(exchange) = std::env::var_os(EXCHANGE) {
             let log: Vec<Step> = recording::read(&Path::new(&exchange).join("log"))?;
             return recording::write(&Path::new(&exchange).join("trace"), &replica::run::<A>(&log)?);
@@ -140,7 +147,12 @@ impl<A: App> Laws<A> {
     }
 
     /// Checks that a replica which applies the log in random chunks, and is replaced by its snapshot in between, reaches the same state.
+    ///
+    /// Like [`replicas_agree`](Self::replicas_agree), it applies only to an application that every replica runs.
     pub fn chunks_and_snapshots_change_nothing(&self) -> Result<(), Violation> {
+        if A::RUNS_ON_LEADER {
+            return Ok(());
+        }
         let log = self.log()?;
         let (mut steady, mut restored) = (Replica::new::<A>()?, Replica::new::<A>()?);
         let mut rng = Rng::with_seed(self.seed);
@@ -174,12 +186,12 @@ impl<A: App> Laws<A> {
         Ok(())
     }
 
-    /// Generates commands with timers in between, first at version 1 and then at each later version.
+    /// Generates commands with timers in between, first at the oldest version and then at each later version.
     fn log(&self) -> Result<Vec<Step>, Violation> {
         let mut rng = Rng::with_seed(self.seed);
         let mut time_ms = 1_700_000_000_000;
         let mut log = Vec::new();
-        for version in 1..=A::VERSION {
+        for version in A::OLDEST_VERSION..=A::VERSION {
             let mut actions = vec![Action::Activate(version)];
             for _ in 0..COMMANDS {
                 let command = (self.generate)(&mut rng);
@@ -187,7 +199,7 @@ impl<A: App> Laws<A> {
                 if since > A::VERSION {
                     return Err(format!("App::since returns {since}, but App::VERSION is {}", A::VERSION).into());
                 }
-                let command = codec::try_encode(&command)?;
+                let command = codec::encode_exactly(&command)?;
                 codec::decode_request::<A::Command>(&command)
                     .map_err(|why| format!("the command {} cannot be decoded: {why}", effects::show(&command)))?;
                 actions.extend((since <= version).then_some(Action::Call(command)));

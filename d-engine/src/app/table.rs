@@ -1,5 +1,6 @@
 //! Typed tables, and where their rows are stored.
 
+use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -38,14 +39,33 @@ impl<K: Key, V: Data> Table<K, V> {
     }
 
     pub(super) fn key_at(self, location: &[u8]) -> K {
-        let mut rest = &location[self.name.len() + 1..];
-        let key = K::decode(true, &mut rest).filter(|_| rest.is_empty());
-        key.unwrap_or_else(|| mismatch(location, &format!("its key is not a valid {}", std::any::type_name::<K>())))
+        Self::decode_key(&location[self.name.len() + 1..]).unwrap_or_else(|why| mismatch(location, &why))
+    }
+
+    fn decode_key(mut bytes: &[u8]) -> Result<K, String> {
+        let key = K::decode(true, &mut bytes).filter(|_| bytes.is_empty());
+        key.ok_or_else(|| format!("its key is not a valid {}", type_name::<K>()))
+    }
+
+    pub(super) fn schema(self) -> Schema {
+        let check = |key: &[u8], value: &[u8]| Self::decode_key(key).and_then(|_| codec::decode::<V>(value)).map(drop);
+        Schema { table: self.name, key: type_name::<K>(), value: type_name::<V>(), check }
     }
 
     pub(super) fn value_at(location: &[u8], value: &[u8]) -> V {
         codec::decode(value).unwrap_or_else(|why| mismatch(location, &why))
     }
+}
+
+/// A table with its types erased.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "testing"), expect(dead_code, reason = "only the laws read it"))]
+pub(super) struct Schema {
+    pub(super) table: &'static str,
+    pub(super) key: &'static str,
+    pub(super) value: &'static str,
+    /// Decodes a row's key, without the table's name, and its value.
+    pub(super) check: fn(&[u8], &[u8]) -> Result<(), String>,
 }
 
 /// Fails the request. Treating the row as absent would let the command overwrite it.

@@ -10,6 +10,7 @@ use std::sync::{Arc, RwLock};
 use d_engine_api::{ReadMode, revision_query};
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{KvAnswer, StateMachine};
+use d_engine_kv::app::Runtime;
 
 use crate::util::threads::catch;
 
@@ -72,6 +73,11 @@ impl MachineHandle {
 pub(crate) fn answers_key_value_queries(machine: &dyn StateMachine) -> bool {
     let Ok(Ok((answer, _))) = catch(|| machine.read_at(revision_query().encode())) else { return false };
     matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. }))
+}
+
+/// Returns the built-in state machine's link to its application's code.
+pub(crate) fn app_runtime(machine: &dyn StateMachine) -> Option<Runtime> {
+    machine.app_runtime()?.downcast_ref().cloned()
 }
 
 /// A number for the current thread, assigned in order of first use.

@@ -146,6 +146,8 @@ sections! {
         ///
         /// Allow time for several elections, so that requests survive a leader failure.
         request_timeout_ms: u64 = 5000, MS.from(1);
+        /// Time after which the leader abandons an application's command, timer or migration step, which then has no effect.
+        app_command_timeout_ms: u64 = 2000, MS.from(100);
         /// Maximum number of client connections.
         ///
         /// Further connections are refused. When this limit or one of the following limits is exceeded, the error names the key.

@@ -4,7 +4,7 @@ use super::NodeConfig;
 use super::key::key;
 
 /// Limits that follow each node's memory differ on purpose, and the smallest quota applies whichever node leads.
-const SHARED: [&str; 13] = [
+const SHARED: [&str; 14] = [
     "raft.election_timeout_min_ms",
     "raft.heartbeat_interval_ms",
     "raft.clock_drift_ppm",
@@ -12,6 +12,7 @@ const SHARED: [&str; 13] = [
     "limits.max_value_bytes",
     "limits.max_txn_ops",
     "limits.max_history_bytes",
+    "limits.app_command_timeout_ms",
     "snapshot.max_entries_behind",
     "snapshot.transfer_bytes_per_s",
     "repair.check_interval_ms",

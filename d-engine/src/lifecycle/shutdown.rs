@@ -1,6 +1,6 @@
 //! Shuts a node down: stops all of its parts in the right order.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -33,7 +33,12 @@ pub(crate) struct Shutdown {
     watcher: Mutex<Option<AbortHandle>>,
     /// See [`Node::delay_shutdown`](crate::Node::delay_shutdown).
     pub(crate) last_call: watch::Sender<Option<bool>>,
+    hold: OnceLock<Weak<Hold>>,
+    first_use: Once,
 }
+
+/// Keeps a node running without a handle.
+pub(crate) type Hold = Mutex<Option<Arc<Shutdown>>>;
 
 impl Shutdown {
     pub(crate) fn new(node: Arc<NodeCore>, threads: Vec<JoinHandle<()>>) -> Self {
@@ -43,7 +48,23 @@ impl Shutdown {
             ended: OnceCell::new(),
             watcher: Mutex::default(),
             last_call: watch::Sender::default(),
+            hold: OnceLock::new(),
+            first_use: Once::new(),
         }
+    }
+
+    /// Keeps the node running for a program that discards its handle. A program that uses the handle may rely on dropping it to
+    /// stop the node, so the first use ends the hold.
+    pub(crate) fn hold_while_unused(self: &Arc<Self>) -> Arc<Hold> {
+        let hold = Arc::new(Mutex::new(Some(Arc::clone(self))));
+        self.hold.get_or_init(|| Arc::downgrade(&hold));
+        hold
+    }
+
+    /// Returns the node to a handle that is being used.
+    pub(crate) fn used(&self) -> &Arc<NodeCore> {
+        self.first_use.call_once(|| drop(self.hold.get().and_then(Weak::upgrade).and_then(|hold| lock(&hold).take())));
+        &self.node
     }
 
     /// Takes the task that waits for the builder's watch: it ends with the node.

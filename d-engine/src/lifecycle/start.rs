@@ -114,6 +114,11 @@ async fn run(setup: Setup) -> Started {
             let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
             // This also proves that the snapshots and the journal were opened in the same directory as the stores.
             check_dir().inspect_err(|_| drop(machine.stop()))?;
+            if let Some(app) = crate::apply::machine::app_runtime(&*machine) {
+                app.serve()
+                    .inspect_err(|_| drop(machine.stop()))
+                    .map_err(crate::error::StartupStep::StartingMachine.failed())?;
+            }
             if recovered.is_name_missing {
                 crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
             }
@@ -404,7 +409,9 @@ fn watch_shutdown(mut shutdown: watch::Receiver<()>, ending: &Arc<Shutdown>) {
         return;
     }
     let node = Arc::downgrade(ending);
+    let held = ending.hold_while_unused();
     let task = tokio::spawn(async move {
+        let _held = held;
         // A change and the sender's end mean the same.
         let _ = shutdown.changed().await;
         if let Some(node) = node.upgrade() {

@@ -47,7 +47,7 @@ pub(crate) use tasks::revision_bump::{JUMP_MAX, SHORT_JUMP};
 /// The highest [feature level](d_engine_core::KvCommand::feature_level) that this version can apply, which peers learn in the
 /// handshake. Unlike the cluster's own level ([`d_engine_raft::FEATURE_LEVEL`]), it is not written to the log, so a node can be
 /// downgraded.
-pub(crate) const FEATURE_LEVEL: u32 = 3;
+pub(crate) const FEATURE_LEVEL: u32 = 4;
 
 /// How long a call waits before it asks again, unless an election ends earlier.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -178,7 +178,11 @@ impl NodeCore {
                         if let Err(error) = self.check_reaches(leader) {
                             break error;
                         }
-                        match self.transport.propose(leader, command.clone(), deadline).await {
+                        let forwarded = match self.is_for_app(&command) {
+                            true => self.forward_for_app(leader, &command, deadline),
+                            false => self.transport.propose(leader, command.clone(), deadline),
+                        };
+                        match forwarded.await {
                             Ok(Attempt::Done(reply)) => {
                                 spans::passed_on(leader, &reply);
                                 return Ok(reply);
@@ -196,15 +200,19 @@ impl NodeCore {
                             Ok(reservation) => reservation,
                             Err(error) => break error,
                         };
-                        let prepared = match self.is_for_app(&command) {
-                            true => self.prepare_for_app(&command, deadline).await,
-                            false => Ok(command.clone()),
+                        let attempt = if self.is_for_app(&command) {
+                            self.propose_for_app(&command, deadline).await
+                        } else {
+                            let reply = match self
+                                .serving()
+                                .and_then(|events| Ok(events.propose(command.clone(), deadline)?))
+                            {
+                                Ok(proposed) => proposed.reply(),
+                                Err(error) => break error,
+                            };
+                            self.outcome_here(reply.await)
                         };
-                        let reply = match prepared.and_then(|command| Ok(self.serving()?.propose(command, deadline)?)) {
-                            Ok(proposed) => proposed.reply(),
-                            Err(error) => break error,
-                        };
-                        match self.outcome_here(reply.await) {
+                        match attempt {
                             Ok(Attempt::Done(reply)) => return Ok(reply),
                             Ok(Attempt::NotLeader) if forward == Forward::Never => break self.not_leader(),
                             Ok(Attempt::NotLeader) => {}
@@ -252,7 +260,10 @@ impl NodeCore {
     /// Asks the state machine.
     pub(crate) async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
         self.make_fresh(query.len(), mode).await?;
-        self.read_here(query)
+        let Some(asked) = self.app_query_in(&query).map(|query| self.ask_app(query)) else {
+            return self.read_here(query);
+        };
+        asked.await.map(|(at, answer)| Reply { at, response: answer.encode() })
     }
 
     /// Asks the state machine for a key.

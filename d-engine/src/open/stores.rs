@@ -39,6 +39,8 @@ pub(crate) struct Parts {
     pub(crate) may_replace_machine: bool,
     /// Adds an application to the built-in machine.
     pub(crate) extend: Option<Extend>,
+    /// The names of the typed applications that the builder was given.
+    pub(crate) apps: Vec<&'static str>,
     /// The data directory, as of the first time that it was found. A volatile node has none.
     pub(crate) dir: Option<OpenDirectory>,
     /// The cluster that the data directory must belong to.
@@ -74,6 +76,7 @@ impl Parts {
             open_machine: self.open_machine.clone(),
             may_replace_machine: self.may_replace_machine,
             extend: self.extend.clone(),
+            apps: self.apps.clone(),
             dir: self.dir.clone(),
             expected: self.expected.clone(),
             store_dirs: Vec::new(),
@@ -129,6 +132,10 @@ impl Parts {
             ),
             (Some(AnyBackend { name, .. }), _) if self.opened_by.is_some_and(|other| other != name) => format!(
                 "d_engine::open has already opened the data directory, but not with \"{name}\"; use Node::builder instead"
+            ),
+            _ if self.apps.len() > 1 => format!(
+                "NodeBuilder::app was called for '{}', but a cluster runs one application; combine their commands in one enum",
+                self.apps.join("' and for '")
             ),
             _ if (self.machine.is_some() || self.open_machine.is_some()) && self.extend.is_some() => {
                 "an application runs in the built-in state machine, which NodeBuilder::state_machine replaces; remove \

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine::app::laws::{Laws, Violation};
-use d_engine::app::{App, Context, Table, View};
+use d_engine::app::{App, Context, Data, Key, Table, View};
 use serde::{Deserialize, Serialize};
 
 const CORRECT: u8 = 0;
@@ -46,9 +46,10 @@ struct Item {
 
 const ITEMS: Table<String, Item> = Table::new("items");
 
-struct Items<const FAULT: u8>;
+struct Items<const FAULT: u8, const ON_LEADER: bool = false>;
 
-impl<const FAULT: u8> App for Items<FAULT> {
+impl<const FAULT: u8, const ON_LEADER: bool> App for Items<FAULT, ON_LEADER> {
+    const RUNS_ON_LEADER: bool = ON_LEADER;
     const NAME: &str = "items";
     const VERSION: u32 = if FAULT >= GATED { 2 } else { 1 };
     type Command = Command;
@@ -232,4 +233,51 @@ fn a_new_command_field_at_its_default_value_needs_no_new_version() {
     Laws::<New>::new(|_| New::default()).recorded_versions_are_compatible(&dir).unwrap();
     let urgent = Laws::<New>::new(|_| New { name: 0, priority: 1 });
     assert_names(urgent.recorded_versions_are_compatible(&dir), &["`priority`"]);
+}
+
+#[test]
+fn an_application_on_the_leader_need_not_be_deterministic() {
+    let laws =
+        Laws::<Items<FINE_CLOCK, true>>::new(|rng| Command::Add { name: rng.char('a'..='h').into(), colour: None });
+    let dir = tempfile::tempdir().unwrap();
+    laws.record(&dir).unwrap();
+    laws.recorded_versions_are_compatible(&dir).unwrap();
+    laws.replicas_agree("unused").unwrap();
+    laws.chunks_and_snapshots_change_nothing().unwrap();
+    laws.retries_and_errors_change_nothing().unwrap();
+}
+
+#[test]
+fn a_changed_type_of_key_or_value_is_named() {
+    struct Plain<K, V>(K, V);
+
+    impl<K: Key + Default + 'static, V: Data + Default + 'static> App for Plain<K, V> {
+        const NAME: &str = "plain";
+        type Command = ();
+        type Output = ();
+        type Error = ();
+        type Query = ();
+        type Answer = ();
+        type Event = ();
+
+        fn apply(cx: &mut Context<'_, Self>, (): ()) -> Result<(), ()> {
+            cx.put(Table::<K, V>::new("rows"), &K::default(), &V::default());
+            Ok(())
+        }
+
+        fn query(_: &View<'_>, (): ()) {}
+    }
+
+    fn check<A: App<Command = ()>>(dir: &tempfile::TempDir) -> Result<(), Violation> {
+        Laws::<A>::new(|_| ()).recorded_versions_are_compatible(dir)
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    Laws::<Plain<(u64, String), u8>>::new(|_| ()).record(&dir).unwrap();
+    check::<Plain<(u64, String), Option<u64>>>(&dir).unwrap();
+    assert_names(check::<Plain<(i64, String), u8>>(&dir), &["`rows` was (u64, String) and is now (i64, String)"]);
+    assert_names(check::<Plain<(u64, String), String>>(&dir), &["no longer readable", "the row rows/"]);
+    // Version 0.3.1 recorded no key types.
+    std::fs::remove_file(dir.path().join("plain-1.tables")).unwrap();
+    assert_names(check::<Plain<u32, u8>>(&dir), &["its key is not a valid u32"]);
 }

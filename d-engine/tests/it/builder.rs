@@ -159,3 +159,19 @@ async fn a_state_machine_is_opened_only_after_the_directory_is_accepted() {
     assert!(dir.path().join("state").exists());
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_handle_was_never_used_runs_until_the_shutdown_signal() {
+    let tcp = crate::support::OverTcp::new(1);
+    let (shutdown, signal) = tokio::sync::watch::channel(());
+    let start = || NodeBuilder::new(tcp.founder(1), signal.clone()).start();
+    // Dropping a handle that was used still stops the node, and frees its directory.
+    start().await.unwrap().wait_ready(crate::support::WITHIN).await.unwrap();
+    crate::support::until("the port is free", || std::net::TcpStream::connect(tcp.address(1)).is_err()).await;
+
+    start().await.unwrap();
+    let client = d_engine::Client::new([tcp.address(1)]).unwrap();
+    crate::support::eventually(|| client.put("k", "v")).await;
+    shutdown.send(()).unwrap();
+    crate::support::until("the node stops", || std::net::TcpStream::connect(tcp.address(1)).is_err()).await;
+}

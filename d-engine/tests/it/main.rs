@@ -4,8 +4,10 @@
 
 mod access;
 mod access_floor;
+mod app_faults;
 mod app_handlers;
 mod app_laws;
+mod app_local;
 mod availability;
 mod backends;
 mod backends_agree;

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
 use d_engine::app::{App, AppError, Context, Events, Handle, Table, View};
 use d_engine::archive::{SaveOptions, save};
+use d_engine::command::AppEdit;
 use d_engine::config::Engine;
 use d_engine::key_value::{Reason, Watch, Watched};
 use d_engine::recovery::{Restore, Survivor, restore};
@@ -18,7 +19,7 @@ use d_engine::{ClientError, LocalRouter, Node, NodeBuilder, NodeConfig, ReadMode
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::support::{WITHIN, client_of, digests_are_equal, eventually, founder_in_process, ready, shut_down};
+use crate::support::{WITHIN, client_of, digests_are_equal, eventually, founder_in_process, ready, shut_down, until};
 
 #[derive(Clone, Serialize, Deserialize)]
 enum Command {
@@ -297,7 +298,7 @@ async fn rows_are_keys_with_watches_and_permissions_and_locks_work_next_to_them(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_and_a_recovery_keep_rows_events_and_timers() {
+async fn a_restore_and_a_recovery_without_the_application_keep_rows_events_and_timers() {
     let dir = tempfile::tempdir().unwrap();
     let node = ready(builder(NodeConfig::for_dir(dir.path().join("source")))).await;
     let ledger = Handle::<Ledger>::new(&node);
@@ -309,7 +310,7 @@ async fn a_backup_and_a_recovery_keep_rows_events_and_timers() {
     node.shutdown().await.unwrap();
 
     let data = dir.path().join("restored");
-    let stores = |dir: &Path| builder(NodeConfig::for_dir(dir).engine(Engine::Sled)).into_stores();
+    let stores = |dir: &Path| Node::builder(NodeConfig::for_dir(dir).engine(Engine::Sled)).into_stores();
     restore(archive, &data, Restore::new(1, [(1, "127.0.0.1:9081")]), stores).await.unwrap();
     for round in 1..=2 {
         let node = ready(builder(NodeConfig::for_dir(&data))).await;
@@ -419,6 +420,9 @@ async fn bad_requests_get_a_clear_error_and_stop_no_node() {
         ledger.call(Command::Later(Duration::ZERO, Box::new(command))).await.unwrap().unwrap();
     }
     assert_eq!(next(&mut events).await, (2, 6));
+    until("the timer is parked", || follower.report().app.unwrap().parked_timers == 1).await;
+    let retry = AppEdit::RetryTimer { name: "no such timer".into() };
+    assert_eq!(follower.app_edit("ledger", retry).await, Ok(None));
     assert_eq!(ledger.status().await.unwrap().next_timer_ms, None);
     cluster.digests_agree().await.unwrap();
 }

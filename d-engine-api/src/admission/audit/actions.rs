@@ -1,7 +1,7 @@
 //! Descriptions of requests for the audit log.
 
 use d_engine_core::KvCommand;
-use d_engine_core::command::{AccessChange, AccessRights, KeyGrant, RoleChange};
+use d_engine_core::command::{AccessChange, AccessRights, AppEdit, KeyGrant, RoleChange};
 
 use crate::Operation;
 
@@ -34,7 +34,18 @@ impl Action {
             KvCommand::HistoryLimit { keep_ms: Some(ms) } => Self::new("history.keep").with(format!("{ms} ms")),
             KvCommand::Compact { revision } => Self::new("history.compact").with(format!("revision {revision}")),
             KvCommand::AppInstall { app, .. } => Self::new("app.upgrade").on(app),
+            KvCommand::AppEdit { app, edit } => Self::of_edit(edit).on(app),
             _ => Self::new("write"),
+        }
+    }
+
+    fn of_edit(edit: &AppEdit) -> Self {
+        match edit {
+            AppEdit::SetRow { key, .. } => Self::new("app.set-row").with(key.escape_ascii()),
+            AppEdit::DeleteRow { key } => Self::new("app.delete-row").with(key.escape_ascii()),
+            AppEdit::CancelTimer { name } => Self::new("app.cancel-timer").with(name.escape_debug()),
+            AppEdit::RetryTimer { name } => Self::new("app.retry-timer").with(name.escape_debug()),
+            _ => Self::new("app.edit"),
         }
     }
 
@@ -112,6 +123,7 @@ mod tests {
             KvCommand::HistoryLimit { keep_ms: None },
             KvCommand::Compact { revision: 1 },
             KvCommand::AppInstall { app: "a".into(), version: 0 },
+            KvCommand::AppEdit { app: "a".into(), edit: AppEdit::DeleteRow { key: "k".into() } },
             KvCommand::SessionOpenAs { id: 1 },
             KvCommand::Delete { key: "k".into() },
         ];

@@ -1,6 +1,6 @@
 //! The App service.
 
-use d_engine_core::command::{AppStatus, Stamp};
+use d_engine_core::command::{AppStatus, AppSubmission};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 use tonic::{Request, Response, Status};
 
@@ -13,9 +13,10 @@ use crate::wire::v1;
 impl v1::app_server::App for KvService {
     async fn call(&self, request: Request<v1::AppCallRequest>) -> Result<Response<v1::AppCallResponse>, Status> {
         let this = self.seen_by(&request);
-        let v1::AppCallRequest { app, command, session } = request.into_inner();
-        let command = KvCommand::AppCall { stamp: Stamp::default(), app, command };
-        this.write(Ok(command), session, |at, outcome| match outcome {
+        let v1::AppCallRequest { app, command, session, since, key } = request.into_inner();
+        let mut call = AppSubmission::new(command);
+        (call.since, call.key) = (since, key);
+        this.write(Ok(call.into_command(app)), session, |at, outcome| match outcome {
             KvOutcome::AppCalled { revision, succeeded, output } => {
                 Ok(v1::AppCallResponse { at: at_to_wire(at, revision), succeeded, output })
             }

@@ -41,7 +41,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         listeners: report.listeners.into_iter().map(listener_to_wire).collect(),
         quota: report.quota.map(quota_to_wire),
         cluster_quota: report.cluster_quota.map(quota_to_wire),
-        app: report.app.map(|AppReport { name, version, time_ms, .. }| v1::AppReport { name, version, time_ms }),
+        app: report.app.map(app_to_wire),
         leader_priority: report.leader_priority.map(u32::from),
         digest: report.digest.map(maintenance::digest_to_wire),
         check: report.check.map(maintenance::check_to_wire),
@@ -163,9 +163,49 @@ fn quota_from_wire(quota: v1::Quota) -> Quota {
     filled!(Quota { node, data_bytes, max_bytes, is_memory_short })
 }
 
+fn app_to_wire(app: AppReport) -> v1::AppReport {
+    v1::AppReport {
+        name: app.name,
+        version: app.version,
+        time_ms: app.time_ms,
+        wants_leader: app.wants_leader,
+        active_version: app.active_version,
+        is_on_leader: app.is_on_leader,
+        migrating_from: app.migrating_from,
+        parked_timers: app.parked_timers,
+        cannot_execute: app.cannot_execute,
+        problems: app.problems,
+        process: app.process,
+    }
+}
+
 fn app_from_wire(app: v1::AppReport) -> AppReport {
-    let v1::AppReport { name, version, time_ms } = app;
-    filled!(AppReport { name, version, time_ms })
+    let v1::AppReport {
+        name,
+        version,
+        time_ms,
+        wants_leader,
+        active_version,
+        is_on_leader,
+        migrating_from,
+        parked_timers,
+        cannot_execute,
+        problems,
+        process,
+    } = app;
+    filled!(AppReport {
+        name,
+        version,
+        time_ms,
+        wants_leader,
+        active_version,
+        is_on_leader,
+        migrating_from,
+        parked_timers,
+        cannot_execute,
+        problems,
+        process
+    })
 }
 
 fn event_to_wire(event: NodeEvent) -> v1::NodeEvent {

@@ -2692,6 +2692,13 @@ pub struct AppCallRequest {
     /// Without a session, a retry runs the command again.
     #[prost(message, optional, tag = "3")]
     pub session: ::core::option::Option<SessionHeader>,
+    /// The first version of the application that understands the command. The call is rejected until that version is active.
+    #[prost(uint32, tag = "4")]
+    pub since: u32,
+    /// An idempotency key of 1 to 256 bytes. For 24 hours, the user's further calls with this key return the first result.
+    /// Nodes below feature level 4 ignore this field and `since`.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppCallResponse {
@@ -3641,6 +3648,30 @@ pub struct AppReport {
     /// The node's wall-clock time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub time_ms: u64,
+    /// Whether the node's build wants only the leader to run commands. Absent if it cannot, and then reports none of the following.
+    #[prost(bool, optional, tag = "4")]
+    pub wants_leader: ::core::option::Option<bool>,
+    /// The active version, or 0 if the application is not installed yet.
+    #[prost(uint32, tag = "5")]
+    pub active_version: u32,
+    /// Whether only the leader runs commands.
+    #[prost(bool, tag = "6")]
+    pub is_on_leader: bool,
+    /// The version that the rows are being migrated from.
+    #[prost(uint32, optional, tag = "7")]
+    pub migrating_from: ::core::option::Option<u32>,
+    /// The number of timers that have failed repeatedly, and no longer fire.
+    #[prost(uint64, tag = "8")]
+    pub parked_timers: u64,
+    /// Whether the node could not run commands as the leader.
+    #[prost(bool, tag = "9")]
+    pub cannot_execute: bool,
+    /// The application's current and recent problems on this node.
+    #[prost(string, repeated, tag = "10")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A random number that changes when the node restarts.
+    #[prost(uint64, tag = "11")]
+    pub process: u64,
 }
 /// The size of the data, compared with the quota of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

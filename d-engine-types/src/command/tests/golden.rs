@@ -159,6 +159,29 @@ fn command_bytes_of_version_1_stay_readable() {
         (KvCommand::Compact { revision: 5 }, "18 5u64"),
         (KvCommand::AppInstall { app: "a".into(), version: 2 }, "20 1u32 a 2u32"),
         (
+            KvCommand::AppSubmit {
+                app: "a".into(),
+                call: Box::new(AppSubmission {
+                    command: "c".into(),
+                    since: 2,
+                    key: Some("k".into()),
+                    caller: AppCaller::User("u".into()),
+                }),
+            },
+            "25 1u32 a 1u32 c 2u32 1 1u32 k 2 1u32 u",
+        ),
+        (
+            KvCommand::AppEdit { app: "a".into(), edit: AppEdit::SetRow { key: "k".into(), value: "v".into() } },
+            "26 1u32 a 1 1u32 k 1u32 v",
+        ),
+        (KvCommand::AppEdit { app: "a".into(), edit: AppEdit::RetryTimer { name: "t".into() } }, "26 1u32 a 4 1u32 t"),
+        (KvCommand::AppPlace { app: "a".into(), version: 2, on_leader: true }, "27 1u32 a 2u32 1"),
+        (KvCommand::AppMigrate { app: "a".into(), version: 2 }, "29 1u32 a 2u32"),
+        (
+            KvCommand::AppEffects { base: 3, next: 4, part: 5, is_last: true, effects: "e".into() },
+            "28 3u64 4u64 5u32 1 1u32 e",
+        ),
+        (
             KvCommand::AppCall { stamp: Stamp::new(3, 4), app: "a".into(), command: "c".into() },
             "21 3u64 4u64 0 1u32 a 1u32 c",
         ),
@@ -347,6 +370,8 @@ fn query_and_answer_bytes_of_version_1_stay_readable() {
 fn application_bytes_of_version_1_stay_readable() {
     let outcomes = [
         (KvOutcome::AppInstalled { revision: 9, version: 2 }, "1 0 17 9u64 2u32"),
+        (KvOutcome::AppApplied { outcomes: vec!["o".into()] }, "1 0 20 1u32 1u32 o"),
+        (KvOutcome::AppStale, "1 0 21"),
         (KvOutcome::AppCalled { revision: 9, succeeded: true, output: "o".into() }, "1 0 18 9u64 1 1u32 o"),
         (KvOutcome::AppFired { revision: 9, fired: 2, failed: 1 }, "1 0 19 9u64 2u64 1u64"),
     ];

@@ -14,13 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::context::{Reads, Writes};
 use crate::app::handler::Typed;
-use crate::app::{App, codec};
+use crate::app::table::Schema;
+use crate::app::{App, Caller, Context, Progress, codec};
 
 /// For each step of a log, the effects of the commands that it ran.
 pub(super) type Trace = Vec<Vec<Effects>>;
 
 /// The encoded values that one command left. An empty value is a removal.
 pub(super) type Effects = BTreeMap<Target, Vec<u8>>;
+
+/// The tables that the code has used, by name, key type and value type.
+pub(super) type Schemas = BTreeMap<[&'static str; 3], Schema>;
 
 /// Something that a command determines. Recordings store these.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,6 +100,19 @@ pub(super) fn show(encoded: &[u8]) -> String {
 pub(super) struct Observed<A> {
     pub(super) app: Typed<A>,
     pub(super) journal: Arc<Mutex<Vec<Effects>>>,
+    pub(super) schemas: Arc<Mutex<Schemas>>,
+}
+
+impl<A: App> Observed<A> {
+    fn observe<'a>(&'a self, inner: &'a mut dyn Writes) -> Observer<'a> {
+        Observer {
+            inner,
+            effects: Effects::new(),
+            events: 0,
+            runs_on_leader: A::RUNS_ON_LEADER,
+            schemas: &self.schemas,
+        }
+    }
 }
 
 impl<A: App> Handler for Observed<A> {
@@ -112,7 +129,7 @@ impl<A: App> Handler for Observed<A> {
     }
 
     fn apply(&self, cx: &mut untyped::Context<'_>, command: &[u8]) -> Result<Bytes, Failure> {
-        let mut observer = Observer { inner: cx, effects: Effects::new(), events: 0 };
+        let mut observer = self.observe(cx);
         let result = catch_unwind(AssertUnwindSafe(|| Typed::<A>::apply_to(&mut observer, command)));
         let mut effects = observer.effects;
         match &result {
@@ -131,12 +148,21 @@ impl<A: App> Handler for Observed<A> {
     fn query(&self, view: &untyped::View<'_>, query: &[u8]) -> Result<Bytes, String> {
         self.app.query(view, query)
     }
+
+    fn migrate(&self, cx: &mut untyped::Context<'_>, from: u32) -> Progress {
+        let mut observer = self.observe(cx);
+        let progress = A::migrate(&mut Context::new(&mut observer), from);
+        lock(&self.journal).extend(Some(observer.effects).filter(|effects| !effects.is_empty()));
+        progress
+    }
 }
 
 struct Observer<'a> {
     inner: &'a mut dyn Writes,
     effects: Effects,
     events: u32,
+    runs_on_leader: bool,
+    schemas: &'a Mutex<Schemas>,
 }
 
 impl Reads for Observer<'_> {
@@ -154,6 +180,18 @@ impl Reads for Observer<'_> {
 
     fn now_ms(&self) -> u64 {
         self.inner.now_ms()
+    }
+
+    fn next_event(&self) -> u64 {
+        self.inner.next_event()
+    }
+
+    fn fail(&self, why: String) {
+        self.inner.fail(why);
+    }
+
+    fn note_table(&self, schema: Schema) {
+        lock(self.schemas).insert([schema.table, schema.key, schema.value], schema);
     }
 }
 
@@ -190,5 +228,20 @@ impl Writes for Observer<'_> {
 
     fn random(&mut self) -> u64 {
         self.inner.random()
+    }
+
+    fn clear(&mut self, start: &[u8], end: Option<&[u8]>) -> Progress {
+        self.inner.clear(start, end)
+    }
+
+    fn caller(&self) -> &Caller {
+        match self.inner.caller() {
+            Caller::Anonymous if self.runs_on_leader => &Caller::Local,
+            caller => caller,
+        }
+    }
+
+    fn checks_values(&self) -> bool {
+        true
     }
 }

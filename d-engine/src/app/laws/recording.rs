@@ -1,6 +1,7 @@
 //! Recordings of released versions, which later code must stay compatible with.
 //!
-//! `NAME-VERSION.bin` holds a log and its effects. `NAME-VERSION.names` lists the variants and fields of that version's commands.
+//! `NAME-VERSION.bin` holds a log and its effects. `NAME-VERSION.names` lists the variants and fields of that version's commands,
+//! and `NAME-VERSION.tables` the key type of each table.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::effects::{Target, Trace, first_difference, parse, show};
 use super::replica::{self, Step};
-use super::{Laws, Rng, Violation, names};
+use super::{Laws, Rng, Violation, formats, names};
 use crate::app::{App, codec};
 
 /// The start of a file, with the version of its format.
@@ -30,6 +31,7 @@ impl<A: App> Laws<A> {
         fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let log = self.log()?;
         write(&path::<A>(directory, A::VERSION, "bin"), &(&log, replica::run::<A>(&log)?))?;
+        write_bytes(&path::<A>(directory, A::VERSION, "tables"), formats::key_types(&self.schemas()?).as_bytes())?;
         let names: BTreeSet<_> = self.commands().flat_map(|command| names::of(&command)).collect();
         let lines: String = names.into_iter().map(|name| name + "\n").collect();
         write_bytes(&path::<A>(directory, A::VERSION, "names"), lines.as_bytes())
@@ -39,14 +41,19 @@ impl<A: App> Laws<A> {
     ///
     /// An empty file named `NAME-VERSION.retired` declares that no cluster runs an older version or replays its log any more.
     ///
-    /// The recorded log must still have its recorded effects, and each recorded version must understand every command that [`App::since`]
-    /// admits for it.
+    /// The code must decode the recorded rows, timers and events, and no table may change its key type. Each recorded version must
+    /// understand every command that [`App::since`] admits for it. If every replica runs the application, the recorded log must
+    /// also keep its effects.
     pub fn recorded_versions_are_compatible(&self, directory: impl AsRef<Path>) -> Result<(), Violation> {
         let directory = directory.as_ref();
-        for version in 1..=A::VERSION {
+        for version in A::OLDEST_VERSION..=A::VERSION {
             let log = path::<A>(directory, version, "bin");
             if log.exists() {
-                self.replay(&log, version)?;
+                formats::check_key_types(&self.schemas()?, &path::<A>(directory, version, "tables"))?;
+                match A::RUNS_ON_LEADER {
+                    true => self.check_formats(&log, version)?,
+                    false => self.replay(&log, version)?,
+                }
                 self.check_names(&path::<A>(directory, version, "names"), version)?;
             } else if version == A::VERSION {
                 let log = log.display();
@@ -128,7 +135,7 @@ impl<A: App> Laws<A> {
     }
 }
 
-fn advice<A: App>(version: u32, remedy: &str) -> String {
+pub(super) fn advice<A: App>(version: u32, remedy: &str) -> String {
     if version < A::VERSION {
         return remedy.to_owned();
     }

@@ -16,7 +16,7 @@ use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::Violation;
-use super::effects::{Effects, Observed, Target, Trace, show};
+use super::effects::{Effects, Observed, Schemas, Target, Trace, show};
 use crate::app::App;
 use crate::app::handler::Typed;
 
@@ -54,14 +54,19 @@ pub(super) struct Replica {
     app: &'static str,
     machine: KvStateMachine,
     journal: Arc<Mutex<Vec<Effects>>>,
+    schemas: Arc<Mutex<Schemas>>,
 }
 
 impl Replica {
     pub(super) fn new<A: App>() -> Result<Self, Violation> {
-        let journal = Arc::default();
-        let handler = Observed { app: Typed::<A>::new(), journal: Arc::clone(&journal) };
+        let (journal, schemas) = (Arc::default(), Arc::default());
+        let handler = Observed { app: Typed::<A>::new(), journal: Arc::clone(&journal), schemas: Arc::clone(&schemas) };
         let machine = KvStateMachine::new(MemKvStore::new())?.with_handler(Arc::new(handler));
-        Ok(Self { app: A::NAME, machine, journal })
+        Ok(Self { app: A::NAME, machine, journal, schemas })
+    }
+
+    pub(super) fn schemas(&self) -> Schemas {
+        lock(&self.schemas).clone()
     }
 
     pub(super) fn apply_each(&mut self, steps: &[Step]) -> Result<Trace, Violation> {
@@ -81,7 +86,8 @@ impl Replica {
             let why = match KvOutcome::decode_bytes(response)? {
                 KvOutcome::Rejected(why) => why.to_string(),
                 KvOutcome::AppFired { failed: 1.., .. } => {
-                    "it exceeded a size limit, or scheduled a command that the active version cannot decode".to_owned()
+                    "it exceeded a size limit, wrote a value that cannot be read back, or scheduled a command that the active \
+                     version cannot decode".to_owned()
                 }
                 _ => continue,
             };
@@ -143,7 +149,7 @@ impl Replica {
     fn request(&self, step: &Step, session: Option<SessionHeader>) -> Bytes {
         let (app, stamp) = (self.app.to_owned(), Stamp::new(step.time_ms, step.seed));
         let command = match &step.action {
-            Action::Activate(version) => KvCommand::AppInstall { app, version: *version },
+            Action::Activate(version) => KvCommand::AppMigrate { app, version: *version },
             Action::Call(command) => KvCommand::AppCall { stamp, app, command: command.clone().into() },
             Action::Fire => KvCommand::AppFire { stamp, app },
         };

@@ -48,6 +48,10 @@ static KEYS: Metric = Metric::count("d_engine_kv_keys", "keys in the store");
 static REVISION: Metric = Metric::count("d_engine_kv_revision", "current revision of the store");
 static LEASES: Metric = Metric::count("d_engine_kv_leases", "active leases");
 static SESSIONS: Metric = Metric::count("d_engine_kv_sessions", "open client sessions");
+static PARKED_TIMERS: Metric = Metric::count(
+    "d_engine_kv_parked_timers",
+    "timers of the application that have failed repeatedly, and no longer fire",
+);
 static WATCHERS: Metric = Metric::count("d_engine_kv_watchers", "active watches on this node");
 static DATA: Metric = Metric::bytes(
     "d_engine_kv_data_bytes",
@@ -160,6 +164,7 @@ impl NodeCore {
             (&LEASES, counts.leases),
             (&SESSIONS, counts.sessions),
             (&WATCHERS, counts.watchers),
+            (&PARKED_TIMERS, self.app.as_ref().and_then(|app| app.summary()).map_or(0, |app| app.parked_timers)),
         ] {
             reporter.gauge(metric, &[], value as f64);
         }

@@ -39,7 +39,9 @@ impl NodeCore {
     /// [`NodeService::read_together`](d_engine_api::NodeService::read_together). All queries have come before the read index is
     /// asked for, so one is enough.
     pub(crate) async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
-        let Some(_permit) = self.admit_together(Kind::Other, queries) else { return Vec::new() };
+        let queries = &queries[..queries.iter().take_while(|query| self.app_query_in(query).is_none()).count()];
+        let permit = self.admit_together(Kind::Other, queries).filter(|_| !queries.is_empty());
+        let Some(_permit) = permit else { return Vec::new() };
         if let Err(error) = self.confirm_read(false).await {
             return vec![Err(error); queries.len()];
         }

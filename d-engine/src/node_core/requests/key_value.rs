@@ -10,7 +10,7 @@ use d_engine_api::{
     ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, revision_query,
     watch_begun, watch_queue_with_progress, watch_within,
 };
-use d_engine_core::command::{AccessControl, KvWatch};
+use d_engine_core::command::{AccessControl, AppCaller, KvWatch};
 use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
 use tokio::time::Instant;
 
@@ -30,7 +30,7 @@ impl KvCalls for NodeCore {
     }
 
     fn ask_at_once(&self, query: &KvQuery, mode: ReadMode) -> Option<Result<(LogId, KvAnswer)>> {
-        let is_fresh = self.is_fresh(mode);
+        let is_fresh = self.is_fresh(mode) && !matches!(query, KvQuery::App { .. });
         is_fresh.then(|| {
             self.check_key_value()?;
             self.machine.count_read(mode);
@@ -93,7 +93,10 @@ impl WriteRules for NodeCore {
 
 impl NodeCore {
     /// Takes the request, so that its key and value are freed while they are in the caches.
-    fn encode_checked(&self, request: KvRequest) -> Result<Bytes> {
+    fn encode_checked(&self, mut request: KvRequest) -> Result<Bytes> {
+        if self.is_key_value {
+            request.command.set_app_caller(|| AppCaller::Local);
+        }
         check_write(self, &request.command)?;
         let command = request.encode();
         self.check_command(&command)?;
@@ -125,9 +128,12 @@ impl NodeCore {
     /// A member that has not connected since this node started may have been upgraded, so a lower level that is only remembered counts
     /// as unknown. That blocks commands from level 3 on, except for revocations in a cluster that already uses that level.
     pub(crate) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
-        let needed = command.feature_level();
-        // The leader checks every member before it installs an application.
-        let is_call = matches!(command, KvCommand::AppCall { .. });
+        // The leader checks every member before it installs an application, and strips the details of a call if necessary.
+        let is_call = matches!(command, KvCommand::AppCall { .. } | KvCommand::AppSubmit { .. });
+        let needed = if is_call { 3 } else { command.feature_level() };
+        if needed == 4 && self.app.as_ref().is_some_and(|app| app.is_on_leader()) {
+            return Ok(());
+        }
         let is_installed = || self.app.as_ref().is_some_and(|app| app.is_installed());
         if needed == 1 || is_call && is_installed() || self.transport.is_in_process() {
             return Ok(());
@@ -163,7 +169,7 @@ impl NodeCore {
         } else {
             self.make_fresh(query.encoded_len(), mode).await?;
         }
-        self.answer(&query)
+        if matches!(query, KvQuery::App { .. }) { self.ask_app(query).await } else { self.answer(&query) }
     }
 
     /// Asks the leader's machine, linearizably; this node's own if no other leader answers.

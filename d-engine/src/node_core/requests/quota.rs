@@ -212,7 +212,7 @@ impl NodeCore {
 }
 
 /// Whether a command can add data without a bound. Sessions, users and roles are limited in number, and deleting keys may require them.
-/// An application's call is checked when it is applied, because only then is it known whether it adds or removes data.
+/// An application's call is checked when it runs, because only then is it known whether it adds or removes data.
 pub(super) fn adds_data(request: &KvRequest) -> bool {
     // Kubernetes compacts the history only after it has stored the revision under this key.
     let is_compaction =

@@ -1,4 +1,4 @@
-//! The leader's background work for an application: installing it, and firing its timers.
+//! The leader's background work for an application: installing it, firing its timers and migrating its rows.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -8,11 +8,13 @@ use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, Reason, Result, outcome_of};
 use d_engine_core::command::{AppError, MAX_TIMERS_FIRED, Stamp};
 use d_engine_core::{KvCommand, KvOutcome};
+use d_engine_kv::app::Task;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::node_core::NodeCore;
 use crate::node_core::requests::app::App;
+use crate::transport::Attempt;
 
 /// The interval at which the leader checks whether a timer is due.
 const TIMER_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,24 +24,33 @@ const FIRES_MAX: usize = 16;
 const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Installs the application as soon as every member runs it, so that a later outage of one member does not block the first call.
+/// Afterwards, moves its commands to where all members want them.
 pub(super) async fn install_app(node: Weak<NodeCore>) {
-    let (mut is_blocked, mut logged) = (false, String::new());
+    let (mut is_blocked, mut ran_here) = (false, None);
     loop {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let Some(app) = &node.app else { return };
-        if node.local_status(app).is_ok_and(|status| status.active_version > 0) {
-            return app.is_installed.store(true, Ordering::Relaxed);
+        if !app.is_installed() && node.local_status(app).is_ok_and(|status| status.active_version > 0) {
+            app.is_installed.store(true, Ordering::Relaxed);
         }
-        let mut pause = TIMER_INTERVAL;
+        // After this snapshot, no restart or recovery has to run the code of that version on old entries.
+        let runs_here = app.summary().filter(|summary| !summary.is_on_leader).map(|summary| summary.version);
+        if ran_here.is_none()
+            || ran_here == runs_here
+            || async { node.events.snapshot().ok()?.await.ok() }.await.is_some()
+        {
+            ran_here = runs_here;
+        }
+        let mut pause = if app.is_installed() { INSTALL_INTERVAL } else { TIMER_INTERVAL };
         if node.leads()
-            && !is_blocked
+            && (if app.is_installed() { app.is_misplaced() } else { !is_blocked })
             && let Err(error) = node.install(app).await
         {
             pause = INSTALL_INTERVAL;
             if let ClientError::Rejected { why } = error {
                 // Each such attempt costs a log entry, so only calls repeat it.
                 is_blocked = matches!(why, Reason::App(AppError::PrefixInUse { .. }));
-                node.note_app_problem(why.to_string(), &mut logged);
+                node.note_app_obstacle(app, why.to_string());
             }
         }
         drop(node);
@@ -47,26 +58,30 @@ pub(super) async fn install_app(node: Weak<NodeCore>) {
     }
 }
 
+/// Fires timers, and runs the steps of migrations.
 pub(super) async fn fire_timers(node: Weak<NodeCore>) {
-    let (mut commands, mut logged) = (1, String::new());
+    let mut commands = 1;
     loop {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let Some(app) = &node.app else { return };
-        let mut pause = TIMER_INTERVAL;
-        match node.fire_due(app, commands).await {
-            Ok(fired) if fired == commands * MAX_TIMERS_FIRED => {
+        let has_more = match app.is_on_leader() {
+            _ if !node.leads() => Ok(false),
+            true => node.execute_due(app).await,
+            false => node.fire_due(app, commands).await.map(|fired| fired == commands * MAX_TIMERS_FIRED),
+        };
+        let pause = match has_more {
+            Ok(true) => {
                 commands = FIRES_MAX.min(commands * 4);
                 continue;
             }
-            Ok(0) => {}
-            Ok(_) => logged.clear(),
             Err(ClientError::Rejected { why }) => {
-                pause = INSTALL_INTERVAL;
-                node.note_app_problem(format!("timers cannot fire: {why}"), &mut logged);
+                let what = if app.is_migrating() { "the migration cannot continue" } else { "timers cannot fire" };
+                node.note_app_obstacle(app, format!("{what}: {why}"));
+                INSTALL_INTERVAL
             }
-            // The leader is changing or busy.
-            Err(_) => {}
-        }
+            // After any other error, the leader is changing or busy.
+            Ok(false) | Err(_) => TIMER_INTERVAL,
+        };
         commands = 1;
         drop(node);
         sleep(pause).await;
@@ -74,9 +89,23 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
 }
 
 impl NodeCore {
+    /// Gives the executor the work that is due, and returns whether there was any.
+    async fn execute_due(&self, app: &App) -> Result<bool> {
+        let task = match app.summary() {
+            Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
+            Some(summary) if summary.next_work_ms.is_some_and(|at_ms| at_ms <= self.wall_ms()) => Task::Tidy,
+            _ => return Ok(false),
+        };
+        // A batch of slow timers can take longer than a request may.
+        match self.execute(app, task, None, self.deadline() + Duration::from_secs(3600)).await? {
+            Some(Attempt::Done(reply)) => outcome_of(reply).map(|_| true),
+            _ => Ok(false),
+        }
+    }
+
     /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
     async fn fire_due(&self, app: &App, commands: usize) -> Result<usize> {
-        if !self.leads() || self.local_status(app)?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
+        if self.local_status(app)?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
             return Ok(0);
         }
         let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
@@ -91,14 +120,5 @@ impl NodeCore {
             }
         }
         Ok(total)
-    }
-
-    /// Logs why the application makes no progress, unless that is what was logged last.
-    fn note_app_problem(&self, problem: String, last: &mut String) {
-        if problem != *last {
-            tracing::warn!(node = self.id(), "{problem}");
-            self.view.events.note(problem.clone());
-            *last = problem;
-        }
     }
 }

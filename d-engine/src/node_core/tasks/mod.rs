@@ -4,6 +4,7 @@ mod access_floor;
 mod addresses;
 pub(super) mod admin_recovery;
 mod app;
+mod app_threads;
 pub(super) mod checks;
 pub(super) mod clocks;
 pub(super) mod cluster_watch;
@@ -85,6 +86,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     if node.app.is_some() {
         node.spawn(app::install_app(weak()));
         node.spawn(app::fire_timers(weak()));
+        node.spawn(app_threads::supervise(Arc::clone(node)));
         node.spawn(clocks::watch(weak()));
     }
 
@@ -164,5 +166,6 @@ impl NodeCore {
 
     pub(crate) fn end_tasks(&self) {
         lock(&self.tasks).abort_all();
+        self.app.iter().for_each(|app| app.close());
     }
 }

@@ -176,6 +176,7 @@ impl NodeCore {
             let is_ready = |report: NodeReport| {
                 report.status.readiness(status.commit).is_ok()
                     && report.catching_up.is_none()
+                    && !report.app.is_some_and(|app| app.cannot_execute)
                     && !report.quota.is_some_and(|quota| quota.is_memory_short)
             };
             let report = self.ask_priority(to).await;

@@ -1,0 +1,64 @@
+//! Idempotency keys: the result of the first call with a key is kept for a day.
+
+use bytes::Bytes;
+use d_engine_core::command::{AppCaller, AppSubmission};
+use d_engine_core::{Direction, Result};
+
+use super::{Executor, Step};
+use crate::app::context::{DIGITS, digits, parse_digits};
+use crate::app::effects::Verdict;
+use crate::app::view::{Rows as _, Writes};
+
+const ONCE: &[u8] = b".once/";
+const EXPIRY: &[u8] = b".expiry/";
+const AFTER_EXPIRY: &[u8] = b".expiry0";
+const RETENTION_MS: u64 = 24 * 3_600_000;
+/// Deadlines are rounded up to this, so that keys expire in groups.
+const GRANULARITY_MS: u64 = 1000;
+const EXPIRED_PER_STEP: usize = 1000;
+
+impl Executor {
+    pub(super) fn first_result(&self, call: &AppSubmission) -> Result<Option<Result<Bytes, Bytes>>> {
+        let Some(name) = name_of(call) else { return Ok(None) };
+        let stored = self.rows.get(&self.view().full_key(&[ONCE, &name]))?.filter(|stored| !stored.is_empty());
+        Ok(stored.map(|stored| if stored[0] == b'1' { Ok(stored.slice(1..)) } else { Err(stored.slice(1..)) }))
+    }
+
+    /// Adds the result to `writes` if the call has a key, and returns when it expires.
+    pub(super) fn remember(
+        &self,
+        call: &AppSubmission,
+        result: &Result<Bytes, Bytes>,
+        writes: &mut Writes,
+    ) -> Option<u64> {
+        let (name, view) = (name_of(call)?, self.view());
+        let expiry_ms = (self.app.time_ms + RETENTION_MS).next_multiple_of(GRANULARITY_MS);
+        let (kind, Ok(bytes) | Err(bytes)) = (if result.is_ok() { b"1" } else { b"0" }, result);
+        writes.insert(view.full_key(&[ONCE, &name]), Some([kind, &bytes[..]].concat().into()));
+        writes.insert(view.full_key(&[EXPIRY, digits(expiry_ms).as_bytes(), b"/", &name]), Some(Bytes::new()));
+        Some(expiry_ms)
+    }
+
+    pub(super) fn expire_keys(&mut self, now_ms: u64) -> Step {
+        let mut writes = Writes::new();
+        if let Some(first_ms) = self.app.next_expiry_ms.filter(|at_ms| *at_ms <= now_ms) {
+            let (view, start) = (self.view(), [EXPIRY, digits(first_ms).as_bytes()].concat());
+            let keys = view.scan(&start, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1);
+            let deadline = |(key, _): &(Bytes, Bytes)| parse_digits(&key[EXPIRY.len()..]);
+            let expired = keys.partition_point(|row| deadline(row) <= Some(now_ms)).min(EXPIRED_PER_STEP);
+            for (key, _) in &keys[..expired] {
+                let name = key.get(EXPIRY.len() + DIGITS + 1..).unwrap_or_default();
+                writes.extend([(view.full_key(&[key]), None), (view.full_key(&[ONCE, name]), None)]);
+            }
+            view.finish()??;
+            self.app.next_expiry_ms = keys.get(expired).and_then(deadline);
+        }
+        Ok((Verdict::Returned(Ok(Bytes::new())), writes))
+    }
+}
+
+/// Each user has separate keys, so that one cannot preempt the call of another.
+fn name_of(call: &AppSubmission) -> Option<Vec<u8>> {
+    let user = if let AppCaller::User(user) = &call.caller { user.as_bytes() } else { &[] };
+    Some([user, &[0], call.key.as_deref()?].concat())
+}

@@ -1,0 +1,86 @@
+//! Reads the live store as of another point in time, without blocking its writer.
+//!
+//! A patch holds the value of every key that may differ in the store. The executor patches in its writes that are still in flight,
+//! and a query the values that have been replaced since it began. No lock is held while the application's code runs, so code that
+//! never returns neither delays writes nor keeps the store open.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, Deref};
+use std::sync::{Arc, RwLock};
+
+use bytes::Bytes;
+use d_engine_core::sync::{read_lock, write_lock};
+use d_engine_core::{Direction, Error, KvStore, KvView, Result};
+
+use super::view::Rows as _;
+use crate::scan::Present;
+
+const PAGE_ROWS_MAX: usize = 1024;
+
+/// By full key.
+pub(super) type Patches = BTreeMap<Vec<u8>, Patch>;
+
+pub(super) struct Patch {
+    /// `None` if the key does not exist.
+    pub(super) value: Option<Bytes>,
+    /// For the executor, the state that precedes the entry with this write.
+    pub(super) base: u64,
+}
+
+/// The store, until its state machine is dropped.
+pub(super) struct LiveStore(RwLock<Option<Arc<dyn KvStore>>>);
+
+impl LiveStore {
+    pub(super) fn new(store: Arc<dyn KvStore>) -> Self {
+        Self(RwLock::new(Some(store)))
+    }
+
+    pub(super) fn close(&self) {
+        write_lock(&self.0).take();
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&dyn KvView) -> Result<T>) -> Result<T> {
+        let store = read_lock(&self.0);
+        read(&Present(store.as_deref().ok_or_else(|| Error::backend("the state machine has been closed"))?))
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.read(|view| Some(view).get(key))
+    }
+
+    /// Returns up to `limit` rows. `patches` is called after each read of the store, so it covers every write that the read saw.
+    pub(super) fn scan<P: Deref<Target = Patches>>(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        direction: Direction,
+        limit: usize,
+        patches: impl Fn() -> P,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let (mut start, mut end, mut found) = (start.to_vec(), end.to_vec(), Vec::new());
+        let (is_forward, mut page_rows) = (direction == Direction::Forward, limit.min(PAGE_ROWS_MAX));
+        while found.len() < limit && start < end {
+            let page = self.read(|view| Some(view).scan(&start, &end, direction, page_rows))?;
+            // The bound between the keys that this page covers and the rest.
+            let border = match page.get(page_rows - 1) {
+                Some((last, _)) if is_forward => [&last[..], &[0]].concat(),
+                Some((last, _)) => last.to_vec(),
+                None if is_forward => end.clone(),
+                None => start.clone(),
+            };
+            let (low, high) = if is_forward { (&start, &border) } else { (&border, &end) };
+            let patches = patches();
+            let mut covered = patches.range::<[u8], _>((Bound::Included(&low[..]), Bound::Excluded(&high[..])));
+            let covered = std::iter::from_fn(|| if is_forward { covered.next() } else { covered.next_back() });
+            let patched = covered.filter_map(|(key, patch)| Some((patch.value.clone()?, key)));
+            let patched = patched.map(|(value, key)| (Bytes::copy_from_slice(key), value)).take(limit - found.len());
+            let mut rows: Vec<_> =
+                page.into_iter().filter(|(key, _)| !patches.contains_key(&key[..])).chain(patched).collect();
+            rows.sort_by(|(one, _), (other, _)| if is_forward { one.cmp(other) } else { other.cmp(one) });
+            rows.truncate(limit - found.len());
+            found.append(&mut rows);
+            *(if is_forward { &mut start } else { &mut end }) = border;
+            page_rows = PAGE_ROWS_MAX.min(page_rows * 4);
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,233 @@
+//! Routes the requests for an application: commands to the leader's executor or into the log, and queries to their threads.
+
+use std::hash::BuildHasher;
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use d_engine_api::{ClientError, Reason, Reply, Result, unless_rejected};
+use d_engine_core::command::{AppError, AppSubmission, SessionHeader, Stamp};
+use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
+use d_engine_kv::app::{Task, Work};
+use d_engine_raft::NodeId;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{App, before};
+use crate::event_loop::Kind;
+use crate::node_core::{NodeCore, RETRY_INTERVAL};
+use crate::transport::Attempt;
+
+static STALE: LazyLock<Bytes> = LazyLock::new(|| KvOutcome::AppStale.encode());
+
+/// The futures that other requests share a function with are boxed, so that they do not enlarge those.
+impl NodeCore {
+    /// Whether a command must go through [`propose_for_app`](NodeCore::propose_for_app) or
+    /// [`forward_for_app`](NodeCore::forward_for_app).
+    pub(crate) fn is_for_app(&self, command: &[u8]) -> bool {
+        self.is_key_value && KvRequest::is_for_app(command)
+    }
+
+    /// Handles a command on the leader, and waits until it is applied.
+    pub(crate) fn propose_for_app<'a>(
+        &'a self,
+        command: &'a Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Attempt<Reply>>> {
+        Box::pin(async move {
+            while self.leads() {
+                match self.attempt(decode(command)?, deadline).await? {
+                    Some(Attempt::Done(reply)) if reply.response == *STALE => {}
+                    Some(attempt) => return Ok(attempt),
+                    None => {}
+                }
+                self.serving()?;
+                if Instant::now() >= deadline {
+                    return Err(ClientError::unavailable("the leader did not get to the command in time"));
+                }
+            }
+            Ok(Attempt::NotLeader)
+        })
+    }
+
+    /// Passes a command to the leader, in a form that it understands.
+    pub(crate) fn forward_for_app<'a>(
+        &'a self,
+        leader: NodeId,
+        command: &'a Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Attempt<Reply>>> {
+        Box::pin(async move {
+            let mut command = command.clone();
+            if self.in_cluster(|cluster| cluster.versions.get(&leader).is_some_and(|(_, level)| *level < 4))
+                && let KvRequest { command: KvCommand::AppSubmit { app, call }, session, .. } = decode(&command)?
+            {
+                let plain = before(deadline, || self.without_details(app, *call)).await?;
+                command = KvRequest::new(plain, session).encode();
+            }
+            self.transport.propose(leader, command, deadline).await
+        })
+    }
+
+    /// Returns `None` if the request had no effect, and must be tried again.
+    async fn attempt(&self, request: KvRequest, deadline: Instant) -> Result<Option<Attempt<Reply>>> {
+        let KvRequest { mut command, session, .. } = request;
+        let app = match &mut command {
+            KvCommand::AppInstall { app, version } => {
+                let (app, wanted) = (self.app_named(app)?, *version);
+                *version = before(deadline, || self.check_version(app, wanted)).await?;
+                before(deadline, || self.install(app)).await?;
+                app
+            }
+            KvCommand::AppCall { app, .. }
+            | KvCommand::AppSubmit { app, .. }
+            | KvCommand::AppEdit { app, .. }
+            | KvCommand::AppFire { app, .. } => self.app_named(app)?,
+            _ => return Err(ClientError::malformed("only the leader can propose this command")),
+        };
+        let has_key = matches!(&command, KvCommand::AppSubmit { call, .. } if call.key.is_some());
+        if !app.is_installed() || has_key && !app.is_on_leader() {
+            before(deadline, || self.install(app)).await?;
+        }
+        let task = match (command, app.is_on_leader()) {
+            (KvCommand::AppCall { command, .. }, true) => Task::Call(AppSubmission::new(command)),
+            (KvCommand::AppSubmit { call, .. }, true) => Task::Call(*call),
+            (KvCommand::AppEdit { edit, .. }, true) => Task::Edit(edit),
+            (KvCommand::AppInstall { version, .. }, true) => Task::Upgrade(version),
+            (_, true) => Task::Tidy,
+            (command, false) => return Box::pin(self.replicate(app, command, session, deadline)).await.map(Some),
+        };
+        if matches!(task, Task::Call(_)) && app.is_migrating() {
+            // The caller retries. If it timed out here instead, it could not know that the command had no effect.
+            return Box::pin(wait_for_migration(app, Instant::now() + RETRY_INTERVAL)).await.map(|()| None);
+        }
+        self.execute(app, task, session, deadline).await
+    }
+
+    /// Runs a task on the executor. Returns `None` if it had no effect, and must be tried again.
+    pub(crate) async fn execute(
+        &self,
+        app: &App,
+        task: Task,
+        session: Option<SessionHeader>,
+        deadline: Instant,
+    ) -> Result<Option<Attempt<Reply>>> {
+        let Some(threads) = &app.threads else { return Ok(Some(Attempt::NotLeader)) };
+        let stamp = self.stamp(app, deadline).await?;
+        let (responder, response) = oneshot::channel();
+        threads.jobs.push((Work::new(task, session, stamp), Some(responder)));
+        timeout_at(deadline, response).await.map_err(|_| ClientError::Unknown)?.ok().transpose()
+    }
+
+    /// Checks and stamps a command that every replica will run, and appends it.
+    async fn replicate(
+        &self,
+        app: &App,
+        command: KvCommand,
+        session: Option<SessionHeader>,
+        deadline: Instant,
+    ) -> Result<Attempt<Reply>> {
+        app.check_not_retired().map_err(ClientError::unavailable)?;
+        let mut command = match command {
+            KvCommand::AppSubmit { app, call } => before(deadline, || self.without_details(app, *call)).await?,
+            command => command,
+        };
+        match &mut command {
+            KvCommand::AppCall { stamp, app: name, command } => {
+                let check = KvQuery::AppCheck { app: name.clone(), command: command.clone() };
+                match self.answer(&check).and_then(unless_rejected) {
+                    Err(ClientError::Rejected { why: Reason::App(AppError::TooNew { .. }) }) => {
+                        // A new leader may not have applied the upgrade yet.
+                        before(deadline, || self.confirm_read(false)).await?;
+                        unless_rejected(self.answer(&check)?)?
+                    }
+                    checked => checked?,
+                };
+                *stamp = self.stamp(app, deadline).await?;
+                stamp.is_full = self.exceeded_quota(0).is_some() || self.view.space.is_short();
+            }
+            KvCommand::AppInstall { version, .. } if before(deadline, || self.can_all_migrate(app)).await? => {
+                command = KvCommand::AppMigrate { app: app.name.clone(), version: *version };
+            }
+            KvCommand::AppFire { stamp, .. } => *stamp = self.stamp(app, deadline).await?,
+            _ => {}
+        }
+        self.append_for_app(KvRequest::new(command, session).encode(), deadline).await
+    }
+
+    /// Checks the details of a call here, and returns the command of feature level 3.
+    async fn without_details(&self, name: String, call: AppSubmission) -> Result<KvCommand> {
+        if call.key.is_some() {
+            let why = format!(
+                "idempotency keys require that the application '{name}' runs on the leader; upgrade d-engine on every \
+                 member, and leave App::RUNS_ON_LEADER at its default"
+            );
+            return Err(Reason::Unsupported { why }.into());
+        }
+        let active = || Ok::<_, ClientError>(self.local_status(self.app_named(&name)?)?.active_version);
+        if call.since > 1 && call.since > active()? {
+            self.confirm_read(false).await?;
+            if call.since > active()? {
+                return Err(AppError::TooNew { needed: call.since, active: active()? }.into());
+            }
+        }
+        Ok(KvCommand::AppCall { stamp: Stamp::default(), app: name, command: call.command })
+    }
+
+    pub(super) async fn append_for_app(&self, entry: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
+        self.outcome_here(self.serving()?.propose(entry, deadline)?.reply().await)
+    }
+
+    async fn stamp(&self, app: &App, deadline: Instant) -> Result<Stamp> {
+        let time_ms = match self.agreed_time_ms(app) {
+            Some(time_ms) => time_ms,
+            None => before(deadline, || self.agree_on_time(app)).await?,
+        };
+        let (key, counter) = &app.seeds;
+        Ok(Stamp::new(time_ms, key.hash_one(counter.fetch_add(1, Ordering::Relaxed))))
+    }
+
+    /// Returns the decoded query if it must go through [`ask_app`](NodeCore::ask_app).
+    pub(crate) fn app_query_in(&self, encoded: &Bytes) -> Option<KvQuery> {
+        self.app.as_ref()?;
+        KvQuery::decode_bytes(encoded.clone()).ok().filter(|query| matches!(query, KvQuery::App { .. }))
+    }
+
+    /// Runs a [`KvQuery::App`] on this node's present state.
+    pub(crate) fn ask_app(&self, query: KvQuery) -> BoxFuture<'_, Result<(LogId, KvAnswer)>> {
+        Box::pin(async move {
+            let KvQuery::App { app, query: bytes } = &query else { return self.answer(&query) };
+            let Ok(app @ App { threads: Some(threads), .. }) = self.app_named(app) else { return self.answer(&query) };
+            let (_permit, deadline) = (self.events.admit(Kind::Other, bytes.len())?, self.deadline());
+            loop {
+                // Fails if the node has withdrawn its state, for example because it has diverged.
+                self.call_machine(|_| ())?;
+                match threads.queries.run(bytes.clone(), deadline).await? {
+                    Some((answer, at)) => return Ok((at, answer)),
+                    None => wait_for_migration(app, deadline).await?,
+                }
+            }
+        })
+    }
+
+    fn app_named(&self, name: &str) -> Result<&App> {
+        let app = self.app.as_ref().filter(|app| app.name == name);
+        app.ok_or_else(|| AppError::NotRunning { name: name.to_owned() }.into())
+    }
+}
+
+async fn wait_for_migration(app: &App, until: Instant) -> Result<()> {
+    while app.is_migrating() {
+        if Instant::now() >= until {
+            let why = format!("the application '{}' is migrating its rows; see `d-engine app status`", app.name);
+            return Err(ClientError::unavailable(why));
+        }
+        sleep(RETRY_INTERVAL / 5).await;
+    }
+    Ok(())
+}
+
+fn decode(command: &Bytes) -> Result<KvRequest> {
+    KvRequest::decode_bytes(command.clone()).map_err(|error| ClientError::malformed(error.to_string()))
+}
