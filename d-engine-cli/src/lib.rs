@@ -10,6 +10,7 @@
 //! ```
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool writes to its standard streams")]
 
+mod app;
 mod archives;
 mod backup;
 mod bench;
@@ -98,6 +99,9 @@ enum Command {
     #[command(subcommand)]
     History(key_value::history::History),
     Compact(key_value::history::Compact),
+    /// Calls, inspects, repairs and upgrades the cluster's typed application
+    #[command(subcommand)]
+    App(app::App),
     /// Shows the leader, each node's replication lag, and how many more failures the cluster can tolerate
     Status(ClientArguments),
     Top(cluster::top::Top),
@@ -202,6 +206,7 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Elect(arguments) => coordination::elect::elect(arguments).await,
         Command::History(command) => key_value::history::history(command).await,
         Command::Compact(arguments) => key_value::history::compact(arguments).await,
+        Command::App(command) => app::app(command).await,
         Command::Status(client) => cluster::status::status(client).await,
         Command::Health(arguments) => health::health(arguments).await,
         Command::Top(arguments) => cluster::top::top(arguments).await,

@@ -3,13 +3,17 @@
 use std::path::Path;
 
 use d_engine::archive::Archive;
+use d_engine::state_machine::app::Summary;
 use d_engine::{Error, SnapshotContent};
 use serde_json::{Value, json};
 
 use super::{open, unusable};
 use crate::common::failure::Failure;
 use crate::common::output::{Format, json_members};
-use crate::common::text::thousands;
+use crate::common::text::{counted, thousands};
+
+/// The key-value state, and its application.
+type Content = (SnapshotContent, Option<Summary>);
 
 pub(super) fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
     let mut archive = open(file)?;
@@ -21,13 +25,13 @@ pub(super) fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
 }
 
 /// The key-value state; `None` if another state machine has written the snapshot, which only that one can read.
-fn read_content(archive: &mut Archive) -> Result<Option<SnapshotContent>, Failure> {
+fn read_content(archive: &mut Archive) -> Result<Option<Content>, Failure> {
     if archive.head().names.is_some() {
         return Ok(None);
     }
     let path = archive.path().display().to_string();
     let snapshot = archive.snapshot().map_err(|error| unusable(&error))?;
-    match SnapshotContent::read(snapshot) {
+    match SnapshotContent::read_with_app(snapshot) {
         Ok(content) => Ok(Some(content)),
         // The archive is verified: what is no key-value state was written by another state machine.
         Err(Error::Corrupt { .. }) => Ok(None),
@@ -36,7 +40,7 @@ fn read_content(archive: &mut Archive) -> Result<Option<SnapshotContent>, Failur
     }
 }
 
-fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format: Format) -> Vec<Vec<String>> {
+fn rows(archive: &Archive, name: &str, content: Option<&Content>, format: Format) -> Vec<Vec<String>> {
     let (head, metadata) = (archive.head(), &archive.head().metadata);
     let row = |what: &str, value: String| vec![what.to_owned(), value];
     // Scripts select rows by their plain labels, so those must not change.
@@ -50,9 +54,9 @@ fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format
         row("last entry", format!("index {}, term {}", metadata.last_included.index, metadata.last_included.term)),
         row(label("snapshot", "snapshot size"), format!("{} bytes", thousands(metadata.size))),
     ];
-    let access = if content.is_some_and(|content| content.access_is_on) { "on" } else { "off" };
+    let access = if content.is_some_and(|(content, _)| content.access_is_on) { "on" } else { "off" };
     match content {
-        Some(content) => rows.extend([
+        Some((content, _)) => rows.extend([
             row(label("machine", "state machine"), "key-value".to_owned()),
             row("revision", content.revision.to_string()),
             row("keys", thousands(content.keys)),
@@ -67,6 +71,12 @@ fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format
             rows.push(row(label("machine", "state machine"), format!("{name}; the snapshot contents cannot be shown")));
         }
     }
+    if let Some((_, Some(Summary { name, version, parked_timers, .. }))) = content {
+        rows.push(row(
+            "application",
+            format!("{name}, version {version}, {}", counted(*parked_timers, "parked timer")),
+        ));
+    }
     rows.extend(backend_name(archive).map(|name| row(label("engine", "storage engine"), name.to_owned())));
     rows.extend(
         metadata
@@ -78,7 +88,7 @@ fn rows(archive: &Archive, name: &str, content: Option<&SnapshotContent>, format
     rows
 }
 
-fn machine_name<'a>(archive: &'a Archive, content: Option<&SnapshotContent>) -> &'a str {
+fn machine_name<'a>(archive: &'a Archive, content: Option<&Content>) -> &'a str {
     let recorded = archive.head().names.as_ref().map(|names| names.state_machine.as_str());
     recorded.unwrap_or(if content.is_some() { "key-value" } else { "custom" })
 }
@@ -87,10 +97,11 @@ fn backend_name(archive: &Archive) -> Option<&str> {
     archive.head().names.as_ref().map(|names| names.backend.as_str()).filter(|name| !name.is_empty())
 }
 
-fn as_json(archive: &Archive, name: &str, content: Option<&SnapshotContent>) -> Value {
+fn as_json(archive: &Archive, name: &str, content: Option<&Content>) -> Value {
     let machine = machine_name(archive, content);
     let (head, metadata) = (archive.head(), &archive.head().metadata);
-    let content = content.map(|content| {
+    let app = content.and_then(|(_, app)| app.as_ref());
+    let content = content.map(|(content, _)| {
         json!({
             "revision": content.revision,
             "keys": content.keys,
@@ -116,11 +127,12 @@ fn as_json(archive: &Archive, name: &str, content: Option<&SnapshotContent>) -> 
         "state_machine": machine,
         "storage_engine": backend_name(archive),
         "key_value": content,
+        "application": app.map(|app| json!({ "name": app.name, "version": app.version, "parked_timers": app.parked_timers })),
     })
 }
 
 /// Date and time in UTC.
-fn date(unix_ms: u64) -> String {
+pub(crate) fn date(unix_ms: u64) -> String {
     let (days, seconds) = (unix_ms / 86_400_000, unix_ms / 1000 % 86_400);
     // Civil from days, by eras of 400 years that begin in March.
     let shifted = days + 719_468;

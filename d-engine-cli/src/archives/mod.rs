@@ -1,6 +1,6 @@
 //! Commands that save a cluster's state as an archive, and create a new cluster from an archive or a surviving directory.
 
-mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod recover;
 mod restore;
 mod revisions;

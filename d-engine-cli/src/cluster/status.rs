@@ -70,7 +70,7 @@ fn lasting_problem(view: &ClusterView) -> Option<String> {
 }
 
 /// What looks at the cluster, once one of the endpoints has answered.
-pub(super) async fn observe(client: &ClientArguments) -> Result<ClusterObserver, Failure> {
+pub(crate) async fn observe(client: &ClientArguments) -> Result<ClusterObserver, Failure> {
     let connection = client.connect()?;
     match connection.status().await {
         Ok(_) => Ok(connection.observe()),

@@ -44,6 +44,10 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
         "backup" => finding
             .expected("every voter runs the backup, and it is at most 5 minutes behind")
             .advice("check backup.url, the credentials and the connection to the store; uploads resume automatically"),
+        "application" => finding
+            .expected("the application's commands, queries, timers and migrations finish")
+            .advice("deploy a build that fixes the cause, then retry or cancel the parked timers, which this lists:")
+            .next("d-engine app timers"),
         "priority" => finding.advice("set raft.leader_priority above 0 on the nodes that should lead"),
         "settings" => finding
             .expected("the same value on every member")

@@ -4,6 +4,7 @@
 
 mod access;
 mod addresses;
+mod app;
 mod archives;
 mod audit;
 mod bad_input;
