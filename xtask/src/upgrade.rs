@@ -14,6 +14,10 @@ pub(crate) const RELEASED: [(&str, u32); 3] = [
     ("5f5ef2b4a2bd0ca52b666ca281aca4bb83bbfe95", 3),
 ];
 
+/// The package, the binary and the flag of `chaos` for each node program. Typed applications exist from feature level 3 on.
+const PROGRAMS: [(&str, &str, Option<&str>); 2] =
+    [("d-engine-cli", "d-engine", None), ("d-engine-chaos", "chaos-bank", Some("--app"))];
+
 /// Whether the history has the released versions, which a shallow clone lacks.
 pub(crate) fn is_in_history() -> bool {
     let exists = |(commit, _): &(&str, u32)| {
@@ -33,23 +37,26 @@ pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
         )));
     }
     for (commit, level) in RELEASED {
-        println!("upgrading from {}", &commit[..7]);
-        let mut command = Command::new(&chaos);
-        command
-            .arg("--upgrade-from")
-            .arg(build(commit, &target()?)?)
-            .arg(format!("--released-level={level}"))
-            .args(arguments)
-            .stdin(Stdio::null());
-        run(&format!("the upgrade from {}", &commit[..7]), &mut command)?;
+        for (package, binary, flag) in PROGRAMS.into_iter().filter(|(.., flag)| flag.is_none() || level >= 3) {
+            println!("upgrading {binary} from {}", &commit[..7]);
+            let mut command = Command::new(&chaos);
+            command
+                .arg("--upgrade-from")
+                .arg(build(commit, package, binary, &target()?)?)
+                .arg(format!("--released-level={level}"))
+                .args(flag)
+                .args(arguments)
+                .stdin(Stdio::null());
+            run(&format!("the upgrade of {binary} from {}", &commit[..7]), &mut command)?;
+        }
     }
     Ok(())
 }
 
 /// Builds the binary of a released commit, unless that has been done before.
-fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
+fn build(commit: &str, package: &str, binary: &str, target: &Path) -> Result<PathBuf, Failed> {
     let place = target.join("released").join(&commit[..7]);
-    let (sources, built) = (place.join("sources"), place.join("d-engine"));
+    let (sources, built) = (place.join("sources"), place.join(binary));
     if built.exists() {
         return Ok(built);
     }
@@ -57,12 +64,12 @@ fn build(commit: &str, target: &Path) -> Result<PathBuf, Failed> {
     export(commit, &sources)?;
     let mut cargo = cargo_command();
     let profile = ["debug=false", "incremental=false", "opt-level=0", "package.\"*\".opt-level=0"];
-    cargo.args(["build", "--quiet", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"]);
+    cargo.args(["build", "--quiet", "--locked", "-p", package, "--bin", binary]);
     cargo.args(profile.map(|setting| format!("--config=profile.dev.{setting}")));
     // Reuses the dependencies that this target directory already has.
     cargo.current_dir(&sources).env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_TARGET_DIR", place.join("target"));
     run("the build of the released version", &mut cargo)?;
-    fs::rename(place.join("target/debug/d-engine"), &built).map_err(because)?;
+    fs::rename(place.join("target/debug").join(binary), &built).map_err(because)?;
     for done in [place.join("target"), sources] {
         fs::remove_dir_all(done).map_err(because)?;
     }

@@ -103,7 +103,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "sabotage"])]
     etcd: bool,
     /// Runs a typed application, a bank with expiring holds, and upgrades it under load; takes at least two rounds
-    #[arg(long, conflicts_with_all = ["upgrade_from", "secure", "etcd", "degraded", "memory_mib", "program"])]
+    #[arg(long, conflicts_with_all = ["secure", "etcd", "degraded", "memory_mib", "program"])]
     app: bool,
     /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed.
     /// --corruptions accepts several, and uses them in turn; --accidents runs every trial on each
@@ -331,7 +331,7 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     let released = arguments.upgrade_from.as_deref();
     let upgrade =
         released.map(|released| Upgrade::new(released.into(), arguments.released_level, program.clone(), &mut cluster));
-    if let Some(released) = released {
+    if let Some(released) = released.filter(|_| !arguments.app) {
         report.commands = versions::check(released, &program, directory).await?;
     }
     cluster.start_all()?;

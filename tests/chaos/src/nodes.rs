@@ -229,6 +229,10 @@ impl Nodes {
             command.args(["--etcd-listen", address]);
         }
         command.args(self.engine.iter().flat_map(|engine| ["--engine", engine]));
+        // While a released node is a member, every replica runs the commands.
+        command.envs(
+            self.bank_versions.get(&id).filter(|_| self.released.is_none()).map(|_| ("BANK_BUILD", id.to_string())),
+        );
         command.envs(self.bank_versions.get(&id).map(|version| ("BANK_VERSION", version.to_string())));
         self.processes.start(id, command)?;
         if let Some(pid) = self.processes.process(id).and_then(|process| process.pid()) {

@@ -35,7 +35,12 @@ impl Upgrade {
         ids.iter().for_each(|id| cluster.nodes.set_program(*id, &released));
         cluster.nodes.released = Some(released.clone());
         cluster.nodes.need_snapshots();
-        Self { released, level, todays, rounds: rounds(&ids) }
+        let mut rounds = rounds(&ids);
+        // An application moves to feature level 4 as soon as every member has it, which rules out the downgrade.
+        if !cluster.nodes.bank_versions.is_empty() {
+            rounds.remove(ids.len() + 1);
+        }
+        Self { released, level, todays, rounds }
     }
 
     pub(crate) fn is_done(&self) -> bool {

@@ -2,8 +2,10 @@
 //!
 //! No command is idempotent, so a command or timer that runs twice changes the balances. Commands check for funds last, so a failed
 //! one has rows, an event and perhaps a timer to roll back. Version 2 adds a command and charges a fee for transfers.
+//!
+//! With `BANK_BUILD` set, the bank is deliberately non-deterministic, and behaves differently on each node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::marker::PhantomData;
 use std::time::{Duration, SystemTime};
 
@@ -19,6 +21,7 @@ pub(crate) const FEE_ACCOUNT: u64 = 0;
 /// The money in each account and hold.
 const BALANCES: Table<u64, u64> = Table::new("balances");
 const COUNTERS: Table<String, u64> = Table::new("counters");
+const NOISE: Table<(), (String, SystemTime, HashMap<u64, u64>)> = Table::new("noise");
 const ENTRIES: &str = "entries";
 
 /// The bank, in the version whose newest command is `N`.
@@ -125,7 +128,13 @@ impl<N: Newest> App for Bank<N> {
         };
         let (number, version) = (entries(cx) + 1, cx.version());
         let fee = u64::from(kind == Kind::Transfer && version >= 2);
-        let entry = Entry { number, id, kind, from, to, amount, fee, version, time: cx.now(), random: cx.random() };
+        let mut random = cx.random();
+        if let Ok(build) = std::env::var("BANK_BUILD") {
+            let numbers: HashMap<_, _> = (0..4).map(|key| (key, fastrand::u64(..))).collect();
+            random ^= numbers.values().next().unwrap_or(&0);
+            cx.put(NOISE, &(), &(build, SystemTime::now(), numbers));
+        }
+        let entry = Entry { number, id, kind, from, to, amount, fee, version, time: cx.now(), random };
         cx.put(COUNTERS, ENTRIES, &number);
         cx.emit(entry.clone());
         for (place, credit) in [(to, amount), (FEE_ACCOUNT, fee)] {

@@ -1,7 +1,7 @@
 //! The workload on a typed application: a bank, which is upgraded under load.
 //!
 //! The cluster starts on version 1. In the first round one node runs version 2, and the upgrade must be refused. The second round
-//! restarts the other nodes and upgrades, so its faults make the new code replay entries of the old version.
+//! restarts the other nodes and upgrades, so its faults make the new build recover the state of the old version.
 
 mod bank;
 mod clients;
@@ -149,8 +149,11 @@ impl Workload for Application {
         Ok(())
     }
 
-    async fn check(&mut self, _: &Cluster, directory: &Path, report: &mut Report) -> Result<(), String> {
+    async fn check(&mut self, cluster: &Cluster, directory: &Path, report: &mut Report) -> Result<(), String> {
         let audit = self.final_audit().await?;
+        if !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_released(id)) {
+            until_on_leader(cluster).await?;
+        }
         let observed = std::mem::take(&mut *self.shared.observed());
         observed.count_in(report);
         report.violations.extend(self.ledger.check(&observed, &audit));
@@ -161,6 +164,17 @@ impl Workload for Application {
         self.rounds += 1;
         Ok(())
     }
+}
+
+async fn until_on_leader(cluster: &Cluster) -> Result<(), String> {
+    let (started, mut observer) = (Instant::now(), cluster.client.observe());
+    while !observer.look(CALL_TIMEOUT).await.app().is_some_and(|app| app.is_on_leader) {
+        if started.elapsed() > RECOVERY_TIMEOUT {
+            return Err("every member has feature level 4, but the bank does not run on the leader".to_owned());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 fn is_rejection(error: &ClientError) -> bool {
