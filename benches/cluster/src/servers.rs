@@ -6,7 +6,7 @@ mod conditions;
 #[cfg(target_os = "linux")]
 mod slow_fsyncs;
 
-pub use conditions::Conditions;
+pub use conditions::{Conditions, SlowLink};
 
 use std::path::Path;
 use std::process::Command;
@@ -21,8 +21,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
-
-use conditions::SlowLink;
 
 const NODES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
