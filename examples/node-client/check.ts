@@ -2,6 +2,8 @@
  * Checks the client against three nodes of its own, whose leader it kills with kill -9 in the middle.
  *
  * Usage: node build/check.js PATH_OF_D_ENGINE
+ *
+ * The program `chaos-bank`, a node with a typed application, must be in the same directory.
  */
 
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
@@ -15,7 +17,7 @@ import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
-import { bytes, Client, Compacted, prefix, Refused, Unavailable, Unknown, type Operation } from "./client.js";
+import { AppError, bytes, Client, Compacted, prefix, Refused, Unavailable, Unknown, type Operation } from "./client.js";
 import { Lock, Lost } from "./lock.js";
 
 const WRITERS = 4;
@@ -42,14 +44,27 @@ async function main(): Promise<void> {
   await rejects(client.get("k"), Unavailable);
   await rejects(unused.put("k", "v"), Unavailable);
   await Promise.all([client.close().catch(() => {}), unused.close()]);
+  await withCluster(checkApp, join(program, "../chaos-bank"));
   console.log(`${WRITERS * WRITES} writes across kill -9 of the leader: each applied once, each watched once and in order`);
 }
 
+async function checkApp(endpoints: string): Promise<void> {
+  const [client, id] = [new Client(endpoints), 2n ** 63n + 1n];
+  const transfer = (amount: number) => ({ Transfer: { id, from: 1, to: 2, amount } });
+  const entry = await client.appCall("bank", transfer(5), { key: "k" });
+  equal((entry as { id: bigint }).id, id);
+  deepEqual(await client.appCall("bank", transfer(5), { key: "k" }), entry);
+  await rejects(client.appCall("bank", transfer(5000)), AppError);
+  await rejects(client.appCall("bank", transfer(5), { since: 3 }), Refused);
+  equal(((await client.appQuery("bank", null)) as { balances: Record<number, number> }).balances[2], 1005);
+  await client.close();
+}
+
 /** Three nodes for as long as `work` runs; nothing of them stays. */
-async function withCluster<T>(work: (endpoints: string) => Promise<T>): Promise<T> {
+async function withCluster<T>(work: (endpoints: string) => Promise<T>, binary = program): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), "d-engine-node-"));
   const command = ["up", "--data", join(directory, "cluster"), "--port", String(await freePorts(3))];
-  const up = spawn(program, command, { stdio: ["ignore", "pipe", "inherit"] });
+  const up = spawn(binary, command, { stdio: ["ignore", "pipe", "inherit"] });
   const ended = once(up, "exit");
   try {
     let endpoints: string | undefined;

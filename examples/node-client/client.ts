@@ -10,7 +10,9 @@ import { fileURLToPath } from "node:url";
 
 import * as grpc from "@grpc/grpc-js";
 import { loadSync, type MethodDefinition } from "@grpc/proto-loader";
+import { decode, encode } from "@msgpack/msgpack";
 
+import type { ProtoGrpcType as AppTypes } from "./generated/app.js";
 import type { Change__Output as Change } from "./generated/d_engine/v1/Change.js";
 import type { Compare } from "./generated/d_engine/v1/Compare.js";
 import type { CompareAndSwapResponse__Output as Swapped } from "./generated/d_engine/v1/CompareAndSwapResponse.js";
@@ -30,7 +32,7 @@ import type { ProtoGrpcType as WatchTypes } from "./generated/watch.js";
 
 export type { Change, Compare, ErrorDetail, Operation, Record };
 
-const files = ["kv", "lease", "session", "watch", "error"].map((name) => `d_engine/v1/${name}.proto`);
+const files = ["app", "kv", "lease", "session", "watch", "error"].map((name) => `d_engine/v1/${name}.proto`);
 const definitions = loadSync([...files, "rpc_status.proto"], {
   // This file runs as build/client.js.
   includeDirs: ["../proto", ".."].map((path) => fileURLToPath(new URL(path, import.meta.url))),
@@ -40,7 +42,7 @@ const definitions = loadSync([...files, "rpc_status.proto"], {
   defaults: true,
   oneofs: true,
 });
-type Types = KvTypes & LeaseTypes & SessionTypes & WatchTypes & ErrorTypes & StatusTypes;
+type Types = AppTypes & KvTypes & LeaseTypes & SessionTypes & WatchTypes & ErrorTypes & StatusTypes;
 const { d_engine, google } = grpc.loadPackageDefinition(definitions) as unknown as Types;
 const { v1 } = d_engine;
 
@@ -86,6 +88,16 @@ export class Unknown extends Error {}
 
 /** No node keeps the next changes of a watch any more: read the keys, and watch from there. */
 export class Compacted extends Error {}
+
+/** The application returned the error `value`, and the command changed nothing. */
+export class AppError extends Error {
+  constructor(readonly value: unknown) {
+    super("the application returned an error");
+  }
+}
+
+/** Integers that need more than 32 bits are bigints, in both directions. */
+const packing = { useBigInt64: true };
 
 export type Bytes = string | Uint8Array;
 
@@ -203,6 +215,23 @@ export class Client {
 
   async revokeLease(lease: string): Promise<void> {
     await this.#write(v1.Lease.service.Revoke, { id: lease });
+  }
+
+  /**
+   * Runs a command of a typed application, and returns its output.
+   *
+   * key: an idempotency key. since: the first version of the application that understands the command.
+   */
+  async appCall(app: string, command: unknown, { key, since }: { key?: Bytes; since?: number } = {}): Promise<unknown> {
+    const request = { app, command: encode(command, packing), key: key === undefined ? undefined : bytes(key), since };
+    const { succeeded, output } = await this.#write(v1.App.service.Call, request);
+    if (!succeeded) throw new AppError(decode(output, packing));
+    return decode(output, packing);
+  }
+
+  /** Runs a linearizable query of a typed application. */
+  async appQuery(app: string, query: unknown): Promise<unknown> {
+    return decode((await this.#call(v1.App.service.Query, { app, query: encode(query, packing) })).answer, packing);
   }
 
   /**

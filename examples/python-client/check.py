@@ -1,6 +1,8 @@
 """Checks the client against three nodes of its own, whose leader it kills with kill -9 in the middle.
 
 Usage: check.py PATH_OF_D_ENGINE
+
+The program `chaos-bank`, a node with a typed application, must be in the same directory.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from client import Client, Compacted, Refused, Unavailable, Unknown, prefix
+from client import AppError, Client, Compacted, Refused, Unavailable, Unknown, prefix
 from d_engine.v1 import error_pb2, kv_pb2
 from lock import Lock, Lost
 
@@ -40,7 +42,24 @@ def main() -> None:
         other.close()
     check_errors_without_cluster(client, Client(endpoints))
     check_tls_and_token(program)
+    with cluster(program.with_name("chaos-bank")) as endpoints:
+        check_app(Client(endpoints))
     print(f"{WRITERS * WRITES} writes across kill -9 of the leader: each applied once, each watched once and in order")
+
+
+def check_app(client: Client) -> None:
+    def transfer(amount: int) -> object:
+        return {"Transfer": {"id": 2**63 + 1, "from": 1, "to": 2, "amount": amount}}
+
+    entry = client.app_call("bank", transfer(5), key=b"k")
+    assert entry["id"] == 2**63 + 1 and entry == client.app_call("bank", transfer(5), key=b"k")
+    for amount, since, expected in ((5000, 1, AppError), (5, 3, Refused)):
+        try:
+            client.app_call("bank", transfer(amount), since=since)
+            sys.exit("an invalid transfer succeeded")
+        except expected:
+            pass
+    assert client.app_query("bank", None)["balances"][2] == 1005
 
 
 def check_errors_without_cluster(used: Client, new: Client) -> None:

@@ -12,10 +12,11 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import grpc
-from d_engine.v1 import error_pb2, kv_pb2, lease_pb2, session_pb2, watch_pb2
+import msgpack  # type: ignore[import-untyped, unused-ignore]
+from d_engine.v1 import app_pb2, error_pb2, kv_pb2, lease_pb2, session_pb2, watch_pb2
 from google.protobuf.message import Message
 from grpc_status import rpc_status
 
@@ -29,6 +30,7 @@ Write = (
     | kv_pb2.TxnRequest
     | lease_pb2.LeaseGrantRequest
     | lease_pb2.LeaseRevokeRequest
+    | app_pb2.AppCallRequest
 )
 
 OPTIONS = [
@@ -71,6 +73,14 @@ class Unavailable(Exception):
 
 class Unknown(Exception):
     """A write may have been done, or may still be: read before writing again."""
+
+
+class AppError(Exception):
+    """The application returned the error `value`, and the command changed nothing."""
+
+    def __init__(self, value: Any) -> None:
+        super().__init__(value)
+        self.value = value
 
 
 class Compacted(Exception):
@@ -182,6 +192,23 @@ class Client:
 
     def revoke_lease(self, lease_id: int) -> None:
         self._write("Lease/Revoke", lease_pb2.LeaseRevokeRequest(id=lease_id), lease_pb2.LeaseRevokeResponse)
+
+    def app_call(self, app: str, command: Any, key: bytes | None = None, since: int = 1) -> Any:
+        """Runs a command of a typed application, and returns its output.
+
+        key: an idempotency key. since: the first version of the application that understands the command.
+        """
+        request = app_pb2.AppCallRequest(app=app, command=msgpack.packb(command), key=key, since=since)
+        response = self._write("App/Call", request, app_pb2.AppCallResponse)
+        value = msgpack.unpackb(response.output, strict_map_key=False)
+        if not response.succeeded:
+            raise AppError(value)
+        return value
+
+    def app_query(self, app: str, query: Any) -> Any:
+        """Runs a linearizable query of a typed application."""
+        response = self._call("App/Query", app_pb2.AppQueryRequest(app=app, query=msgpack.packb(query)), app_pb2.AppQueryResponse)
+        return msgpack.unpackb(response.answer, strict_map_key=False)
 
     def watch(
         self, start: bytes, end: bytes | None = None, since: int | None = None, timeout: float | None = None

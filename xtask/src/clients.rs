@@ -57,11 +57,12 @@ node_modules/.bin/tsc -p \"$PAGE\"",
 /// With Debian's packages instead of modules, so that it needs no network: they lie in a GOPATH, and so does the copy.
 pub(crate) const GO: Client = Client {
     name: "go",
-    language: "Debian's packages of Go, gRPC and protobuf",
+    language: "Debian's packages of Go, gRPC, protobuf and MessagePack",
     probe: "go version
 protoc --version
 command -v protoc-gen-go
 test -d /usr/share/gocode/src/google.golang.org/grpc
+test -d /usr/share/gocode/src/github.com/vmihailenco/msgpack
 test -d /usr/share/gocode/src/github.com/golang/protobuf/internal",
     install: "",
     manifests: &[],

@@ -1,6 +1,8 @@
 // Checks the client against three nodes of its own, whose leader it kills with kill -9 in the middle.
 //
 // Usage: check PATH_OF_D_ENGINE PATH_OF_QUICKSTART
+//
+// The program chaos-bank, a node with a typed application, must be in the same directory as d-engine.
 package main
 
 import (
@@ -39,11 +41,12 @@ var (
 )
 
 func main() {
-	if err := withCluster(check); err != nil {
+	if err := withCluster(program, check); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	checkErrorsWithoutCluster()
+	done(withCluster(filepath.Join(filepath.Dir(program), "chaos-bank"), checkApp))
 	fmt.Printf("%d writes across kill -9 of the leader: each applied once, each watched once and in order\n", writers*writes)
 }
 
@@ -57,6 +60,25 @@ func check(endpoints string) error {
 	done(other.Close(ctx))
 	used, unused = one, must(client.New(endpoints))
 	return nil
+}
+
+func checkApp(endpoints string) error {
+	one := must(client.New(endpoints))
+	transfer := func(amount int, options client.CallOptions) error {
+		var entry map[string]any
+		command := map[string]any{"Transfer": map[string]int{"id": 99, "from": 1, "to": 2, "amount": amount}}
+		return one.AppCall(ctx, "bank", command, &entry, options)
+	}
+	done(transfer(5, client.CallOptions{Key: []byte("k")}))
+	done(transfer(5, client.CallOptions{Key: []byte("k")}))
+	insist(errors.As(transfer(5000, client.CallOptions{}), new(*client.AppError)), "the application's error")
+	insist(errors.As(transfer(5, client.CallOptions{Since: 3}), new(*client.Refused)), "a command that is too new")
+	var audit struct {
+		Balances map[int]int `msgpack:"balances"`
+	}
+	done(one.AppQuery(ctx, "bank", nil, &audit))
+	insist(audit.Balances[2] == 1005, "the transfer was applied once")
+	return one.Close(ctx)
 }
 
 // checkErrorsWithoutCluster: a write that was sent to nodes that have died is in doubt; one that could not be sent is not, nor is a
@@ -80,7 +102,7 @@ func checkErrorsWithoutCluster() {
 }
 
 // withCluster runs three nodes for as long as work runs; nothing of them stays, also when a check panics.
-func withCluster(work func(endpoints string) error) error {
+func withCluster(program string, work func(endpoints string) error) error {
 	directory := must(os.MkdirTemp("", "d-engine-go-"))
 	defer os.RemoveAll(directory)
 	up := exec.Command(program, "up", "--data", filepath.Join(directory, "cluster"), "--port", fmt.Sprint(freePorts(3)))
