@@ -42,7 +42,7 @@ pub(crate) struct Suspect {
     pub(crate) strikes: u8,
     /// When the last one started.
     pub(crate) at_ms: u64,
-    /// The process that started it, or 0 once it is known how that attempt ended.
+    /// The process that started it, or 0 if it timed out.
     pub(crate) process: u64,
 }
 

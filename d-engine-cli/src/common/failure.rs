@@ -106,6 +106,9 @@ impl Failure {
                 Self::no_match(error).next("d-engine lease list")
             }
             ClientError::Rejected { why: Reason::SessionExpired { .. } } => failure.next("d-engine status"),
+            ClientError::Rejected { why: Reason::App(_) } => {
+                Self { exit: Exit::Usage, ..failure.next("d-engine app status") }
+            }
             ClientError::Rejected { .. } => Self { exit: Exit::Usage, ..failure.next("d-engine help") },
             _ => failure.next(after_refused_connection(error).unwrap_or("d-engine status")),
         }

@@ -41,7 +41,7 @@ pub(super) enum Verdict {
     Returned(Result<Bytes, Bytes>),
     Failed(AppError),
     Upgraded,
-    /// The command was not executed, because its session has the response or a migration is running.
+    /// The command was not executed, because its session has the response or it must wait.
     Retry,
 }
 

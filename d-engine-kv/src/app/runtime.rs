@@ -39,7 +39,7 @@ pub struct Summary {
     pub parked_timers: u64,
     /// No timer is due and no idempotency key expires before this time, in milliseconds since the Unix epoch.
     pub next_work_ms: Option<u64>,
-    /// Whether a command will be refused unless the leader that last started it is still alive.
+    /// Whether a command will be deferred or refused unless the leader that last started it is still alive.
     pub suspects_crash: bool,
 }
 

@@ -211,7 +211,7 @@ async fn endless_queries_and_commands_delay_no_write_on_a_single_thread_and_a_st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retried_stack_overflow_is_refused_after_three_crashes() {
+async fn a_retried_stack_overflow_is_refused_after_four_crashes() {
     const DIR: &str = "OVERFLOWING_NODE";
     if let Some(dir) = std::env::var_os(DIR) {
         let (_node, app) = start::<Unruly>(config(dir.as_ref())).await;
@@ -219,7 +219,7 @@ async fn a_retried_stack_overflow_is_refused_after_three_crashes() {
         return assert_eq!(call(&app, Command::Count).await, "1");
     }
     let dir = tempfile::tempdir().unwrap();
-    for crashes in [true, true, true, false] {
+    for crashes in [true, true, true, true, false] {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap());
         child.arg("a_retried_stack_overflow").env(DIR, dir.path().join("node")).current_dir(&dir);
         let output = child.output().unwrap();

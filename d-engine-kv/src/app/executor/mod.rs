@@ -115,6 +115,7 @@ impl Executor {
                 Ok((Verdict::Retry, Writes::new()))
             }
             (Task::Fire(timer), objection) => self.fire(timer, work, objection),
+            _ if self.deferred_until(work).is_some() => Ok((Verdict::Retry, Writes::new())),
             (Task::Call(call), objection) => self.call(call, work.stamp.seed, objection),
             (_, Some(why)) => Err(why.into()),
             (Task::Edit(edit), None) => {

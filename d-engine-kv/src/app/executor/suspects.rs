@@ -2,8 +2,8 @@
 //!
 //! A process that aborts records nothing, so a new leader *announces* commands in the log before it runs them, and withdraws the
 //! announcement with their effects. One that remains is a strike, unless its process is still alive. A command with a strike runs
-//! alone, so that a second strike points at it and not at its batch. It is then barred: briefly at first, since two unrelated
-//! failures of leaders look the same.
+//! alone, so that a second strike points at it and not at its batch. Two leaders that fail in quick succession for
+//! another reason leave the same traces, so it gets a last attempt after a pause, and is barred only if that one crashes too.
 
 use d_engine_core::command::AppError;
 
@@ -14,6 +14,10 @@ use crate::installed::Suspect;
 const MINUTE_MS: u64 = 60_000;
 /// How long a single strike is remembered. Most belong to the other commands of a batch.
 const FIRST_STRIKE_MS: u64 = 5 * MINUTE_MS;
+/// Separates the last attempt from the election, when unrelated failures are most likely.
+const LAST_ATTEMPT_DELAY_MS: u64 = 3000;
+/// Replaces the process of a withdrawn announcement, so that it is withdrawn only once.
+const PARDONED: u64 = u64::MAX;
 const SUSPECTS_MAX: usize = 2048;
 
 impl Executor {
@@ -23,7 +27,7 @@ impl Executor {
         self.process = process;
         self.app.suspects.retain(|_, suspect| {
             if suspect.process != 0 && (suspect.process == process || others.contains(&suspect.process)) {
-                (suspect.strikes, suspect.process) = (suspect.strikes.saturating_sub(1), 0);
+                (suspect.strikes, suspect.process) = (suspect.strikes.saturating_sub(1), PARDONED);
             }
             suspect.strikes > 0
         });
@@ -37,7 +41,12 @@ impl Executor {
         if !is_wary && self.app.suspects.is_empty() {
             return (rest.len(), false);
         }
-        let will_run = |work: &Work| !work.is_retry && work.abandoned.is_none() && self.bar(work).is_none();
+        let will_run = |work: &Work| {
+            !work.is_retry
+                && work.abandoned.is_none()
+                && self.bar(work).is_none()
+                && self.deferred_until(work).is_none()
+        };
         let mut group = Vec::new();
         for work in rest {
             let print = fingerprint(&work.task).filter(|_| will_run(work));
@@ -84,14 +93,25 @@ impl Executor {
         }
     }
 
-    fn bar(&self, work: &Work) -> Option<AppError> {
+    /// Returns the time of the work's last attempt, if that is still ahead.
+    pub(super) fn deferred_until(&self, work: &Work) -> Option<u64> {
+        let suspect = self.suspect(work).filter(|suspect| suspect.strikes == 2 && suspect.process != 0)?;
+        Some(suspect.at_ms + LAST_ATTEMPT_DELAY_MS).filter(|until_ms| work.stamp.time_ms < *until_ms)
+    }
+
+    fn suspect(&self, work: &Work) -> Option<Suspect> {
         if self.app.suspects.is_empty() {
             return None;
         }
         let print = fingerprint(&work.task).filter(|print| self.announced.binary_search(print).is_err())?;
-        let Suspect { strikes, at_ms, .. } = *self.app.suspects.get(&print)?;
+        self.app.suspects.get(&print).copied()
+    }
+
+    fn bar(&self, work: &Work) -> Option<AppError> {
+        let Suspect { strikes, at_ms, process } = self.suspect(work)?;
         let (for_ms, until) = match (strikes, &work.task) {
             (..2, _) => return None,
+            (2, _) if process != 0 => return None,
             (_, Task::Fire(_)) => (u64::MAX, "until `d-engine app retry-timer`"),
             // An upgrade lifts the other bars, so its own must expire.
             (_, Task::Upgrade(_)) => (MINUTE_MS, "for a minute"),

@@ -33,6 +33,12 @@ impl Executor {
 
     /// With an `objection`, the timer fails without running.
     pub(super) fn fire(&mut self, timer: &Timer, work: &Work, objection: Option<AppError>) -> Step {
+        if let Some(until_ms) = self.deferred_until(work) {
+            let (_, effects) = self.in_context(0, &AppCaller::Timer, |cx| {
+                Ok(cx.take_timer(timer).map(|command| cx.set_timer(timer.name(), until_ms, command)))
+            })?;
+            return Ok((Verdict::Returned(Ok(Bytes::new())), effects.record_in(&mut self.app)));
+        }
         let is_barred = objection.is_some() && work.abandoned.is_none();
         let why = match objection.map_or_else(|| self.try_fire(timer, work.stamp.seed), |why| Err(why.into())) {
             Err(Stop::Failed(why)) => why,

@@ -270,6 +270,7 @@ fn only_the_work_in_which_leaders_keep_dying_is_barred() {
     /// Runs a batch as a new leader, who dies in the second piece of work unless that is barred.
     fn survives(leader: &mut Leader, mut batch: Vec<Work>) -> Option<Vec<KvOutcome>> {
         leader.elect();
+        leader.executor.pardon(leader.elections, &[]);
         leader.executor.begin(&mut batch, || Limits::NONE).unwrap();
         let mut outcomes = Vec::new();
         while outcomes.len() < batch.len() {
@@ -292,20 +293,24 @@ fn only_the_work_in_which_leaders_keep_dying_is_barred() {
             .map(|all| all.iter().map(|one| matches!(one, KvOutcome::Rejected(_))).collect::<Vec<_>>())
     };
     let (mut leader, barred) = (Leader::new(), Some(vec![false, true, false]));
-    assert_eq!([(); 3].map(|()| calls(&mut leader)), [None, None, barred.clone()]);
-    leader.time_ms += 60_000;
+    assert_eq!([(); 3].map(|()| calls(&mut leader)), [None, None, Some(vec![false; 3])], "it is only deferred");
+    leader.time_ms += 3000;
     assert_eq!(calls(&mut leader), None, "the deaths may have had another cause");
     leader.time_ms += DAY_MS;
     assert_eq!(calls(&mut leader), barred);
     leader.perform(Task::Upgrade(1));
     leader.call("put dead 1;at 1 x put a 2;at 2 y put dead 2;at 3 z put b 2");
 
-    let timers = [(); 3].map(|()| {
+    let timers = [0, 0, 0, 3000, 0].map(|pause_ms| {
+        leader.time_ms += pause_ms;
         leader.elect();
         let due = leader.executor.due_timers(Stamp::new(leader.time_ms, 0)).unwrap();
         survives(&mut leader, due).is_some()
     });
-    assert_eq!((timers, leader.parked(), &*leader.call("up 9 a")), ([false, false, true], 1, "a=2,b=2,dead=1,"));
+    assert_eq!(
+        (timers, leader.parked(), &*leader.call("up 9 a")),
+        ([false, false, true, false, true], 1, "a=2,b=2,dead=1,")
+    );
 }
 
 #[test]

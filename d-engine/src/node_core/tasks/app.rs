@@ -98,7 +98,7 @@ impl NodeCore {
         };
         // A batch of slow timers can take longer than a request may.
         match self.execute(app, task, None, self.deadline() + Duration::from_secs(3600)).await? {
-            Some(Attempt::Done(reply)) => outcome_of(reply).map(|_| true),
+            Some(Attempt::Done(reply)) => outcome_of(reply).map(|(_, outcome)| outcome != KvOutcome::AppStale),
             _ => Ok(false),
         }
     }

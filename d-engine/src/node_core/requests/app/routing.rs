@@ -38,7 +38,7 @@ impl NodeCore {
         Box::pin(async move {
             while self.leads() {
                 match self.attempt(decode(command)?, deadline).await? {
-                    Some(Attempt::Done(reply)) if reply.response == *STALE => {}
+                    Some(Attempt::Done(reply)) if reply.response == *STALE => Box::pin(sleep(RETRY_INTERVAL)).await,
                     Some(attempt) => return Ok(attempt),
                     None => {}
                 }
@@ -100,7 +100,7 @@ impl NodeCore {
         };
         if matches!(task, Task::Call(_)) && app.is_migrating() {
             // The caller retries. If it timed out here instead, it could not know that the command had no effect.
-            return Box::pin(wait_for_migration(app, Instant::now() + RETRY_INTERVAL)).await.map(|()| None);
+            return Box::pin(wait_for_migration(app, Instant::now())).await.map(|()| None);
         }
         self.execute(app, task, session, deadline).await
     }
