@@ -106,7 +106,7 @@ def cluster(program: pathlib.Path, *options: str, variables: dict[str, str] | No
         try:
             for line in up.stdout:
                 variables |= re.findall(r"(D_ENGINE_\w+)=(\S+)", line)
-                if "d-engine status" in line:
+                if f"{program.name} status" in line:
                     yield variables["D_ENGINE_ENDPOINTS"]
                     break
             else:
