@@ -172,10 +172,10 @@ impl<S: KvStore> KvLog<S> {
         self.store.delete_range(KeyRange { start: Bound::Included(&start), end: Bound::Included(&end) })
     }
 
-    fn scan(&self, indexes: &RangeInclusive<u64>, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+    fn scan(&self, indexes: &RangeInclusive<u64>, limit: usize, bytes: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let (start, end) = (entry_key(*indexes.start()), entry_key(*indexes.end()));
         let range = KeyRange { start: Bound::Included(&start), end: Bound::Included(&end) };
-        self.store.scan(range, limit, Direction::Forward)
+        self.store.scan_within(range, limit, bytes, Direction::Forward)
     }
 
     /// The end of the log from `from` on becomes `entries`; the next index, if none is given.
@@ -222,7 +222,7 @@ impl<S: KvStore> KvLog<S> {
                 0 => 0,
                 count => max_bytes.saturating_sub(bytes) / (bytes / count),
             };
-            let page = self.scan(&(next..=last), PAGE.min(fitting + 1))?;
+            let page = self.scan(&(next..=last), PAGE.min(fitting + 1), max_bytes.max(1))?;
             if page.is_empty() {
                 return Err(damaged(next, "the entry is missing"));
             }

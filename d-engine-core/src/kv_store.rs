@@ -67,6 +67,19 @@ pub trait KvStore: Send + Sync + 'static {
     /// Returns at most `limit` pairs in the range, ordered by `direction` and read at a single point in time.
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error>;
 
+    /// Like [`scan`](Self::scan), but may stop once the keys and values that it returns have reached `bytes`.
+    ///
+    /// Implement this if the data can exceed memory: scrubs and the log read many pairs at once, and cannot foresee their size.
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        _bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan(range, limit, direction)
+    }
+
     /// Applies the batch atomically. The writes are readable on return, and durable after [`flush`](KvStore::flush).
     fn write(&self, batch: WriteBatch) -> Result<(), Error>;
 

@@ -69,7 +69,12 @@ pub fn scrub_pairs(store: &(impl KvStore + ?Sized), scrubber: &mut dyn Scrubber)
     let (mut last, mut limit) = (None::<Bytes>, 1);
     while last.as_ref() != Some(&end) {
         let start = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut pairs = store.scan(KeyRange { start, end: Bound::Included(&end[..]) }, limit, Direction::Forward)?;
+        let mut pairs = store.scan_within(
+            KeyRange { start, end: Bound::Included(&end[..]) },
+            limit,
+            STEP_BYTES,
+            Direction::Forward,
+        )?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         limit = (pairs.len() * STEP_BYTES / bytes.max(1)).clamp(1, STEP_PAIRS_MAX.min(2 * limit));
         let Some((key, _)) = pairs.pop() else { break };

@@ -159,6 +159,19 @@ impl KvStore for SweptStore {
         self.read(|| self.inner.scan(range, limit, direction), |view| view.scan(range, limit, direction))
     }
 
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.read(
+            || self.inner.scan_within(range, limit, bytes, direction),
+            |view| view.scan_within(range, limit, bytes, direction),
+        )
+    }
+
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
         let epoch = self.quiet_epoch();
         self.inner.with_view(&mut |view| match epoch.is_some() && epoch == self.quiet_epoch() {

@@ -104,4 +104,14 @@ impl KvView for Present<'_> {
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
         self.0.scan(range, limit, direction)
     }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan_within(range, limit, bytes, direction)
+    }
 }

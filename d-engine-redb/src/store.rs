@@ -79,6 +79,10 @@ impl KvStore for RedbKvStore {
         self.view().scan(range, limit, direction)
     }
 
+    fn scan_within(&self, range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>> {
+        self.view().scan_within(range, limit, bytes, direction)
+    }
+
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
         f(&self.view()).map(|()| true)
     }

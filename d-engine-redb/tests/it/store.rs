@@ -183,9 +183,5 @@ fn a_scan_stops_at_its_byte_limit_when_large_values_follow_small_ones() {
     put(&store, pairs(0..100, 1).chain(pairs(101..200, 10_000)));
     store.flush().unwrap();
     put(&store, pairs(100..101, 10_000));
-    let mut found = Vec::new();
-    store
-        .with_view(&mut |view| view.scan_within(KeyRange::ALL, 1024, 25_000, Direction::Forward).map(|all| found = all))
-        .unwrap();
-    assert!(found == contents(&store)[..103]);
+    assert!(store.scan_within(KeyRange::ALL, 1024, 25_000, Direction::Forward).unwrap() == contents(&store)[..103]);
 }
