@@ -179,9 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_asks_for_space_and_a_restart() {
+    fn a_full_disk_asks_for_space() {
         let remedy = |why| remedy(&failed(why), &warnings());
-        assert!(remedy("writing the log: No space left on device (os error 28)").contains("then restart"));
+        assert_eq!(remedy("writing the log: No space left on device (os error 28)"), "; free up disk space");
         assert_eq!(remedy("damaged data: x"), "");
     }
 }

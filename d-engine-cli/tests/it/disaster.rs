@@ -230,7 +230,7 @@ fn the_survivor_of_three_becomes_a_cluster_with_all_data_and_grows_back() {
     let server = Server::leading(&data, 3, &address);
     let found = server.json(&["range", "--limit", "1000"]);
     assert_eq!(found["records"], acknowledged["records"]);
-    assert!(found["revision"].as_u64().unwrap() > 1 << 50, "{found}");
+    assert!((1 << 32..10u64.pow(14)).contains(&found["revision"].as_u64().unwrap()), "{found}");
     server.run(&["put", "after", "recovery"]).ok();
 
     // The old ones are refused, and come in with empty directories.
