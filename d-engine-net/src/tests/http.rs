@@ -48,7 +48,7 @@ async fn every_path_answers_on_both_ports() {
     for address in [&server.address, &server.http] {
         let get = async |path: &str| ask(address, &format!("GET {path}"), "").await;
         assert_eq!(body(&get("/healthz").await), "ok\n");
-        assert_eq!(body(&get("/readyz/?verbose").await), "ready\n");
+        assert_eq!(body(&get("/readyz/?verbose").await), "ready, but none really\n");
         *lock(&server.node.unready) = Some("the disk is full".to_owned());
         let unready = get("/readyz").await;
         assert_eq!((code(&unready), body(&unready)), (503, "the disk is full\n"));
