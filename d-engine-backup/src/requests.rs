@@ -28,6 +28,7 @@ pub(crate) struct Requests {
     pub(crate) is_patient: bool,
     /// Set for a node's directory. A call to a hung file system keeps its thread, so abandoning and repeating it would exhaust the pool
     /// that the node needs too. Instead, each overdue call holds a clone of the inner `Arc`, and no new call starts meanwhile.
+    #[allow(clippy::redundant_allocation, reason = "clones of this struct must not change the inner count")]
     pub(crate) overdue: Option<Arc<Arc<()>>>,
     has_succeeded: Arc<AtomicBool>,
 }
