@@ -10,7 +10,7 @@ const LEFT: f64 = 60.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 44.0;
 const BOTTOM: f64 = 40.0;
-/// Lines of the grid in each direction.
+/// The maximum number of steps on each axis.
 const GRID: u32 = 5;
 
 /// One series.
@@ -40,6 +40,8 @@ pub fn lines(title: &str, x_unit: &str, y_unit: &str, series: &[Line], marks: &[
     let (first, last) = if least.is_finite() && most > least { (least, most) } else { (0.0, 1.0) };
     let highest = points().map(|point| point.1).filter(|y| y.is_finite()).fold(0.0, f64::max);
     let highest = if highest > 0.0 { highest } else { 1.0 };
+    let y_step = round_step(highest);
+    let highest = (highest / y_step).ceil() * y_step;
     let x = |value: f64| LEFT + (value - first) / (last - first) * (WIDTH - LEFT - RIGHT);
     let y = |value: f64| HEIGHT - BOTTOM - value / highest * (HEIGHT - TOP - BOTTOM);
     let mut svg = format!(
@@ -48,22 +50,20 @@ pub fn lines(title: &str, x_unit: &str, y_unit: &str, series: &[Line], marks: &[
         escaped(title),
         escaped(y_unit)
     );
-    for step in 0..=GRID {
-        let share = f64::from(step) / f64::from(GRID);
-        let (across, up) = (first + share * (last - first), share * highest);
+    for up in ticks(0.0, highest, y_step) {
         let _ = writeln!(
             svg,
-            "<path d=\"M{LEFT} {level:.1}H{}\" stroke=\"#ddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>\
-             <text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
+            "<path d=\"M{LEFT} {:.1}H{}\" stroke=\"#ddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
+            y(up),
             WIDTH - RIGHT,
             LEFT - 6.0,
             y(up) + 4.0,
             short(up),
-            x(across),
-            HEIGHT - BOTTOM + 18.0,
-            short(across),
-            level = y(up),
         );
+    }
+    for across in ticks(first, last, round_step(last - first)) {
+        let (at, level) = (x(across), HEIGHT - BOTTOM + 18.0);
+        let _ = writeln!(svg, "<text x=\"{at:.1}\" y=\"{level}\" text-anchor=\"middle\">{}</text>", short(across));
     }
     let _ = writeln!(
         svg,
@@ -98,4 +98,34 @@ pub fn lines(title: &str, x_unit: &str, y_unit: &str, series: &[Line], marks: &[
     }
     svg.push_str("</svg>\n");
     svg
+}
+
+/// The smallest step of 1, 2 or 5 times a power of ten that covers `span` in at most [`GRID`] steps.
+fn round_step(span: f64) -> f64 {
+    let least = span / f64::from(GRID);
+    let power = 10_f64.powf(least.log10().floor());
+    [1.0, 2.0, 5.0].into_iter().map(|factor| factor * power).find(|step| *step >= least).unwrap_or(10.0 * power)
+}
+
+/// The multiples of `step` from `first` to `last`, allowing for rounding errors.
+fn ticks(first: f64, last: f64, step: f64) -> impl Iterator<Item = f64> {
+    let multiples = (0..=GRID).map(move |count| ((first / step).ceil() + f64::from(count)) * step);
+    multiples.take_while(move |tick| *tick <= last + step / 1e6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axis_labels_are_round() {
+        let labels = |points, anchor: &str| {
+            let svg = lines("", "", "", &[Line { name: String::new(), points }], &[]);
+            let texts = svg.split(anchor).skip(1).filter_map(|rest| rest.split('<').next());
+            texts.collect::<Vec<_>>().join(" ").trim().to_owned()
+        };
+        assert_eq!(labels(vec![(0.0, 5.0), (80.0, 168.0)], "\"end\">"), "0 50 100 150 200");
+        assert_eq!(labels(vec![(0.0, 5.0), (80.0, 168.0)], "\"middle\">"), "0 20 40 60 80");
+        assert_eq!(labels(vec![(-0.13, 0.0), (0.3, 0.0)], "\"middle\">"), "-0.1 0 0.1 0.2 0.3");
+    }
 }
