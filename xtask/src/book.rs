@@ -3,6 +3,7 @@
 //! It checks that links resolve, that every page is in the summary, and that commands print what the pages show. It
 //! writes only command output, and only on request.
 
+mod commands;
 mod generated;
 mod links;
 mod session;

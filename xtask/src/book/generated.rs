@@ -1,14 +1,17 @@
-//! Parts of pages that the binary writes: what stands between `<!-- $ d-engine ARGUMENTS -->` and the next `<!-- end -->` is what that
-//! command prints.
+//! Generated parts of pages, which end at `<!-- end -->`. `<!-- $ d-engine ARGUMENTS -->` is followed by the output of that command, and
+//! `<!-- commands -->` by the table of all commands.
 
 use std::path::Path;
 use std::process::Command;
 
+use super::commands;
+
+const COMMANDS: &str = "<!-- commands -->";
 const BEGIN: &str = "<!-- $ d-engine ";
 const END: &str = "<!-- end -->";
 
 pub(super) fn has_any(page: &str) -> bool {
-    page.lines().any(|line| line.starts_with(BEGIN))
+    page.lines().any(|line| line.starts_with(BEGIN) || line == COMMANDS)
 }
 
 /// The page with what its commands print now.
@@ -17,18 +20,27 @@ pub(super) fn renewed(page: &str, binary: &Path) -> Result<String, String> {
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
         written += &format!("{line}\n");
-        let Some(arguments) = line.strip_prefix(BEGIN).and_then(|rest| rest.strip_suffix(" -->")) else { continue };
+        let arguments = line.strip_prefix(BEGIN).and_then(|rest| rest.strip_suffix(" -->"));
+        let text = match arguments {
+            Some(arguments) => output(binary, &arguments.split(' ').collect::<Vec<_>>())?,
+            None if line == COMMANDS => commands::table(&|words| output(binary, &[words, &["-h"]].concat()))?,
+            None => continue,
+        };
         if !lines.by_ref().any(|line| line == END) {
             return Err(format!("`{line}` has no `{END}` below it"));
         }
-        let output = Command::new(binary).args(arguments.split(' ')).output();
-        let output = output.map_err(|error| format!("could not run {}: {error}", binary.display()))?;
-        if !output.status.success() {
-            return Err(format!("`d-engine {arguments}`: {}", String::from_utf8_lossy(&output.stderr)));
-        }
-        written += &format!("\n{}\n{END}\n", String::from_utf8_lossy(&output.stdout));
+        written += &format!("\n{text}\n{END}\n");
     }
     Ok(written)
+}
+
+fn output(binary: &Path, arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new(binary).args(arguments).output();
+    let output = output.map_err(|error| format!("could not run {}: {error}", binary.display()))?;
+    if !output.status.success() {
+        return Err(format!("`d-engine {}`: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::Page;
 
+const BOOK: &str = "docs/book.toml";
 const SUMMARY: &str = "SUMMARY.md";
 
 /// Every link of a page, and of the documents at the root, that leads nowhere, and every page that the summary leaves out.
@@ -19,10 +20,17 @@ pub(super) fn wrong(root: &Path, pages: &[Page]) -> Vec<String> {
         }
         check(root, &format!("docs/{}", page.name), &page.text, &mut wrong);
     }
-    for name in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
+    for name in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "tests/README.md"] {
         check(root, name, &fs::read_to_string(root.join(name)).unwrap_or_default(), &mut wrong);
     }
+    check(root, BOOK, &redirects(&fs::read_to_string(root.join(BOOK)).unwrap_or_default()), &mut wrong);
     wrong
+}
+
+/// The targets of the redirects in the book's configuration, as links to pages.
+fn redirects(config: &str) -> String {
+    let targets = config.lines().filter(|line| line.starts_with("\"/")).filter_map(|line| line.split('"').nth(3));
+    targets.map(|target| format!("[]({})", target.replace(".html", ".md"))).collect::<Vec<_>>().join("\n")
 }
 
 fn check(root: &Path, document: &str, text: &str, wrong: &mut Vec<String>) {
@@ -98,9 +106,10 @@ mod tests {
             page("one.md", "# One, or `two`?\n[a](#one-or-two) [b](two.md#no) [c](three.md)\n```\n[d](four.md)\n```"),
             page("two.md", "# Two\n[a](https://example.com) [b](../docs/one.md)"),
         ];
+        page("book.toml", "\"/a.html\" = \"two.html#two\"\n\"/b.html\" = \"gone.html\"");
         let wrong = wrong(&root, &pages);
         fs::remove_dir_all(&root).unwrap();
-        let expected = ["no heading there", "three.md, which does not exist", "does not list two.md"];
+        let expected = ["no heading there", "three.md, which does not exist", "does not list two.md", "gone.md"];
         assert_eq!(wrong.len(), expected.len(), "{wrong:?}");
         assert!(expected.iter().zip(&wrong).all(|(part, line)| line.contains(part)), "{wrong:?}");
     }
