@@ -19,7 +19,7 @@ groups:
           severity: critical
         annotations:
           summary: "only {{ $value }} nodes are up, which is not a majority"
-          description: "Writes and linearizable reads fail; only local reads work. Start the nodes that are down. If they are permanently lost, see docs/backup.md."
+          description: "Writes and linearizable reads fail; only local reads work. Start the nodes that are down. If they are permanently lost, see docs/disaster.md."
 
       - alert: DEngineNoLeader
         expr: d_engine_raft_has_leader == 0

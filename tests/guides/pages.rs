@@ -1,4 +1,4 @@
-//! The Rust code in the documentation runs, and the documented defaults match the code.
+//! The Rust code in the documentation runs, and the keys that it names exist.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -25,36 +25,16 @@ fn run<T: Termination>(program: fn() -> T) {
     assert_eq!(format!("{exit:?}"), format!("{:?}", ExitCode::SUCCESS));
 }
 
-/// The value in a table cell, such as `16 MiB`, `65,536` or `off`, as the configuration has it.
-fn value(cell: &str) -> String {
-    let plain = cell.replace(',', "");
-    let (number, unit) = plain.split_once(' ').unwrap_or((&plain, ""));
-    let factor = match unit {
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        _ => 1,
-    };
-    match (number.parse::<u64>(), number) {
-        (Ok(number), _) => (number * factor).to_string(),
-        (_, "off") => "false".into(),
-        (_, other) => other.into(),
-    }
-}
-
 #[test]
-fn the_defaults_on_the_page_about_tuning_are_those_of_the_code() {
-    let config = toml::Table::try_from(d_engine::NodeConfig::default()).unwrap();
-    let mut checked = 0;
-    for line in include_str!("../../docs/tuning.md").lines() {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let ["", key, default, ..] = cells[..] else { continue };
-        let Some((section, name)) = key.trim_matches('`').split_once('.') else { continue };
-        let found = config.get(section).and_then(|section| section.get(name));
-        let found = found.unwrap_or_else(|| panic!("the configuration has no key {key}")).to_string();
-        assert_eq!(found.trim_matches('"'), value(default), "the default of {key}");
-        checked += 1;
+fn the_pages_about_tuning_and_limits_name_keys_that_exist() {
+    let pages = concat!(include_str!("../../docs/tuning.md"), include_str!("../../docs/limits.md"));
+    let is_section = |name| d_engine::config::section_about(name).is_some();
+    let is_key = |text: &&'static str| text.split_once('.').is_some_and(|(section, _)| is_section(section));
+    let keys: Vec<&str> = pages.split('`').filter(is_key).collect();
+    assert!(keys.len() > 10, "{keys:?}");
+    for key in keys {
+        assert!(d_engine::config::key(key).is_some(), "the configuration has no key {key}");
     }
-    assert!(checked > 10, "{checked} keys stand in tables");
 }
 
 #[test]

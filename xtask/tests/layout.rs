@@ -294,7 +294,7 @@ fn the_documents_name_files_that_exist() {
         "d-engine-raft/DESIGN.md",
         "docs/operations.md",
         "docs/performance.md",
-        "docs/verification.md",
+        "tests/README.md",
     ] {
         let text = read(document);
         let here = root().join(document).parent().unwrap().to_path_buf();

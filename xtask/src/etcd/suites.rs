@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_page_names_every_suite_and_every_test_that_is_left() {
-        let page = std::fs::read_to_string(crate::root().join("docs/etcd-clients.md")).unwrap();
+        let page = std::fs::read_to_string(crate::root().join("tests/README.md")).unwrap();
         for suite in &SUITES {
             for name in suite.left.iter().map(|(test, _)| test).chain([&suite.title]) {
                 let name = name.rsplit("::").next().unwrap();
