@@ -19,7 +19,7 @@ use d_engine_types::{seal, unseal};
 
 use crate::{
     Direction, Entry, Error, HardState, KeyRange, KvStore, LogId, LogStore, LogSummary, MetaStore, Result, Scrubber,
-    Severity, StorageEngine, WriteBatch,
+    Severity, StorageEngine, StoreLimits, WriteBatch,
 };
 
 const ENDS: &[u8] = b"ends";
@@ -336,6 +336,10 @@ impl<S: KvStore> LogStore for KvLog<S> {
     async fn reset(&self) -> Result<()> {
         let mut writer = self.writer()?;
         self.move_ends(&mut writer, Ends::default())
+    }
+
+    fn store_limits(&self) -> StoreLimits {
+        StoreLimits::FULL.with_entry_bytes(self.store.store_limits().value_bytes())
     }
 
     fn last_index(&self) -> u64 {

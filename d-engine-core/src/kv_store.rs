@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::{Error, KeyRange, Result, Scrubber};
+use crate::{Error, KeyRange, Result, Scrubber, StoreLimits};
 
 /// The maximum length, in bytes, of the values that [`KvStore::copies_short_values`] applies to.
 pub const SHORT_VALUE_MAX: usize = 512;
@@ -57,7 +57,8 @@ impl WriteBatch {
 ///
 /// * After a crash, the store reflects a prefix of its write calls, each applied in full. That prefix includes every call that
 ///   returned before the last successful [`flush`](KvStore::flush) began.
-/// * Keys are always in byte order, and values may be empty.
+/// * Keys are always in byte order. A stored key is never empty, but values and the bounds of a range may be.
+/// * [`StoreLimits`] gives the maximum sizes.
 /// * Reads may run on any thread during a write, and never see a partial batch.
 /// * All methods may block.
 pub trait KvStore: Send + Sync + 'static {
@@ -178,6 +179,13 @@ pub trait KvStore: Send + Sync + 'static {
     /// if scans use a cache or do not verify checksums.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
         if self.is_volatile() { Ok(()) } else { crate::scrub_pairs(self, scrubber) }
+    }
+
+    /// Returns the longest key and value that the store can hold. The result must not change while the store is open.
+    ///
+    /// Reads, deletes and the bounds of a range may still name a longer key. Treat it as a key that does not exist.
+    fn store_limits(&self) -> StoreLimits {
+        StoreLimits::FULL
     }
 
     /// Returns true if all data is lost when the process restarts.

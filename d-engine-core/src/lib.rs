@@ -18,6 +18,7 @@ mod kv_store;
 mod scrub;
 mod state_machine;
 mod storage;
+mod store_limits;
 
 /// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
@@ -41,6 +42,7 @@ pub use state_machine::{
     ApplyResult, KEY_VALUE_MACHINE, KeyValueCounts, SnapshotView, StateMachine, UNNAMED_MACHINE, WatchSink,
 };
 pub use storage::{LogStore, LogSummary, MetaStore, StorageEngine};
+pub use store_limits::StoreLimits;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

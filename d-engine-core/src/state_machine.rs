@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::command::AccessControl;
 use crate::{
     DigestView, Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata,
+    StoreLimits,
 };
 
 /// The [name](StateMachine::machine_name) of the built-in key-value state machine, and of any that accepts its commands and queries.
@@ -44,7 +45,8 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///   * finding damage: [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub);
 ///   * for the test suite: [`is_running`](Self::is_running), [`len`](Self::len), [`reset`](Self::reset).
 /// * **Specific to the built-in key-value store:** [`answer`](Self::answer), [`access_control`](Self::access_control),
-///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space).
+///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space),
+///   [`store_limits`](Self::store_limits).
 ///
 /// # Example
 ///
@@ -314,6 +316,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// block.
     fn key_value_counts(&self) -> Option<KeyValueCounts> {
         self.wrapped()?.key_value_counts()
+    }
+
+    /// Returns the [limits](crate::KvStore::store_limits) of the store that holds the key-value data. Called once, at startup.
+    fn store_limits(&self) -> StoreLimits {
+        self.wrapped().map_or(StoreLimits::FULL, StateMachine::store_limits)
     }
 
     /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block.

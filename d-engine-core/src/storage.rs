@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber};
+use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber, StoreLimits};
 
 /// A backend for the Raft log and the hard state.
 pub trait StorageEngine: Send + Sync + 'static {
@@ -108,6 +108,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// Returns true if persist, replace and truncate are durable on return. The engine then skips the flush.
     fn is_write_durable(&self) -> bool {
         false
+    }
+
+    /// Returns the longest entry that the log can hold. The result must not change while the store is open.
+    fn store_limits(&self) -> StoreLimits {
+        StoreLimits::FULL
     }
 
     /// Replaces the entries at and after `from` with `entries`, whose first index is `from`. The default implementation truncates

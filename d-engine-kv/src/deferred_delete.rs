@@ -212,6 +212,10 @@ impl KvStore for SweptStore {
         self.inner.scrub(scrubber)
     }
 
+    fn store_limits(&self) -> d_engine_core::StoreLimits {
+        self.inner.store_limits()
+    }
+
     fn never_waits(&self) -> bool {
         self.inner.never_waits()
     }

@@ -337,6 +337,9 @@ impl KvStateMachine {
         let mut batch = WriteBatch::new();
         let mut keys = Vec::new();
         for (number, record) in (0..).zip(self.watches.saved(self.last_applied())) {
+            if record.len() > self.store.store_limits().value_bytes() {
+                return;
+            }
             keys.push(history_key(number));
             batch.put(history_key(number), record);
         }
@@ -626,6 +629,10 @@ impl StateMachine for KvStateMachine {
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         Some(Arc::clone(&self.access))
+    }
+
+    fn store_limits(&self) -> d_engine_core::StoreLimits {
+        self.store.store_limits()
     }
 
     fn key_value_counts(&self) -> Option<KeyValueCounts> {

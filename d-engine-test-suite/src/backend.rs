@@ -10,7 +10,7 @@ use crate::directory::{self, OpenEngine, OpenKvStore};
 /// Generates one `#[test]` per law for both stores of a [`Backend`](d_engine_core::Backend), in the modules `storage_engine_laws`
 /// and `kv_store_laws`.
 ///
-/// The optional second argument is a type whose [`directory::Backend`](crate::directory::Backend) constants declare the guarantees
+/// The optional second argument is a type whose [`directory::Exceptions`](crate::directory::Exceptions) constants declare the guarantees
 /// that the backend does not provide.
 ///
 /// With an `except` list for each store, a test [passes only if its law holds](crate#laws-that-were-not-checked):
@@ -47,9 +47,9 @@ pub struct Stores<B, E = NoExceptions>(PhantomData<fn() -> (B, E)>);
 #[derive(Debug)]
 pub struct NoExceptions;
 
-impl directory::Backend for NoExceptions {}
+impl directory::Exceptions for NoExceptions {}
 
-impl<B: Backend, E: directory::Backend> directory::Backend for Stores<B, E> {
+impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E> {
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = E::KNOWN_FAILURES;
     const TELLS_TORN_TAIL_FROM_DAMAGE: bool = E::TELLS_TORN_TAIL_FROM_DAMAGE;
     const REFUSES_CLEANLY_WHEN_FULL: bool = E::REFUSES_CLEANLY_WHEN_FULL;
@@ -57,7 +57,7 @@ impl<B: Backend, E: directory::Backend> directory::Backend for Stores<B, E> {
     const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS;
 }
 
-impl<B: Backend, E: directory::Backend> OpenEngine for Stores<B, E> {
+impl<B: Backend, E: directory::Exceptions> OpenEngine for Stores<B, E> {
     type Engine = B::Log;
 
     fn open(dir: &Path) -> Result<B::Log> {
@@ -65,7 +65,7 @@ impl<B: Backend, E: directory::Backend> OpenEngine for Stores<B, E> {
     }
 }
 
-impl<B: Backend, E: directory::Backend> OpenKvStore for Stores<B, E> {
+impl<B: Backend, E: directory::Exceptions> OpenKvStore for Stores<B, E> {
     type Store = B::Data;
 
     fn open(dir: &Path) -> Result<B::Data> {

@@ -15,11 +15,11 @@ use crate::kv_store_test::KvStoreBuilder;
 use crate::state_machine_test::StateMachineBuilder;
 use crate::storage_engine_test::StorageEngineBuilder;
 
-/// A backend that keeps its stores in directories. The constants declare any guarantees that it does not provide.
+/// The guarantees that a backend does not provide. Pass the implementing type to [`backend_tests!`](crate::backend_tests).
 ///
-/// Also implement [`OpenEngine`], [`OpenKvStore`] or [`OpenMachine`] for each kind of store that the backend has, then pass
+/// To test single stores, also implement [`OpenEngine`], [`OpenKvStore`] or [`OpenMachine`] for each kind of store that the backend has, then pass
 /// [`InDirectory`] to the suites as the builder.
-pub trait Backend: Send + Sync + 'static {
+pub trait Exceptions: Send + Sync + 'static {
     /// See [`StorageEngineBuilder::known_failures`].
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = &[];
     /// See [`StorageEngineBuilder::tells_torn_tail_from_damage`].
@@ -30,8 +30,11 @@ pub trait Backend: Send + Sync + 'static {
     const SURVIVES_POWER_LOSS: bool = true;
 }
 
+/// The earlier name of [`Exceptions`].
+pub use Exceptions as Backend;
+
 /// A backend with a storage engine.
-pub trait OpenEngine: Backend {
+pub trait OpenEngine: Exceptions {
     /// The engine.
     type Engine: StorageEngine;
 
@@ -48,7 +51,7 @@ pub trait OpenEngine: Backend {
 }
 
 /// A backend with a key-value store.
-pub trait OpenKvStore: Backend {
+pub trait OpenKvStore: Exceptions {
     /// The store.
     type Store: KvStore;
 
@@ -65,7 +68,7 @@ pub trait OpenKvStore: Backend {
 }
 
 /// A backend with a state machine for the built-in commands.
-pub trait OpenMachine: Backend {
+pub trait OpenMachine: Exceptions {
     /// The state machine.
     type Machine: StateMachine;
 
@@ -89,7 +92,7 @@ pub struct InDirectory<B> {
     _backend: PhantomData<B>,
 }
 
-impl<B: Backend> InDirectory<B> {
+impl<B: Exceptions> InDirectory<B> {
     /// Creates a builder with a temporary directory, which is deleted when the builder is dropped.
     ///
     /// # Panics
@@ -119,7 +122,7 @@ impl<B: Backend> InDirectory<B> {
     }
 }
 
-/// What every builder trait asks, answered by the constants of [`Backend`].
+/// What every builder trait asks, answered by the constants of [`Exceptions`].
 macro_rules! answers_of_the_backend {
     () => {
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {
@@ -216,7 +219,7 @@ impl<B: OpenMachine> StateMachineBuilder for InDirectory<B> {
 #[derive(Debug)]
 pub struct Uncleaned<B>(InDirectory<B>);
 
-impl<B: Backend> Uncleaned<B> {
+impl<B: Exceptions> Uncleaned<B> {
     /// Creates a builder with a temporary directory, like [`InDirectory::new`].
     #[allow(clippy::new_without_default, reason = "it makes a directory")]
     #[must_use]

@@ -15,7 +15,7 @@ use d_engine_core::{
     LogStore, Membership, Reader, Result, SnapshotMetadata, StateMachine, StorageEngine, WriteBatch,
 };
 use d_engine_mem::MemKvStore;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenEngine};
 use d_engine_test_suite::state_machine_test::InMemoryBuilder;
 
 /// Who has sent how many messages.
@@ -72,7 +72,7 @@ d_engine_test_suite::state_machine_tests!(without_keys, InMemoryBuilder::new(Sen
 
 struct LogInAMap;
 
-impl Backend for LogInAMap {}
+impl Exceptions for LogInAMap {}
 
 impl OpenEngine for LogInAMap {
     type Engine = KvStorageEngine<MemKvStore>;

@@ -58,7 +58,7 @@ const DEV: &[(&str, &[&str])] = &[
     ("d-engine-kv", &["d-engine-mem", "d-engine-file"]),
     ("d-engine-net", &["d-engine-harness"]),
     ("d-engine", &["d-engine-harness", "d-engine-redb"]),
-    ("d-engine-test-suite", &["d-engine-mem"]),
+    ("d-engine-test-suite", &["d-engine-mem", "d-engine-kv"]),
 ];
 
 /// Crates of others that only these may know.

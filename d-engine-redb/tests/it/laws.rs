@@ -5,14 +5,14 @@ use std::path::Path;
 use d_engine_core::{Backend as _, BackendOptions, Result};
 use d_engine_kv::KvStateMachine;
 use d_engine_redb::Redb;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenMachine};
 
 d_engine_test_suite::backend_tests!(Redb);
 d_engine_test_suite::state_machine_tests!(InDirectory::<OnRedb>::new());
 
 struct OnRedb;
 
-impl Backend for OnRedb {}
+impl Exceptions for OnRedb {}
 
 impl OpenMachine for OnRedb {
     type Machine = KvStateMachine;

@@ -1,5 +1,6 @@
 //! Damaged files: flipped bits, truncation and zeroed sectors.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -12,11 +13,12 @@ use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::files::{copy_dir, files_below, in_memory};
 use crate::crash::subject::{History, Style, Subject, Unreadable};
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, not_checked};
+use crate::suite::show::Show;
 
 /// Without damage to judge, the reason does not matter: the parent has its own.
 const WHY: Why = Why("");
 const TIME: Duration = Duration::from_millis(1200);
-const CALLS: u64 = 14;
+const GROUPS: usize = 5;
 /// Up to this many bytes of a file that are not zeros at its end, each one is damaged.
 const SMALL: usize = 3000;
 const POSITIONS: usize = 1500;
@@ -55,8 +57,12 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
     let Some(damaged) = root.at(&trial) else { return not_checked(NO_DIRECTORY) };
     let mut damages = WHY.ok("listing the store's files", damages(&good).map_err(Error::from))?;
     fastrand::Rng::with_seed(6).shuffle(&mut damages);
-    // Few, and each says a lot.
-    damages.sort_by_key(|damage| !matches!(damage.kind, Kind::Removed));
+    // The files take turns, so that a small one is not left out when the time ends. Removals are few, and come first.
+    let mut turns = BTreeMap::new();
+    damages.sort_by_cached_key(|damage| match damage.kind {
+        Kind::Removed => 0,
+        _ => *turns.entry(damage.file.clone()).and_modify(|turn| *turn += 1).or_insert(1),
+    });
     let (started, mut is_checked) = (Instant::now(), false);
     for damage in &damages {
         if is_checked && started.elapsed() > TIME {
@@ -76,8 +82,8 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
             made => WHY.ok("corrupting a copy of the store", made.map_err(Error::from))?,
         }
         let shown = match store {
-            Some(store) => damaged.read(&store).await,
-            None => look(&damaged).await,
+            Some(store) => read(&damaged, &store, &truth.exact).await,
+            None => look(&damaged, &truth.exact).await,
         };
         judge_one(&damaged, &truth, damage, &good, shown)?;
         is_checked = true;
@@ -93,10 +99,12 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
     let mut ever = vec![state.clone()];
     let mut history = History::new(subject, state, 5, subject.writes_are_durable(&store));
     let mut group_earlier = Vec::new();
-    for number in 1..=CALLS {
-        let style = if number % 2 == 0 { Style::Flush } else { Style::Unflushed };
+    // The tour leaves the files that only a purge or a replacement writes. A store that takes damage for a torn write
+    // could show any part of such a file.
+    let tour = if subject.tells_torn_tail_from_damage() { S::TOUR as usize } else { 0 };
+    for style in [vec![Style::Tour; tour], [Style::Unflushed, Style::Flush].repeat(GROUPS)].concat() {
         let (call, durable) = history.step(style);
-        WHY.ok(&format!("{call:?}"), subject.run(&store, call.clone()).await)?;
+        WHY.ok(&call.show(), subject.run(&store, call.clone()).await)?;
         ever.push(history.state.clone());
         if durable {
             group_earlier = std::mem::take(&mut history.possible);
@@ -110,8 +118,25 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
     Ok(Truth { exact: history.state, group_earlier, ever })
 }
 
-async fn look<S: Subject>(subject: &S) -> Result<S::State, Unreadable> {
-    subject.read(&subject.open().await?).await
+async fn look<S: Subject>(subject: &S, exact: &S::State) -> Result<S::State, Unreadable> {
+    let store = match subject.open().await {
+        // A supervisor restarts the node, so a failed open must not destroy the evidence.
+        Err(_) => subject.open().await?,
+        Ok(store) => store,
+    };
+    read(subject, &store, exact).await
+}
+
+async fn read<S: Subject>(subject: &S, store: &S::Store, exact: &S::State) -> Result<S::State, Unreadable> {
+    let shown = subject.read(store).await;
+    if let Err(Unreadable::Refused(error)) = &shown
+        && let Some(read) = subject.read_that_hides_damage(store, exact).await
+    {
+        return Err(Unreadable::Inconsistent(format!(
+            "{read} hides the damage that another read reports as \"{error}\""
+        )));
+    }
+    shown
 }
 
 fn judge_one<S: Subject>(

@@ -15,6 +15,7 @@ use crate::crash::process::{SILENCE_MAX, Said, say_to_parent};
 use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
+use crate::suite::show::Show;
 
 /// The system calls by which files are written and synced.
 const CALLS_SEEN: &str = "fsync,fdatasync,sync_file_range,syncfs,write,pwrite64,writev,pwritev,pwritev2";
@@ -41,6 +42,7 @@ pub(crate) async fn failed_calls<S: Subject>(law: CrashLaw<'_, S>) -> Result<Out
             }
         }
     }
+    super::failed_methods::check(&setup).await?;
     held()
 }
 
@@ -200,12 +202,12 @@ pub(super) async fn write_until_failure<S: Subject>(root: &S, dir: &Path, seed: 
 }
 
 /// Calls that must fail after a failed one.
-async fn try_on<S: Subject>(subject: &S, store: &S::Store, failed: &S::Call, state: &S::State) {
+pub(super) async fn try_on<S: Subject>(subject: &S, store: &S::Store, failed: &S::Call, state: &S::State) {
     let mut random = fastrand::Rng::with_seed(8);
     for _ in 0..3 {
         for call in subject.refused_after(failed, state, &mut random) {
             if subject.run(store, call.clone()).await.is_ok() {
-                return say_to_parent(&["alive", &format!("{call:?}")]);
+                return say_to_parent(&["alive", &call.show()]);
             }
         }
     }

@@ -4,6 +4,7 @@
 mod copies;
 mod damage;
 mod failed_calls;
+mod failed_methods;
 pub(crate) mod files;
 mod full_disk;
 mod images;

@@ -45,6 +45,14 @@ impl Ext4 {
         Ok(())
     }
 
+    /// Moves the image to a new inode. Another mount namespace may still hold the file system that was shut down, and `mount` would
+    /// reuse it together with its loop device.
+    fn renew_image(&self) -> Result<(), String> {
+        let copy = self.image.with_extension("copy");
+        command("cp", &[self.image.as_ref(), copy.as_ref()])?;
+        std::fs::rename(copy, &self.image).map_err(|error| error.to_string())
+    }
+
     /// Returns a directory on the file system, which is initially empty.
     pub fn dir(&self) -> &Path {
         &self.place
@@ -66,7 +74,9 @@ impl Ext4 {
     /// Returns `Backend` if mounting fails.
     pub fn remount(&mut self) -> Result<(), Error> {
         self.mounted = None;
-        self.mount().map_err(|what| Error::backend(format!("failed to mount the disk image after a power cut: {what}")))
+        self.renew_image()
+            .and_then(|()| self.mount())
+            .map_err(|what| Error::backend(format!("failed to mount the disk image after a power cut: {what}")))
     }
 }
 
@@ -203,4 +213,26 @@ fn command(name: &str, line: &[&std::ffi::OsStr]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{name} failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_recovers_from_a_cut_while_another_mount_keeps_its_file_system_alive() {
+        let mut disk = match Ext4::make() {
+            Ok(disk) => disk,
+            Err(why) => return crate::suite::law::say(&format!("NOT CHECKED: {why}")),
+        };
+        let (file, other) = (disk.dir().join("file"), TempDir::new().unwrap());
+        let _alive =
+            Mounted::new(other.path(), &["--bind".as_ref(), disk.dir().as_ref(), other.path().as_ref()]).unwrap();
+        std::fs::write(&file, "flushed").unwrap();
+        File::open(&file).unwrap().sync_all().unwrap();
+        disk.cut().unwrap();
+        disk.remount().unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "flushed");
+        std::fs::write(&file, "writable").unwrap();
+    }
 }

@@ -3,19 +3,19 @@
 //! One rule holds for the log, the hard state, a key-value store and a state machine: after a crash the store is in the state
 //! after some prefix of its calls. The laws are written once, over [`Subject`].
 
-use std::fmt::Debug;
 use std::path::Path;
 
 use d_engine_core::Error;
 
 use crate::crash::Opens;
+use crate::suite::show::Show;
 
 /// A store as the crash laws see it: calls, and the state that they lead to.
 pub(crate) trait Subject: Sized {
     /// An open store.
     type Store;
     /// One call.
-    type Call: Debug + Clone;
+    type Call: Show + Clone;
     /// Everything that the store holds.
     type State: Clone + PartialEq;
 
@@ -29,6 +29,9 @@ pub(crate) trait Subject: Sized {
 
     /// Calls of [`Style::Bulk`] that fill several files of a store that begins new ones.
     const BULK: u64 = 0;
+
+    /// Calls of [`Style::Tour`] in one cycle.
+    const TOUR: u64;
 
     /// Whether a store that has lost a file may be as new: a state machine is built again from the log or a snapshot.
     const MAY_BEGIN_ANEW: bool = false;
@@ -70,6 +73,11 @@ pub(crate) trait Subject: Sized {
     /// Reads everything, by every way that could disagree.
     async fn read(&self, store: &Self::Store) -> Result<Self::State, Unreadable>;
 
+    /// Tries each way of reading a damaged store that held `state`, and names one that neither fails nor returns the right data.
+    async fn read_that_hides_damage(&self, _store: &Self::Store, _state: &Self::State) -> Option<&'static str> {
+        None
+    }
+
     /// A call that is legal in a state; `number` makes its content unlike that of every other call.
     fn call(&self, state: &Self::State, style: Style, random: &mut fastrand::Rng, number: u64) -> Self::Call;
 
@@ -78,6 +86,11 @@ pub(crate) trait Subject: Sized {
 
     /// Whether everything up to this call is durable once it has returned.
     fn is_durable(&self, call: &Self::Call) -> bool;
+
+    /// Whether readers see all of a call's effects or none.
+    fn is_atomic(&self, _call: &Self::Call) -> bool {
+        true
+    }
 
     /// The states that a call leads through; the last one is where it ends.
     fn effects(&self, state: &Self::State, call: &Self::Call) -> Vec<Self::State>;
@@ -136,6 +149,8 @@ impl Unreadable {
 pub(crate) enum Style {
     /// All kinds, with flushes.
     Mixed,
+    /// Each method that writes in turn, with a flush after those that need one.
+    Tour,
     /// Writes that are small and not flushed.
     Unflushed,
     /// One flush.
@@ -150,6 +165,7 @@ impl Style {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Mixed => "mixed",
+            Self::Tour => "tour",
             Self::Unflushed => "unflushed",
             Self::Flush => "flush",
             Self::Growing => "growing",
@@ -158,7 +174,7 @@ impl Style {
     }
 
     pub(crate) fn of(name: &str) -> Option<Self> {
-        [Self::Mixed, Self::Unflushed, Self::Flush, Self::Growing, Self::Bulk]
+        [Self::Mixed, Self::Tour, Self::Unflushed, Self::Flush, Self::Growing, Self::Bulk]
             .into_iter()
             .find(|style| style.name() == name)
     }

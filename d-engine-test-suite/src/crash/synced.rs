@@ -21,7 +21,7 @@ const NO_CHANGE: &str = "strace recorded no change in the directory that was pas
 pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let setup = Setup::new(law).await?;
     setup.expect_to_survive_power_loss()?;
-    let mut phases = vec![(Style::Mixed, CALLS), (Style::Flush, 1)];
+    let mut phases = vec![(Style::Tour, S::TOUR), (Style::Mixed, CALLS), (Style::Flush, 1)];
     if S::BULK > 0 {
         phases.extend([(Style::Bulk, S::BULK), (Style::Flush, 1)]);
     }
@@ -40,7 +40,7 @@ pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
     held()
 }
 
-async fn expect_synced<S: Subject>(
+pub(super) async fn expect_synced<S: Subject>(
     images: &Images<'_, S>,
     disk: &DiskModel,
     state: &S::State,
@@ -122,9 +122,10 @@ async fn expect_usable<S: Subject>(
 
 /// A crash at any system call of a history leaves the state after some prefix of its calls, with everything that was durable.
 pub(super) async fn between_calls<S: Subject>(setup: &Setup<'_, S>) -> Result<Outcome, Early> {
-    let traced = Traced::run(setup, &[(Style::Mixed, CALLS)])?;
     let images = Images::new(setup)?;
     let mut random = fastrand::Rng::with_seed(3);
+    let traced = Traced::run(setup, &[(Style::Tour, S::TOUR), (Style::Mixed, CALLS)])?;
+    in_every_method(&images, &traced, &mut random).await?;
     let (started, mut is_checked) = (Instant::now(), false);
     while !is_checked || started.elapsed() < TIME {
         // Each pass picks other calls.
@@ -148,6 +149,32 @@ pub(super) async fn between_calls<S: Subject>(setup: &Setup<'_, S>) -> Result<Ou
         }
     }
     held()
+}
+
+/// Crashes at each system call of the tour, except within a long run of the same call on one file.
+async fn in_every_method<S: Subject>(
+    images: &Images<'_, S>,
+    traced: &Traced,
+    random: &mut fastrand::Rng,
+) -> Result<(), Early> {
+    let (setup, mut previous) = (images.setup, [String::new(), String::new()]);
+    let mut replay = traced.replay(setup);
+    while let Some(step) = replay.step()? {
+        let call = match step {
+            Step::Changed(call) => words(&call),
+            Step::Durable(number, _) if number >= S::TOUR => break,
+            Step::Durable(..) => continue,
+        };
+        if previous.iter().all(|previous| *previous == call) {
+            continue;
+        }
+        for (what, mut survivors) in crashes(setup, random) {
+            let when = format!("after {what} immediately following {call}");
+            setup.expect_state(&images.make(&replay.disk, &mut *survivors)?, &replay.possible, &when).await?;
+        }
+        previous = [std::mem::take(&mut previous[1]), call];
+    }
+    Ok(())
 }
 
 /// What a kill leaves, and, where the store survives one, what a loss of power may leave.

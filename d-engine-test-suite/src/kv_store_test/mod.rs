@@ -15,7 +15,9 @@ use crate::suite::diagnosis::forgets_everything;
 use crate::suite::law::unwinding;
 use crate::suite::{self, Law, Suite};
 
+mod call;
 pub mod laws;
+mod reference;
 mod subject;
 
 /// By which other processes know this suite.
@@ -76,6 +78,8 @@ macro_rules! __kv_store_laws {
                 replaced_values_stay_away_after_a_delete
                 a_second_open_is_locked
                 random_histories_match_the_model
+                sizes_up_to_the_limits_are_stored
+                concurrent_calls_match_the_model
             }
             crash_laws {
                 a_second_process_is_locked

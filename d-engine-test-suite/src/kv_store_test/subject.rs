@@ -1,27 +1,18 @@
 //! A key-value store, as the crash laws see it.
 
-use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch, WriteOp, checksum};
 
 use super::KvStoreBuilder;
+use super::call::{KvCall, Map, Replace, Span};
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::{Style, Subject, Unreadable};
 
 /// The store of a builder.
 pub(crate) struct Kv<'b, B>(pub(crate) BuilderIn<'b, B>);
-
-pub(crate) type Map = BTreeMap<Bytes, Bytes>;
-
-/// A call to a store.
-#[derive(Debug, Clone)]
-pub(crate) enum KvCall {
-    Write(WriteBatch),
-    ReplaceAll(Vec<(Bytes, Bytes)>),
-    Flush,
-}
 
 /// The key whose value counts the writes.
 const MARKER: &[u8] = b"marker";
@@ -53,13 +44,14 @@ fn batch(random: &mut fastrand::Rng, number: u64, most: usize, len_max: usize) -
     batch
 }
 
-pub(crate) fn apply(map: &mut Map, batch: &WriteBatch) {
-    for op in &batch.ops {
-        match op {
-            WriteOp::Put(key, value) => map.insert(key.clone(), value.clone()),
-            WriteOp::Delete(key) => map.remove(key),
-        };
-    }
+fn replacement(method: Replace, random: &mut fastrand::Rng, number: u64, len: usize) -> KvCall {
+    KvCall::ReplaceAll(method, (0..len).map(|_| (key(random), value(random, number, 30))).collect())
+}
+
+/// Deletes at most two keys, because a crash may leave any subset of them.
+fn short_deletion(state: &Map) -> KvCall {
+    let last = state.keys().take(2).last().cloned().unwrap_or(Bytes::from_static(MARKER));
+    KvCall::DeleteRange(Span(Bound::Unbounded, Bound::Included(last)))
 }
 
 impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
@@ -68,6 +60,7 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
     type State = Map;
 
     const NAME: &'static str = "key-value store";
+    const TOUR: u64 = 12;
     const BULK: u64 = 16;
     const SUITE: &'static str = super::SUITE;
     const MAY_BEGIN_ANEW: bool = true;
@@ -115,7 +108,7 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
         Ok(pairs.into_iter().collect())
     }
 
-    fn call(&self, _state: &Map, style: Style, random: &mut fastrand::Rng, number: u64) -> KvCall {
+    fn call(&self, state: &Map, style: Style, random: &mut fastrand::Rng, number: u64) -> KvCall {
         match style {
             Style::Flush => return KvCall::Flush,
             Style::Unflushed => return KvCall::Write(batch(random, number, 5, 40)),
@@ -129,6 +122,19 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
                 batch.put(format!("bulk {number:08}"), vec![b'x'; 256 << 10]);
                 return KvCall::Write(batch);
             }
+            Style::Tour => {
+                return match (number - 1) % Self::TOUR {
+                    0 | 10 => KvCall::Write(batch(random, number, 5, 40)),
+                    2 => replacement(Replace::Unflushed, random, number, 6),
+                    4 => replacement(Replace::InPlace, random, number, 6),
+                    5 => replacement(Replace::Atomically, random, number, 6),
+                    6 => short_deletion(state),
+                    8 => {
+                        KvCall::Write(WriteBatch { ops: state.keys().take(1).cloned().map(WriteOp::Delete).collect() })
+                    }
+                    _ => KvCall::Flush,
+                };
+            }
             Style::Mixed => {}
         }
         match random.u8(..100) {
@@ -136,10 +142,11 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
                 let len_max = if random.u8(..12) == 0 { 20_000 } else { 100 };
                 KvCall::Write(batch(random, number, 12, len_max))
             }
-            70..76 => {
-                let new: Map = (0..random.usize(..80)).map(|_| (key(random), value(random, number, 30))).collect();
-                KvCall::ReplaceAll(new.into_iter().collect())
+            kind @ 70..76 => {
+                let len = random.usize(..80);
+                replacement(Replace::ALL[usize::from(kind % 3)], random, number, len)
             }
+            76..79 => short_deletion(state),
             _ => KvCall::Flush,
         }
     }
@@ -148,26 +155,51 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
         KvCall::Flush
     }
 
+    fn is_atomic(&self, call: &KvCall) -> bool {
+        !matches!(call, KvCall::DeleteRange(_))
+    }
+
     fn is_durable(&self, call: &KvCall) -> bool {
-        matches!(call, KvCall::Flush | KvCall::ReplaceAll(_))
+        call.is_durable()
     }
 
     fn effects(&self, state: &Map, call: &KvCall) -> Vec<Map> {
-        let mut state = state.clone();
-        match call {
-            KvCall::Write(batch) => apply(&mut state, batch),
-            KvCall::ReplaceAll(pairs) => state = pairs.iter().cloned().collect(),
-            KvCall::Flush => {}
+        let mut states = Vec::new();
+        if let KvCall::DeleteRange(span) = call {
+            for key in state.keys().filter(|key| span.range().contains(key)) {
+                let mut partial = state.clone();
+                partial.remove(key);
+                states.push(partial);
+            }
         }
-        vec![state]
+        let mut after = state.clone();
+        call.apply(&mut after);
+        states.push(after);
+        states
     }
 
     async fn run(&self, store: &Self::Store, call: KvCall) -> Result<(), Error> {
-        match call {
-            KvCall::Write(batch) => store.write(batch),
-            KvCall::ReplaceAll(pairs) => store.replace_all(&mut pairs.into_iter().map(Ok)),
-            KvCall::Flush => store.flush(),
-        }
+        call.run(&**store)
+    }
+
+    async fn read_that_hides_damage(&self, store: &Self::Store, state: &Map) -> Option<&'static str> {
+        let pairs: Vec<_> = state.clone().into_iter().collect();
+        let (keys, values): (Vec<_>, Vec<_>) = pairs.iter().cloned().map(|(key, value)| (key, Some(value))).unzip();
+        let mut viewed = None;
+        // An error is the correct result of each of these reads.
+        let _ = store.with_view(&mut |view| {
+            view.scan(KeyRange::ALL, usize::MAX, Direction::Forward).map(|found| viewed = Some(found))
+        });
+        let scan = |direction| store.scan(KeyRange::ALL, usize::MAX, direction);
+        let reads = [
+            ("get()", keys.iter().zip(&values).any(|(key, value)| store.get(key).is_ok_and(|found| found != *value))),
+            ("get_many()", store.get_many(&keys).is_ok_and(|found| found != values)),
+            ("scan()", scan(Direction::Forward).is_ok_and(|found| found != pairs)),
+            ("a backward scan()", scan(Direction::Backward).is_ok_and(|found| found.iter().rev().ne(&pairs))),
+            ("KvView::scan()", viewed.is_some_and(|found| found != pairs)),
+            ("scrub()", store.scrub(&mut ()).is_ok() && scan(Direction::Forward).is_err()),
+        ];
+        reads.into_iter().find_map(|(read, hides)| hides.then_some(read))
     }
 
     fn describe(&self, state: &Map) -> String {

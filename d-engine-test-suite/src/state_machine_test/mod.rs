@@ -19,6 +19,8 @@ pub use in_memory::InMemoryBuilder;
 mod diagnosis;
 mod in_memory;
 pub mod laws;
+mod reference;
+mod snapshots;
 mod subject;
 
 /// By which other processes know this suite.
@@ -106,6 +108,7 @@ macro_rules! __state_machine_laws {
                 chunks_do_not_matter
                 large_chunks_do_not_matter
                 a_failing_command_costs_nothing_else
+                checked_commands_can_be_applied
                 reads_never_see_half_a_chunk
                 reset_returns_to_the_start
                 a_snapshot_restores_the_state
@@ -120,6 +123,8 @@ macro_rules! __state_machine_laws {
                 an_installed_snapshot_is_durable_on_return
                 reset_is_durable_on_return
                 earlier_revisions_read_as_they_were
+                random_histories_match_the_model
+                concurrent_calls_match_the_model
             }
             crash_laws {
                 a_second_process_is_locked

@@ -6,10 +6,11 @@ use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotMetadata
 use tempfile::TempDir;
 
 use super::StateMachineBuilder;
-use crate::crash::files::files_below;
+use super::snapshots::files;
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::{Style, Subject, Unreadable};
 use crate::entries;
+use crate::suite::show::Show;
 
 /// The machine of a builder.
 pub(crate) struct Machine<'b, B>(pub(crate) BuilderIn<'b, B>);
@@ -32,6 +33,20 @@ pub(crate) enum MachineCall {
     Reset,
     /// Takes a snapshot, resets the machine and installs the snapshot.
     Reinstall,
+    /// The same with the optional methods, followed by a flush.
+    Reload,
+}
+
+impl Show for MachineCall {
+    fn show(&self) -> String {
+        match self {
+            Self::Apply(indexes, _) => format!("apply({} entries)", indexes.len()),
+            Self::Flush => "flush()".into(),
+            Self::Reset => "reset()".into(),
+            Self::Reinstall => "generate_snapshot_data(), reset() and apply_snapshot_from_file()".into(),
+            Self::Reload => "SnapshotView::write(), reset(), reload_snapshot() and flush()".into(),
+        }
+    }
 }
 
 impl<B: StateMachineBuilder> Machine<'_, B> {
@@ -39,18 +54,29 @@ impl<B: StateMachineBuilder> Machine<'_, B> {
         indexes.iter().map(|n| Entry::new(*n, term, EntryKind::Command, self.0.command(*n))).collect()
     }
 
-    async fn reinstall(&self, machine: &dyn StateMachine) -> Result<(), Error> {
+    async fn reinstall(&self, machine: &dyn StateMachine, reloads: bool) -> Result<(), Error> {
         let dir = TempDir::new()?;
         let label = machine.last_applied();
-        let checksum = match machine.generate_snapshot_data(dir.path().to_owned(), label).await {
+        let view = if reloads { machine.begin_snapshot()? } else { None };
+        let written = match view {
+            Some(view) => view.write(dir.path()),
+            None => machine.generate_snapshot_data(dir.path().to_owned(), label).await,
+        };
+        let checksum = match written {
             // Not every machine makes snapshots.
             Err(Error::Unsupported { .. }) => return machine.flush(),
             made => made?,
         };
-        let Some(path) = files_below(dir.path())?.pop() else { return machine.flush() };
+        let Some(path) = files(dir.path())?.pop() else { return machine.flush() };
         let size = std::fs::metadata(&path)?.len();
-        machine.reset().await?;
+        match machine.reset().await {
+            Err(Error::Unsupported { .. }) => {}
+            reset => reset?,
+        }
         let metadata = SnapshotMetadata::new(label, Membership::default(), checksum, size);
+        if reloads {
+            return machine.reload_snapshot(&metadata, path).await.and_then(|()| machine.flush());
+        }
         machine.apply_snapshot_from_file(&metadata, path).await
     }
 }
@@ -72,6 +98,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
 
     const NAME: &'static str = "state machine";
     const SUITE: &'static str = super::SUITE;
+    const TOUR: u64 = 6;
     const MAY_BEGIN_ANEW: bool = true;
 
     crate::crash::subject::from_builder!();
@@ -127,10 +154,16 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
         Ok(Applied { last, len, commands })
     }
 
-    fn call(&self, state: &Applied, style: Style, random: &mut fastrand::Rng, _number: u64) -> MachineCall {
+    fn call(&self, state: &Applied, style: Style, random: &mut fastrand::Rng, number: u64) -> MachineCall {
         let term = state.last.term.max(1) + u64::from(random.u8(..8) == 0);
         let most = match style {
             Style::Flush => return MachineCall::Flush,
+            Style::Tour => match (number - 1) % Self::TOUR {
+                1 => return MachineCall::Reload,
+                3 => return MachineCall::Reinstall,
+                5 => return MachineCall::Flush,
+                _ => 2,
+            },
             Style::Unflushed => 2,
             Style::Growing | Style::Bulk => 1000,
             Style::Mixed => random.u64(1..6),
@@ -145,6 +178,10 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
 
     fn flush(&self) -> MachineCall {
         MachineCall::Flush
+    }
+
+    fn is_atomic(&self, call: &MachineCall) -> bool {
+        !matches!(call, MachineCall::Reinstall | MachineCall::Reload)
     }
 
     fn is_durable(&self, call: &MachineCall) -> bool {
@@ -168,7 +205,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             }
             MachineCall::Flush => vec![state.clone()],
             MachineCall::Reset => vec![self.empty()],
-            MachineCall::Reinstall => vec![self.empty(), state.clone()],
+            MachineCall::Reinstall | MachineCall::Reload => vec![self.empty(), state.clone()],
         }
     }
 
@@ -177,7 +214,8 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             MachineCall::Apply(indexes, term) => store.apply(self.entries(&indexes, term)).await.map(drop),
             MachineCall::Flush => store.flush(),
             MachineCall::Reset => store.reset().await,
-            MachineCall::Reinstall => self.reinstall(&**store).await,
+            MachineCall::Reinstall => self.reinstall(&**store, false).await,
+            MachineCall::Reload => self.reinstall(&**store, true).await,
         }
     }
 

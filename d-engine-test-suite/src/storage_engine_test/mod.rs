@@ -17,6 +17,7 @@ use crate::suite::law::unwinding;
 use crate::suite::{self, Law, Suite};
 
 pub mod laws;
+mod reference;
 mod subject;
 
 /// By which other processes know this suite.
@@ -84,6 +85,8 @@ macro_rules! __storage_engine_laws {
                 removed_entries_stay_away_after_a_purge
                 a_second_open_is_locked
                 random_histories_match_the_model
+                sizes_up_to_the_limits_are_stored
+                concurrent_calls_match_the_model
             }
             crash_laws {
                 a_second_process_is_locked

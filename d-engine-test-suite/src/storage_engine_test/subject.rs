@@ -58,6 +58,89 @@ pub(crate) enum LogCall {
     Flush,
 }
 
+impl LogCall {
+    /// The states that the call leads through.
+    pub(crate) fn effects(&self, state: &LogState) -> Vec<LogState> {
+        match self {
+            Self::Persist(entries) => vec![state.clone().with(entries)],
+            Self::Truncate(from) => vec![state.without(*from)],
+            // The provided replace makes two calls.
+            Self::ReplaceFrom(from, entries) => {
+                vec![state.without(*from), state.without(*from).with(entries)]
+            }
+            Self::Purge(up_to) => vec![state.purged_up_to(*up_to)],
+            Self::Reset => vec![LogState::default()],
+            Self::Flush => vec![state.clone()],
+        }
+    }
+
+    pub(crate) async fn run(self, log: &dyn LogStore) -> Result<(), Error> {
+        match self {
+            Self::Persist(entries) => log.persist_entries(entries).await,
+            Self::Truncate(from) => log.truncate(from).await,
+            Self::ReplaceFrom(from, entries) => log.replace_from(from, entries).await,
+            Self::Purge(up_to) => log.purge(up_to).await,
+            Self::Reset => log.reset().await,
+            Self::Flush => log.flush().await,
+        }
+    }
+}
+
+impl Show for LogCall {
+    fn show(&self) -> String {
+        let ids = |entries: &[Entry]| match entries {
+            [first, _, _, .., last] => format!("[{}, …, {}]", first.id(), last.id()),
+            few => few.iter().map(Entry::id).collect::<Vec<_>>().show(),
+        };
+        match self {
+            Self::Persist(entries) => format!("persist_entries({})", ids(entries)),
+            Self::Truncate(from) => format!("truncate({from})"),
+            Self::ReplaceFrom(from, entries) => format!("replace_from({from}, {})", ids(entries)),
+            Self::Purge(up_to) => format!("purge({up_to})"),
+            Self::Reset => "reset()".into(),
+            Self::Flush => "flush()".into(),
+        }
+    }
+}
+
+/// Calls in [`tour`].
+pub(super) const TOUR: u64 = 13;
+
+/// Returns call `at` of a cycle through every way to change a log. It ends with a purge boundary and some entries.
+pub(super) fn tour(at: u64, state: &LogState, random: &mut fastrand::Rng, count: u64) -> LogCall {
+    let last = state.last();
+    let middle = state.entries.get(state.entries.len() / 2).map_or(LogId::new(last.term, last.index + 1), Entry::id);
+    match at % TOUR {
+        1 => LogCall::Reset,
+        3 => LogCall::Purge(LogId::new(last.term + 1, middle.index)),
+        5 | 7 | 9 | 12 => LogCall::Flush,
+        6 => LogCall::Truncate(middle.index),
+        8 => LogCall::ReplaceFrom(middle.index, batch(random, middle.index, count, last.term + 1, 60)),
+        10 => LogCall::Purge(middle),
+        _ => LogCall::Persist(batch(random, last.index + 1, count, last.term.max(1), 60)),
+    }
+}
+
+/// Changes one field of the hard state, as a node does.
+pub(super) fn next_vote(state: Option<HardState>, field: u64, random: &mut fastrand::Rng) -> HardState {
+    let HardState { mut term, mut voted_for, mut identity, .. } = state.unwrap_or(HardState::new(0, None, None));
+    match (field % 4, identity) {
+        (0, _) => term = term.wrapping_add(1 << random.u8(..40)),
+        (1, _) if voted_for.is_none() => voted_for = Some(random.u64(..) >> random.u8(..64)),
+        (1, _) => (term, voted_for) = (term.wrapping_add(1), None),
+        (2, Some(old)) => identity = Some(old.form(random.u128(1..))),
+        (_, Some(mut old)) => {
+            match random.u8(..3) {
+                0 => old.node = random.u64(1..),
+                _ => old.incarnation = random.u128(1..),
+            }
+            identity = (random.u8(..5) > 0).then_some(old);
+        }
+        (_, None) => identity = Some(Identity::unformed(random.u64(1..), random.u128(1..))),
+    }
+    HardState::new(term, voted_for, identity)
+}
+
 fn some(random: &mut fastrand::Rng, from: u64, term: u64, len_max: usize) -> Vec<Entry> {
     let count = random.u64(2..8);
     batch(random, from, count, term, len_max)
@@ -69,6 +152,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
     type State = LogState;
 
     const NAME: &'static str = "log";
+    const TOUR: u64 = TOUR;
     const BULK: u64 = 32;
     const SUITE: &'static str = super::SUITE;
 
@@ -138,6 +222,22 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         Ok(LogState { purged, entries })
     }
 
+    async fn read_that_hides_damage(&self, store: &Self::Store, state: &LogState) -> Option<&'static str> {
+        let (log, all) = (store.log_store(), state.purged.index + 1..=state.last().index);
+        for entry in &state.entries {
+            if log.entry(entry.index).await.is_ok_and(|found| found.as_ref() != Some(entry)) {
+                return Some("entry()");
+            }
+        }
+        if log.read_limited(all.clone(), usize::MAX).await.is_ok_and(|found| found != state.entries) {
+            return Some("read_limited()");
+        }
+        if log.summary().await.is_ok_and(|summary| summary.last != state.last()) {
+            return Some("summary()");
+        }
+        (log.scrub(&mut ()).await.is_ok() && log.get_entries(all).await.is_err()).then_some("scrub()")
+    }
+
     fn call(&self, state: &LogState, style: Style, random: &mut fastrand::Rng, number: u64) -> LogCall {
         let (first, last) = (state.purged.index + 1, state.last());
         let next = last.index + 1;
@@ -155,6 +255,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
                 let data = [format!("{number} ").as_bytes(), &[b'x'; 512 << 10]].concat();
                 return LogCall::Persist(vec![Entry::new(next, term, EntryKind::Command, data)]);
             }
+            Style::Tour => return tour(number - 1, state, random, 4),
             Style::Mixed => {}
         }
         let len_max = if random.u8(..12) == 0 { 20_000 } else { 300 };
@@ -177,34 +278,20 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         LogCall::Flush
     }
 
+    fn is_atomic(&self, call: &LogCall) -> bool {
+        !matches!(call, LogCall::ReplaceFrom(..))
+    }
+
     fn is_durable(&self, call: &LogCall) -> bool {
         matches!(call, LogCall::Flush | LogCall::Purge(_) | LogCall::Reset)
     }
 
     fn effects(&self, state: &LogState, call: &LogCall) -> Vec<LogState> {
-        match call {
-            LogCall::Persist(entries) => vec![state.clone().with(entries)],
-            LogCall::Truncate(from) => vec![state.without(*from)],
-            // The provided replace makes two calls.
-            LogCall::ReplaceFrom(from, entries) => {
-                vec![state.without(*from), state.without(*from).with(entries)]
-            }
-            LogCall::Purge(up_to) => vec![state.purged_up_to(*up_to)],
-            LogCall::Reset => vec![self.empty()],
-            LogCall::Flush => vec![state.clone()],
-        }
+        call.effects(state)
     }
 
     async fn run(&self, store: &Self::Store, call: LogCall) -> Result<(), Error> {
-        let log = store.log_store();
-        match call {
-            LogCall::Persist(entries) => log.persist_entries(entries).await,
-            LogCall::Truncate(from) => log.truncate(from).await,
-            LogCall::ReplaceFrom(from, entries) => log.replace_from(from, entries).await,
-            LogCall::Purge(up_to) => log.purge(up_to).await,
-            LogCall::Reset => log.reset().await,
-            LogCall::Flush => log.flush().await,
-        }
+        call.run(&*store.log_store()).await
     }
 
     fn describe(&self, state: &LogState) -> String {
@@ -226,12 +313,23 @@ pub(crate) enum VoteCall {
     FlushLog,
 }
 
+impl Show for VoteCall {
+    fn show(&self) -> String {
+        match self {
+            Self::Save(state) => format!("save_hard_state({})", state.show()),
+            Self::Append(_) => "persist_entries()".into(),
+            Self::FlushLog => "flush()".into(),
+        }
+    }
+}
+
 impl<B: StorageEngineBuilder> Subject for Vote<'_, B> {
     type Store = Arc<B::Engine>;
     type Call = VoteCall;
     type State = Option<HardState>;
 
     const NAME: &'static str = "vote";
+    const TOUR: u64 = 4;
     const SUITE: &'static str = super::SUITE;
 
     crate::crash::subject::from_builder!();
@@ -269,7 +367,15 @@ impl<B: StorageEngineBuilder> Subject for Vote<'_, B> {
         Ok(store.meta_store().load_hard_state()?)
     }
 
+    async fn read_that_hides_damage(&self, store: &Self::Store, _: &Option<HardState>) -> Option<&'static str> {
+        let meta = store.meta_store();
+        (meta.scrub(&mut ()).is_ok() && meta.load_hard_state().is_err()).then_some("MetaStore::scrub()")
+    }
+
     fn call(&self, state: &Option<HardState>, style: Style, random: &mut fastrand::Rng, number: u64) -> VoteCall {
+        if style == Style::Tour {
+            return VoteCall::Save(next_vote(*state, number - 1, random));
+        }
         let save = style != Style::Mixed || random.u8(..3) == 0;
         if !save {
             return if random.bool() { VoteCall::Append(number) } else { VoteCall::FlushLog };

@@ -40,11 +40,18 @@ pub struct Violation {
     why: &'static str,
     /// What to do, where the suite can tell.
     remedy: Option<&'static str>,
+    /// Further lines of the message, with their labels.
+    notes: Vec<(&'static str, String)>,
 }
 
 impl Violation {
     pub(crate) fn with_remedy(mut self, remedy: Option<&'static str>) -> Self {
         self.remedy = remedy;
+        self
+    }
+
+    pub(crate) fn with_note(mut self, label: &'static str, text: impl Into<String>) -> Self {
+        self.notes.push((label, text.into()));
         self
     }
 
@@ -57,6 +64,9 @@ impl Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\n  expected: {}\n  found:    {}\n  why:      {}", self.expected, self.found, self.why)?;
+        for (label, text) in &self.notes {
+            write!(f, "\n  {:<10}{text}", format!("{label}:"))?;
+        }
         self.remedy.map_or(Ok(()), |remedy| write!(f, "\n  fix:      {remedy}"))
     }
 }
@@ -76,7 +86,7 @@ pub(crate) struct Why(pub(crate) &'static str);
 
 impl Why {
     pub(crate) fn violation(self, expected: impl Into<String>, found: impl Into<String>) -> Violation {
-        Violation { expected: expected.into(), found: found.into(), why: self.0, remedy: None }
+        Violation { expected: expected.into(), found: found.into(), why: self.0, remedy: None, notes: Vec::new() }
     }
 
     pub(crate) fn equal<T: PartialEq + Show>(self, what: &str, found: T, expected: T) -> Result<(), Violation> {
@@ -84,6 +94,7 @@ impl Why {
             return Ok(());
         }
         let (found, expected) = found.show_difference(&expected);
+        let found = if found == expected { format!("{found}, but with different bytes") } else { found };
         Err(self.violation(format!("{what} is {expected}"), found))
     }
 

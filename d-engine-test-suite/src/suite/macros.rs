@@ -90,12 +90,6 @@ macro_rules! __tests {
                     $crate::$check::<$suite, _>(stringify!($law), module_path!(), || $builder);
                 } }
             )*
-            // The entry point of child processes. It does nothing in a normal test run.
-            #[test]
-            fn child() {
-                $crate::run_child::<$suite, _>(|| $builder);
-            }
-
             $(
                 __test_of_law! { $crash_law fn $crash_law() {
                     $crate::$check::<$suite, _>(stringify!($crash_law), module_path!(), || $builder);
@@ -105,6 +99,8 @@ macro_rules! __tests {
             #[test]
             #[ignore = "timed; run with --ignored on an idle machine"]
             fn performance() {
+                // Child processes enter here too, so that they need no test of their own, which would count as passed.
+                $crate::run_child::<$suite, _>(|| $builder);
                 $crate::check_performance::<$suite, _>(|| $builder);
             }
         }

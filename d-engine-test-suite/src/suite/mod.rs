@@ -47,6 +47,10 @@ pub trait Suite<B: Sync> {
     async fn time_writes(builder: &B, n: u64) -> Result<Duration, Error>;
 }
 
+/// The laws that follow the basic ones. Once a law has failed, they would only find the same fault in a more complex case.
+const SEARCHES: [&str; 3] =
+    ["random_histories_match_the_model", "sizes_up_to_the_limits_are_stored", "concurrent_calls_match_the_model"];
+
 /// Laws that are checked at the same time. They wait for other processes and for disks more than they compute.
 const AT_ONCE: usize = 6;
 
@@ -107,10 +111,27 @@ fn result_of<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() 
         let (builder, child) = (builder(), Child::of(module_path));
         let result = unwinding(check_by_name::<S, B>(name, &builder, &child)).await.and_then(|result| result);
         match weigh(name, S::known_failures(&builder), result) {
-            Err(violation) => Err(violation.with_remedy(S::remedy(&builder).await)),
+            Err(mut violation) => {
+                if let Some(simpler) = simplest_failure::<S, B>(name, &builder).await {
+                    violation =
+                        violation.with_note("see", format!("the simpler law `{simpler}` fails too; start there"));
+                }
+                Err(violation.with_remedy(S::remedy(&builder).await))
+            }
             outcome => outcome,
         }
     }))
+}
+
+/// Returns the first basic law that precedes `name` and fails. The test harness runs the laws in alphabetical order instead.
+async fn simplest_failure<S: Suite<B>, B: Sync>(name: &str, builder: &B) -> Option<&'static str> {
+    for law in S::laws().into_iter().take_while(|law| law.name != name && !SEARCHES.contains(&law.name)) {
+        let result = unwinding((law.check)(builder, &Child::none())).await.and_then(|result| result);
+        if weigh(law.name, S::known_failures(builder), result).is_err() {
+            return Some(law.name);
+        }
+    }
+    None
 }
 
 /// The body of the `#[test]` that other tests run as another process; does nothing among them.
@@ -146,6 +167,10 @@ pub(crate) async fn run_all_with<S: Suite<B>, B: Sync>(builder: B, child: &Child
     let (isolated, others): (Vec<_>, Vec<_>) = S::laws().into_iter().partition(|law| law.is_isolated);
     let mut report = Report::default();
     for law in others {
+        if report.is_broken() && SEARCHES.contains(&law.name) {
+            report.add(law.name, not_checked("a simpler law has failed"));
+            continue;
+        }
         let result = unwinding((law.check)(&builder, child)).await.and_then(|result| result);
         report.add(law.name, weigh(law.name, known, result));
     }

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use d_engine_core::{ApplyResult, Entry, HardState, KeyRange, LogId, LogSummary, SnapshotChecksum};
+use d_engine_core::{ApplyResult, Entry, HardState, KeyRange, LogId, LogSummary, SnapshotChecksum, StateDigest};
 
 /// The number of bytes of a key or value that a message shows.
 const BYTES_MAX: usize = 100;
@@ -28,7 +28,9 @@ macro_rules! show {
     };
 }
 
-show!(bool, u64, usize, String, LogId, SnapshotChecksum => |value| value.to_string());
+show!(u64, usize => |number| if *number == Self::MAX { "MAX".to_owned() } else { number.to_string() });
+show!(bool, String, LogId, SnapshotChecksum => |value| value.to_string());
+show!(StateDigest => |digest| format!("{} (scheme {})", SnapshotChecksum::new(digest.sha256), digest.scheme));
 show!(Bytes => |bytes| quoted(bytes));
 show!(Entry => |entry| format!("entry {} ({:?}, {} bytes)", entry.id(), entry.kind, entry.data.len()));
 show!(ApplyResult => |result| format!("{} for index {}", result.response.show(), result.index));

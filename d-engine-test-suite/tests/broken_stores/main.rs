@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
 mod digests;
+mod every_method;
 mod fault;
 mod in_memory;
 mod toy_dir;
@@ -18,7 +19,7 @@ mod unsaid;
 use std::path::Path;
 
 use d_engine_core::Error;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
 use d_engine_test_suite::kv_store_test::{KvStoreTestSuite, laws as kv_laws};
 use d_engine_test_suite::state_machine_test::{StateMachineTestSuite, laws as machine_laws};
 use d_engine_test_suite::storage_engine_test::{StorageEngineTestSuite, laws as log_laws};
@@ -34,7 +35,7 @@ type Toy = InDirectory<Toys>;
 
 struct Toys;
 
-impl Backend for Toys {
+impl Exceptions for Toys {
     const TELLS_TORN_TAIL_FROM_DAMAGE: bool = false;
 }
 

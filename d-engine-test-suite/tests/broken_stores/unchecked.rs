@@ -58,4 +58,6 @@ fn without_a_list_of_exceptions_the_output_says_how_many_laws_did_not_hold() {
     let said = output_of("unchecked::lenient::");
     assert_eq!(said.matches(": NOT CHECKED: ").count(), 17, "{said}");
     assert!(said.contains("known to hold; the test result counts the other 17 as passed"), "{said}");
+    let laws = said.split_once(" laws are known").unwrap().0.rsplit(' ').next().unwrap();
+    assert!(said.contains(&format!("ok. {laws} passed")), "only laws count as passed: {said}");
 }

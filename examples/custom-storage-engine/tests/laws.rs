@@ -5,14 +5,14 @@ use std::path::Path;
 use custom_storage_engine::{Sqlite, SqliteKvStore};
 use d_engine_core::Error;
 use d_engine_kv::KvStateMachine;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenMachine};
 
 d_engine_test_suite::backend_tests!(Sqlite);
 
 /// Optional: the built-in state machine on this store.
 struct MachineOnSqlite;
 
-impl Backend for MachineOnSqlite {}
+impl Exceptions for MachineOnSqlite {}
 
 impl OpenMachine for MachineOnSqlite {
     type Machine = KvStateMachine;

@@ -10,7 +10,7 @@ use d_engine_file::vfs::sim::SimDisk;
 use d_engine_file::{FileKvStore, FileStorageEngine};
 use d_engine_kv::KvStateMachine;
 use d_engine_test_suite::SimulatedDisk;
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
 
 /// A new directory for each test.
 pub type File = InDirectory<OnFiles>;
@@ -18,7 +18,7 @@ pub type File = InDirectory<OnFiles>;
 /// The file backend.
 pub struct OnFiles;
 
-impl Backend for OnFiles {}
+impl Exceptions for OnFiles {}
 
 impl OpenEngine for OnFiles {
     type Engine = FileStorageEngine;

@@ -7,7 +7,7 @@ use std::path::Path;
 use d_engine_core::Error;
 use d_engine_kv::KvStateMachine;
 use d_engine_rocksdb::{RocksKvStore, RocksStorageEngine};
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
 
 /// A new directory for each test.
 pub type Rocks = InDirectory<OnRocks>;
@@ -15,7 +15,7 @@ pub type Rocks = InDirectory<OnRocks>;
 /// RocksDB.
 pub struct OnRocks;
 
-impl Backend for OnRocks {}
+impl Exceptions for OnRocks {}
 
 impl OpenEngine for OnRocks {
     type Engine = RocksStorageEngine;

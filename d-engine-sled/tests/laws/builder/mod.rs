@@ -7,7 +7,7 @@ use std::path::Path;
 use d_engine_core::Error;
 use d_engine_kv::KvStateMachine;
 use d_engine_sled::{SledKvStore, SledStorageEngine};
-use d_engine_test_suite::directory::{Backend, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
+use d_engine_test_suite::directory::{Exceptions, InDirectory, OpenEngine, OpenKvStore, OpenMachine};
 
 /// What sled 0.34 cannot do; the crate's documentation says the same.
 const KNOWN_FAILURES: &[(&str, &str)] = &[
@@ -29,7 +29,7 @@ pub type Sled = InDirectory<OnSled>;
 /// sled.
 pub struct OnSled;
 
-impl Backend for OnSled {
+impl Exceptions for OnSled {
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = KNOWN_FAILURES;
     const TELLS_TORN_TAIL_FROM_DAMAGE: bool = false;
     const REFUSES_CLEANLY_WHEN_FULL: bool = false;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::crash::process::{Child, FIELD, SILENCE_MAX, Said, say_to_parent, wait_for_word};
 use crate::crash::redirect;
 use crate::crash::subject::{History, Style, Subject};
-use crate::crash::{damage, failed_calls, full_disk, torn};
+use crate::crash::{damage, failed_calls, failed_methods, full_disk, torn};
 use crate::reopen::open_patiently;
 use crate::suite::law::{LawResult, Outcome, Violation, Why};
 
@@ -25,6 +25,7 @@ pub(crate) async fn run_job<S: Subject>(root: &S, job: &[OsString]) {
         ("damage below", []) => answer(damage::judge(root, true).await),
         ("torn", [seed]) => answer(torn::judge(root, dir, number(seed)).await),
         ("full disk", []) => answer(full_disk::judge(root, dir).await),
+        ("tour", [calls]) => failed_methods::tour::run(root, dir, number(calls)).await,
         ("failed calls", [seed]) => failed_calls::write_until_failure(root, dir, number(seed)).await,
         _ => say_to_parent(&["failed", "the child process received an unknown job"]),
     }

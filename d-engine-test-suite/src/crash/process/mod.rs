@@ -1,6 +1,6 @@
 //! A child process that writes and can be killed, stopped or starved. It is the test binary itself, rerun for one test.
 //!
-//! The macros generate that test, which returns immediately unless the environment names a job. The child reports on
+//! The macros generate that test, which runs the job that the environment names, if any. The child reports on
 //! its standard output, one message per line, marked so that the test harness's own output is ignored.
 
 mod child;
@@ -43,10 +43,10 @@ pub struct Child {
 }
 
 impl Child {
-    /// The test `child` of the module, which `module_path!()` names with its crate.
+    /// The test `performance` of the module, which `module_path!()` names with its crate.
     pub fn of(module_path: &str) -> Self {
         let module = module_path.split_once("::").map_or(module_path, |(_, module)| module);
-        Self { test: Some(format!("{module}::child")), variables: Vec::new() }
+        Self { test: Some(format!("{module}::performance")), variables: Vec::new() }
     }
 
     /// The test that is running on this thread, which the test harness has named after it; or the only one that this process

@@ -19,8 +19,9 @@ use crate::crash::process::{FIELD, MARK};
 use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::{counted, open_patiently};
 use crate::suite::law::{Early, Violation, Why, missing, not_checked};
+use crate::suite::show::Show;
 
-const SEED: u64 = 31;
+pub(super) const SEED: u64 = 31;
 
 const REMEDY: &str = "install strace (apt-get install strace) and allow tracing (in a container, use --cap-add \
     SYS_PTRACE)";
@@ -69,6 +70,11 @@ impl Traced {
         let lines = trace::lines(&String::from_utf8_lossy(&seen));
         let styles = phases.iter().flat_map(|(style, calls)| (0..*calls).map(|_| *style)).collect();
         Ok(Self { place, lines, styles })
+    }
+
+    /// Reads the trace of a process that has made calls of [`Style::Tour`] in `place`.
+    pub(super) fn of_tour(place: PathBuf, trace: &str, calls: u64) -> Self {
+        Self { place, lines: trace::lines(trace), styles: vec![Style::Tour; calls as usize] }
     }
 
     /// The same once more, call by call.
@@ -145,8 +151,7 @@ impl<'a, S: Subject> Replay<'a, S> {
         }
         self.history.settle();
         self.look_ahead();
-        let last = last.map_or_else(String::new, |call| format!("{call:?}"));
-        last.chars().take_while(|letter| letter.is_alphanumeric()).collect()
+        last.show()
     }
 
     /// The process may be anywhere up to the next call of which it tells.

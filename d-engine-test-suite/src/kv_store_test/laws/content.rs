@@ -24,7 +24,7 @@ pub async fn a_new_store_is_empty<B: KvStoreBuilder>(builder: &B) -> LawResult {
 pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResult {
     let why = Why("if the store alters a value, this replica returns different results than the other replicas");
     let store = fresh(builder, why).await?;
-    let written = of_every_kind();
+    let written = of_every_kind(&*store);
     why.ok("write()", store.write(puts(&written)))?;
     expect_content(&*store, why, "after writing keys and values of various sizes", &written)?;
     why.equal("the result of get() for a prefix of a stored key", why.ok("get()", store.get(b"empt"))?, None)?;
@@ -49,7 +49,10 @@ pub async fn what_is_written_is_read<B: KvStoreBuilder>(builder: &B) -> LawResul
                 slice keeps the whole buffer alive",
         );
         let block = Bytes::from(vec![b'b'; SHORT_VALUE_MAX]);
-        why.ok("write()", store.write(puts(&[(block.slice(..8), block.clone()), (block.clone(), block.slice(..8))])))?;
+        why.ok(
+            "write()",
+            store.write(puts(&[(block.slice(..8), block.clone()), (block.slice(1..), block.slice(..8))])),
+        )?;
         why.equal("after write() returns, the result of is_unique() on the caller's buffer", block.is_unique(), true)?;
     }
     held()

@@ -55,7 +55,7 @@ fn numbered(n: u64, value: &str) -> Vec<Pair> {
 }
 
 /// Pairs with keys and values of every kind, in key order: all bytes, none, and around a page and a mebibyte.
-fn of_every_kind() -> Vec<Pair> {
+fn of_every_kind(store: &impl KvStore) -> Vec<Pair> {
     let all_bytes: Bytes = (0..=255u8).collect::<Vec<_>>().into();
     let long = |len: usize| -> Bytes { (0..len).map(|n| (n % 251) as u8).collect::<Vec<_>>().into() };
     vec![
@@ -64,7 +64,7 @@ fn of_every_kind() -> Vec<Pair> {
         pair(&b"\x01"[..], all_bytes.clone()),
         pair("empty", ""),
         pair("large", long(3_000_000)),
-        pair(vec![b'l'; 10_000], "of a long key"),
+        pair(vec![b'l'; store.store_limits().key_bytes().min(10_000)], "of a long key"),
         pair("mebibyte", long(1 << 20)),
         pair("page", long(4096)),
         pair("page and more", long(5000)),

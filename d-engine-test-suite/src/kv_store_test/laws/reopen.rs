@@ -14,7 +14,7 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
     if store.is_volatile() {
         return not_checked(VOLATILE);
     }
-    let content = of_every_kind();
+    let content = of_every_kind(&*store);
     why.ok("writing keys and values of various sizes", store.write(puts(&content)))?;
     why.ok("flush()", store.flush())?;
     store = reopen(builder, why, store).await?;
@@ -78,7 +78,7 @@ pub async fn replace_all_is_durable_on_return<B: KvStoreBuilder>(builder: &B) ->
         return not_checked(VOLATILE);
     }
     why.ok("write()", store.write(puts(&numbered(400, "old"))))?;
-    for new in [numbered(2000, "new"), Vec::new(), of_every_kind(), numbered(30, "newer")] {
+    for new in [numbered(2000, "new"), Vec::new(), of_every_kind(&*store), numbered(30, "newer")] {
         why.ok("replace_all()", store.replace_all(&mut new.iter().cloned().map(Ok)))?;
         store = reopen(builder, why, store).await?;
         expect_content(
@@ -129,7 +129,11 @@ pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResul
         return not_checked(VOLATILE);
     }
     let accepted = |error: &Error| matches!(error, Error::Locked { .. });
-    why.refused("calling build() while the store is open", builder.build().await, "Locked", accepted)?;
-    reopen(builder, why, store).await?;
+    let written = numbered(2, "value");
+    for (pair, doing) in written.iter().zip(["calling build() while the store is open", "calling build() once more"]) {
+        why.refused(doing, builder.build().await, "Locked", accepted)?;
+        why.ok("writing after a rejected build()", store.write(puts([pair])).and_then(|()| store.flush()))?;
+    }
+    expect_content(&*reopen(builder, why, store).await?, why, "after a rejected build() and a reopen", &written)?;
     held()
 }

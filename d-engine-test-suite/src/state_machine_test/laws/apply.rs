@@ -5,6 +5,7 @@ use d_engine_core::{Entry, EntryKind, LogId};
 use super::{NO_RESET, StateMachineBuilder, TERM, apply, commands, expect_state, fresh, reset, up_to};
 use crate::reopen::open_again;
 use crate::suite::law::{LawResult, Why, held, not_checked};
+use crate::suite::show::Show;
 
 /// A new state machine is empty and has applied no entries.
 pub async fn a_new_machine_is_empty<B: StateMachineBuilder>(builder: &B) -> LawResult {
@@ -183,5 +184,26 @@ pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> 
     expect_state(builder, why, &*machine, "after reset()", &[], 21)?;
     apply(builder, why, &*machine, 1..=2).await?;
     expect_state(builder, why, &*machine, "after calling reset() and applying new commands", &up_to(2), 21)?;
+    held()
+}
+
+/// `check_command` accepts valid commands in any state. If it rejects some malformed ones, `apply` must cope with the others.
+pub async fn checked_commands_can_be_applied<B: StateMachineBuilder>(builder: &B) -> LawResult {
+    let why = Why("a command that passes the check enters the log, and stops every replica that cannot apply it");
+    let machine = fresh(builder, why).await?;
+    let valid = builder.command(1);
+    let mut commands: Vec<_> = (0..valid.len().min(100)).map(|len| valid.slice(..len)).collect();
+    commands.extend([[&valid[..], b"\xff"].concat().into(), vec![0xff; valid.len()].into()]);
+    let count = commands.len();
+    commands.retain(|command| machine.check_command(command).is_ok());
+    if commands.len() == count {
+        commands.clear();
+    }
+    commands.extend([valid.clone(), valid, builder.overwrite(1)]);
+    for (index, command) in (1..).zip(commands) {
+        why.ok(&format!("check_command({})", command.show()), machine.check_command(&command))?;
+        let applied = machine.apply(vec![Entry::new(index, TERM, EntryKind::Command, &command)]).await;
+        why.ok(&format!("applying {}, which check_command() accepts,", command.show()), applied)?;
+    }
     held()
 }

@@ -2,8 +2,8 @@
 
 use d_engine_core::{DigestView, Entry, EntryKind, Error, StateDigest, StateMachine};
 
-use super::snapshot::{install, take};
 use super::{StateMachineBuilder, TERM, apply, commands, emptied, fresh, overwrites, reopen};
+use crate::state_machine_test::snapshots::{install, take};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 const NO_DIGEST: &str = "the state machine offers no digest, so consistency checks compare only its responses";

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvRange};
 use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvQuery, KvReject, StateMachine};
 
-use super::snapshot::{install, take};
 use super::{StateMachineBuilder, TERM, fresh, reopen};
+use crate::state_machine_test::snapshots::{install, take};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 /// In order. Each begins as the one before, and zeros are escaped in the keys of history.

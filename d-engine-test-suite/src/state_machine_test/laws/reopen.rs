@@ -1,9 +1,10 @@
 //! Laws of a clean close and reopen. The kill and power-cut laws cover what a crash may lose.
 
-use super::snapshot::{NO_SNAPSHOTS, install, take};
+use super::snapshot::NO_SNAPSHOTS;
 use super::{
     Contents, NO_RESET, StateMachineBuilder, apply, emptied, expect_state, fresh, overwrites, reopen, reset, up_to,
 };
+use crate::state_machine_test::snapshots::{install, take};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the state machine is volatile";

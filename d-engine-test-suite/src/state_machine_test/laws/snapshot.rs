@@ -1,54 +1,15 @@
 //! Laws of snapshots. A snapshot is one file in the directory that it is written into.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use d_engine_core::{Error, LogId, Membership, SnapshotChecksum, SnapshotMetadata, StateMachine};
+use d_engine_core::{Error, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
 use tempfile::TempDir;
 
 use super::{Contents, StateMachineBuilder, TERM, apply, emptied, expect_state, fresh, overwrites, up_to};
+use crate::state_machine_test::snapshots::{collect, install, take};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 pub(super) const NO_SNAPSHOTS: &str = "the state machine does not support snapshots";
-
-pub(super) struct Snapshot {
-    pub(super) metadata: SnapshotMetadata,
-    pub(super) path: PathBuf,
-    // Keeps the file.
-    _dir: TempDir,
-}
-
-/// A snapshot of the present state; `None` if the machine makes none.
-pub(super) async fn take(why: Why, machine: &dyn StateMachine) -> Result<Option<Snapshot>, Violation> {
-    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
-    let label = machine.last_applied();
-    match machine.generate_snapshot_data(dir.path().to_path_buf(), label).await {
-        Err(Error::Unsupported { .. }) => Ok(None),
-        result => {
-            let checksum = why.ok("calling generate_snapshot_data() with the last applied log id", result)?;
-            collect(why, dir, label, checksum).map(Some)
-        }
-    }
-}
-
-fn collect(why: Why, dir: TempDir, label: LogId, checksum: SnapshotChecksum) -> Result<Snapshot, Violation> {
-    why.holds("the checksum of a snapshot is not zero", !checksum.is_zero(), "the checksum is zero")?;
-    let files = why.ok("listing the snapshot's directory", files(dir.path()))?;
-    let [path] = &files[..] else {
-        return Err(why.violation("a snapshot directory contains exactly one file", format!("{files:?}")));
-    };
-    let size = why.ok("reading the snapshot's size", std::fs::metadata(path).map_err(Error::from))?.len();
-    let metadata = SnapshotMetadata::new(label, Membership::default(), checksum, size);
-    Ok(Snapshot { metadata, path: path.clone(), _dir: dir })
-}
-
-fn files(dir: &Path) -> Result<Vec<PathBuf>, Error> {
-    std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
-}
-
-pub(super) async fn install(why: Why, machine: &dyn StateMachine, snapshot: &Snapshot) -> Result<(), Violation> {
-    let installed = machine.apply_snapshot_from_file(&snapshot.metadata, snapshot.path.clone()).await;
-    why.ok("apply_snapshot_from_file()", installed)
-}
 
 /// Installing a snapshot over any state restores every value in the snapshot, and the state machine can then apply more entries.
 pub async fn a_snapshot_restores_the_state<B: StateMachineBuilder>(builder: &B) -> LawResult {

@@ -1,102 +1,35 @@
-//! Checks random histories against a vector that models the log.
+//! The laws that compare the log and the hard state with a reference model.
 
-use std::sync::Arc;
+use async_trait::async_trait;
 
-use d_engine_core::{Entry, LogId, LogStore, StorageEngine};
+use super::{StorageEngineBuilder, fresh};
+use crate::model::{Checked, Place};
+use crate::reopen::open_again;
+use crate::storage_engine_test::reference::{Engine, histories, races, sizes};
+use crate::suite::law::{LawResult, Why};
 
-use super::{StorageEngineBuilder, expect_log, fresh, reopen};
-use crate::entries::batch;
-use crate::storage_engine_test::subject::LogState;
-use crate::suite::law::{LawResult, Violation, Why, held};
-
-const HISTORIES: u64 = 12;
-const STEPS: usize = 60;
-
-/// Random sequences of calls produce the same log as a reference model. The sequences include reopens unless the engine is
-/// volatile.
+/// Random sequences of all methods, with reopens unless the engine is volatile, give the same results as a reference model.
 pub async fn random_histories_match_the_model<B: StorageEngineBuilder>(builder: &B) -> LawResult {
-    let why = Why("a running node can call the log store's methods in any order");
-    for seed in 0..HISTORIES {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let mut engine = fresh(builder, why).await?;
-        let mut model = LogState::default();
-        for step in 0..STEPS {
-            let what;
-            (engine, what) = one_step(builder, why, engine, &mut model, &mut random).await?;
-            let when = format!("after step {step} ({what}) of the workload with seed {seed}");
-            expect_log(&*engine.log_store(), why, &when, model.purged, &model.entries).await?;
-        }
+    histories::check(builder).await
+}
+
+/// The log stores entries of every length up to its limit, and the largest batches that a node writes.
+pub async fn sizes_up_to_the_limits_are_stored<B: StorageEngineBuilder>(builder: &B) -> LawResult {
+    sizes::check(builder).await
+}
+
+/// A read that overlaps any write sees the log before or after it, and a scrub finds no damage.
+pub async fn concurrent_calls_match_the_model<B: StorageEngineBuilder>(builder: &B) -> LawResult {
+    races::check(builder).await
+}
+
+#[async_trait]
+impl<B: StorageEngineBuilder> Place<Engine> for B {
+    async fn open_empty(&self, why: Why) -> Checked<Engine> {
+        fresh(self, why).await.map(Engine::of)
     }
-    held()
-}
 
-/// Makes a random call on both and says which.
-async fn one_step<B: StorageEngineBuilder>(
-    builder: &B,
-    why: Why,
-    engine: Arc<B::Engine>,
-    model: &mut LogState,
-    random: &mut fastrand::Rng,
-) -> Result<(Arc<B::Engine>, String), Violation> {
-    let log = engine.log_store();
-    let (first, last) = (model.purged.index + 1, model.last());
-    let what = match random.u8(..100) {
-        0..45 => {
-            let count = random.u64(1..=12);
-            let batch = batch(random, last.index + 1, count, last.term.max(1), 300);
-            let what = format!("persisting a batch of size {}", batch.len());
-            why.ok(&what, log.persist_entries(batch.clone()).await)?;
-            *model = std::mem::take(model).with(&batch);
-            what
-        }
-        45..57 => {
-            let from = random.u64(first..=last.index + 2);
-            let what = format!("truncate({from})");
-            why.ok(&what, log.truncate(from).await)?;
-            *model = model.without(from);
-            what
-        }
-        57..70 => {
-            let from = random.u64(first..=last.index + 1);
-            let count = random.u64(1..=8);
-            let batch = batch(random, from, count, last.term + 1, 300);
-            let what = format!("calling replace_from({from}, …) with a batch of size {}", batch.len());
-            why.ok(&what, log.replace_from(from, batch.clone()).await)?;
-            *model = model.without(from).with(&batch);
-            what
-        }
-        70..82 => {
-            let present = random.choice(&model.entries).map_or(model.purged, Entry::id);
-            purge(why, &*log, model, present).await?
-        }
-        82..85 => {
-            let installed = LogId::new(last.term + 1, random.u64(1..=last.index + 20));
-            purge(why, &*log, model, installed).await?
-        }
-        85 => {
-            why.ok("reset()", log.reset().await)?;
-            *model = LogState::default();
-            "reset()".to_owned()
-        }
-        86..96 => {
-            why.ok("flush()", log.flush().await)?;
-            "flush()".to_owned()
-        }
-        _ if engine.is_volatile() => "no operation".to_owned(),
-        _ => {
-            if random.bool() {
-                why.ok("flush()", log.flush().await)?;
-            }
-            drop(log);
-            return Ok((reopen(builder, why, engine).await?, "reopening the store".to_owned()));
-        }
-    };
-    Ok((engine, what))
-}
-
-async fn purge<L: LogStore>(why: Why, log: &L, model: &mut LogState, up_to: LogId) -> Result<String, Violation> {
-    let what = format!("purge({up_to})");
-    why.ok(&what, log.purge(up_to).await)?;
-    *model = model.purged_up_to(up_to);
-    Ok(what)
+    async fn reopen(&self, why: Why) -> Checked<Engine> {
+        why.ok("reopening the store", open_again(|| {}, || self.build()).await).map(Engine::of)
+    }
 }

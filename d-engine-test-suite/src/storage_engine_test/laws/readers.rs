@@ -59,6 +59,10 @@ async fn read_until<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), V
         // Many quick looks at the end, where a batch shows that appears in parts, and one at what is there.
         for _ in 0..LOOKS {
             last = expect_whole("last_index()", log.last_index(), last, why)?;
+            if last > 0 {
+                let found = why.ok("calling entry() during concurrent writes", log.entry(last).await)?;
+                why.holds("the entry at last_index() is readable", found.is_some(), format!("no entry {last}"))?;
+            }
             let next =
                 why.ok("calling get_entries() during concurrent writes", log.get_entries(last + 1..=u64::MAX).await)?;
             last = expect_whole("the last index returned by get_entries()", last + next.len() as u64, last, why)?;

@@ -211,11 +211,14 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
         return not_checked(VOLATILE);
     }
     let accepted = |error: &Error| matches!(error, Error::Locked { .. });
+    why.ok("persisting entries 1..=3", engine.log_store().persist_entries(entries(1, 3, 1)).await)?;
+    why.ok("flush()", engine.log_store().flush().await)?;
     why.refused("calling build() while the engine is open", builder.build().await, "Locked", accepted)?;
     let log = engine.log_store();
     drop(engine);
     why.refused("calling build() while a log store handle exists", builder.build().await, "Locked", accepted)?;
     let reopened = open_again(|| drop(log), || builder.build()).await;
-    why.ok("calling build() after dropping the last handle", reopened)?;
+    let log = why.ok("calling build() after dropping the last handle", reopened)?.log_store();
+    expect_log(&*log, why, "after a rejected build() and a reopen", LogId::default(), &entries(1, 3, 1)).await?;
     held()
 }

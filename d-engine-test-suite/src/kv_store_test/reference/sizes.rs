@@ -1,0 +1,118 @@
+//! Takes a key-value store to its size limits, and to the ends of the key space.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use d_engine_core::{Direction, StoreLimits, WriteBatch, WriteOp};
+use fastrand::Rng;
+
+use super::{Store, expect_scan, expect_value};
+use crate::kv_store_test::call::{KvCall, Map, Replace, Span};
+use crate::model::data::{MANY, lengths, noise};
+use crate::model::{Checked, Checking, Place};
+use crate::suite::law::{Why, held, unwinding};
+use crate::suite::show::Show;
+
+const WHY: Why = Why("a committed write that the store cannot hold stops the node at every restart; declare lower \
+    limits in store_limits(), so that the leader rejects such a write");
+
+pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
+    Box::pin(async move {
+        let limits = place.open_empty(WHY).await?.0.store_limits();
+        let (key_max, value_max) = (limits.key_bytes(), limits.value_bytes());
+        let data = noise(&mut Rng::with_seed(1), value_max + 256);
+        let values = |lengths: Vec<usize>| -> Map {
+            let key = |at: usize| Bytes::copy_from_slice(&at.to_be_bytes());
+            lengths.into_iter().enumerate().map(|(at, len)| (key(at), data.slice(at % 256..at % 256 + len))).collect()
+        };
+        let mut largest = vec![1 << 20; (StoreLimits::BATCH_BYTES - value_max) >> 20];
+        largest.insert(0, value_max);
+        for (input, pairs) in [
+            (format!("keys of up to {key_max} bytes"), long_keys(key_max)),
+            ("values of many lengths up to 64 KiB".into(), values(lengths().collect())),
+            (format!("a batch of {MANY} pairs"), values(vec![1; MANY])),
+            (format!("a batch of 64 MiB, with a value of {value_max} bytes"), values(largest)),
+        ] {
+            let stored = unwinding(store(place, pairs)).await.and_then(|result| result);
+            stored.map_err(|violation| violation.with_note("input", input))?;
+        }
+        longer_keys_do_not_exist(&place.open_empty(WHY).await?, key_max)?;
+        memory_follows_the_contents(&place.open_empty(WHY).await?, values(vec![2_000; 2_000]))?;
+        held()
+    })
+}
+
+/// The lowest and the highest key of many lengths, and keys that differ only in their last byte.
+fn long_keys(len_max: usize) -> Map {
+    let lengths = (1..=17).flat_map(|bits| (1 << bits) - 1..=(1 << bits) + 1).filter(|len| *len < len_max);
+    let keys =
+        lengths.chain([len_max]).flat_map(|len| [vec![0; len], [vec![0; len - 1], vec![1]].concat(), vec![0xff; len]]);
+    keys.enumerate().map(|(at, key)| (key.into(), at.to_string().into())).collect()
+}
+
+/// Passes the pairs, or a large part of them, to every method that writes.
+async fn store(place: &dyn Place<Store>, pairs: Map) -> Checked {
+    let (mut store, mut map, random) = (place.open_empty(WHY).await?, Map::new(), &mut Rng::with_seed(2));
+    let keys: Vec<Bytes> = pairs.keys().cloned().collect();
+    let sample: Map = pairs.iter().step_by(6).map(|(key, value)| (key.clone(), value.clone())).collect();
+    let mut deletes: Vec<_> = sample.keys().cloned().map(WriteOp::Delete).collect();
+    random.shuffle(&mut deletes);
+    deletes.truncate(deletes.len() * 7 / 8);
+    let calls = [
+        KvCall::puts(pairs),
+        KvCall::ReplaceAll(Replace::Atomically, sample),
+        KvCall::DeleteRange(Span(Bound::Excluded(keys[0].clone()), Bound::Excluded(keys[keys.len() / 12 * 6].clone()))),
+        KvCall::Write(WriteBatch { ops: deletes }),
+    ];
+    for (at, call) in calls.into_iter().enumerate() {
+        let after = call.show();
+        store.call(WHY, &mut map, call)?;
+        // Reading everything in every way would take too long while the store is at its largest.
+        let observed = match at {
+            0 => store.expect_many(WHY, &map, &keys[..keys.len() / 2]),
+            1 => expect_scan(WHY, "", &store, &map, (&Span::ALL, usize::MAX, Direction::Backward)),
+            _ => store.observe(WHY, &map, random),
+        };
+        observed.map_err(|violation| violation.with_note("after", &after))?;
+        WHY.ok("flush()", store.0.flush())?;
+        store = store.reopened(place, WHY).await?;
+        let when = format!("after {after}, flush() and a reopen, ");
+        expect_scan(WHY, &when, &store, &map, (&Span::ALL, usize::MAX, Direction::Forward))?;
+    }
+    Ok(())
+}
+
+fn longer_keys_do_not_exist(store: &Store, len_max: usize) -> Checked {
+    let why = Why("reads and deletes are not limited, so they can name a key that is too long to be stored");
+    let (map, longer) = (&mut Map::new(), Bytes::from(vec![b'k'; len_max + 2]));
+    store.call(why, map, KvCall::puts([(longer.slice(..len_max), "below".into()), ("l".into(), "above".into())]))?;
+    store.call(why, map, KvCall::Write(WriteBatch { ops: vec![WriteOp::Delete(longer.clone())] }))?;
+    expect_value(why, "", store, map, &longer)?;
+    for span in
+        [Span(Bound::Included(longer.clone()), Bound::Unbounded), Span(Bound::Unbounded, Bound::Excluded(longer))]
+    {
+        expect_scan(why, "", store, map, (&span, 2, Direction::Forward))?;
+    }
+    Ok(())
+}
+
+/// The bounds are wide, because the figure is an estimate.
+fn memory_follows_the_contents(store: &Store, pairs: Map) -> Checked {
+    let why = Why("the node enforces its memory quota with this figure, and accepts writes again once it falls");
+    let Some(empty) = store.0.memory_bytes() else { return Ok(()) };
+    let (fill, map) = (KvCall::puts(pairs.clone()), &mut Map::new());
+    let mut calls = vec![fill.clone(); 6];
+    calls.push(KvCall::Write(WriteBatch { ops: pairs.keys().cloned().map(WriteOp::Delete).collect() }));
+    calls.extend([fill, KvCall::DeleteRange(Span::ALL)]);
+    for method in Replace::ALL {
+        calls.extend([KvCall::ReplaceAll(method, pairs.clone()), KvCall::ReplaceAll(method, Map::new())]);
+    }
+    for call in calls {
+        let after = call.show();
+        store.call(why, map, call)?;
+        let (bytes, found) = (map.values().map(|value| value.len() as u64).sum::<u64>(), store.0.memory_bytes());
+        let is_close = found.is_some_and(|found| (bytes / 4..=empty + 4 * bytes + (2 << 20)).contains(&found));
+        why.holds(&format!("after {after}, memory_bytes() is roughly {bytes}"), is_close, found.show())?;
+    }
+    Ok(())
+}

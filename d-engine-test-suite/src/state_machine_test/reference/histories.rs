@@ -1,0 +1,227 @@
+//! The steps of a state machine's histories.
+
+use std::fs;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use d_engine_core::{Error, StateMachine};
+use fastrand::Rng;
+use tempfile::TempDir;
+
+use super::{ENTRIES, Machine, Reference, Script, digest, optional};
+use crate::model::data::one_of;
+use crate::model::histories::{self, Model, Step};
+use crate::model::{Checked, Checking, Place};
+use crate::state_machine_test::snapshots::{Snapshot, collect, take};
+use crate::suite::law::Why;
+
+const WHY: Why =
+    Why("replicas that have applied the same entries must have the same state, whatever else each has done");
+
+pub(crate) fn check(place: &dyn Place<Machine>, script: Script) -> Checking<'_> {
+    Box::pin(async move { histories::check(&Histories(place, Reference::record(WHY, place, script).await?)).await })
+}
+
+struct Histories<'a>(&'a dyn Place<Machine>, Reference);
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Apply,
+    ApplyOutOfOrder,
+    Snapshot,
+    ChangeUnderViews,
+    Install,
+    Flush,
+    Reset,
+    Tick,
+    Maintain,
+    Reopen,
+}
+
+#[async_trait]
+impl Model for Histories<'_> {
+    type Kind = Kind;
+    const KINDS: &'static [(Kind, usize)] = &[
+        (Kind::Apply, 16),
+        (Kind::ApplyOutOfOrder, 1),
+        (Kind::Snapshot, 2),
+        (Kind::ChangeUnderViews, 2),
+        (Kind::Install, 5),
+        (Kind::Flush, 3),
+        (Kind::Reset, 1),
+        (Kind::Tick, 2),
+        (Kind::Maintain, 2),
+        (Kind::Reopen, 4),
+    ];
+
+    async fn replay(&self, steps: &[Step<Kind>], calls: &mut Vec<String>) -> Checked {
+        let Self(place, reference) = self;
+        let mut machine = place.open_empty(WHY).await?;
+        let properties = optional::properties(WHY, &*machine)?;
+        let mut run = Run { reference, calls, position: 0, recoverable: vec![0], snapshot: None };
+        for step in steps {
+            let random = &mut Rng::with_seed(step.seed);
+            run.step(&*machine, step.kind, random).await?;
+            if matches!(step.kind, Kind::Reopen) {
+                drop(machine);
+                machine = match reference.script.is_volatile {
+                    true => place.open_empty(WHY).await?,
+                    false => place.reopen(WHY).await?,
+                };
+                run.recover(&*machine)?;
+            }
+            if step.is_observed {
+                reference.observe(WHY, &*machine, run.position)?;
+                WHY.equal("what the state machine declares", &optional::properties(WHY, &*machine)?, &properties)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Run<'a> {
+    reference: &'a Reference,
+    calls: &'a mut Vec<String>,
+    position: usize,
+    /// The positions since the last durable call.
+    recoverable: Vec<usize>,
+    /// The latest snapshot of this history, with its position.
+    snapshot: Option<(usize, Snapshot)>,
+}
+
+impl Run<'_> {
+    async fn step(&mut self, machine: &dyn StateMachine, kind: Kind, random: &mut Rng) -> Checked {
+        match kind {
+            Kind::Apply => self.apply(machine, random).await?,
+            Kind::ApplyOutOfOrder => {
+                let Some(next) = self.reference.script.log.get(self.position..self.position + 3) else { return Ok(()) };
+                let chunk = one_of(random, &[[1, 0, 2], [0, 2, 1], [0, 1, 1]]).map(|at| next[at].clone());
+                self.calls.push("apply(entries out of order)".into());
+                WHY.refused("a chunk that is out of order", machine.apply(chunk.into()).await, "an error", |_| true)?;
+            }
+            Kind::Snapshot => {
+                self.calls.push("generate_snapshot_data()".into());
+                self.snapshot = take(WHY, machine).await?.map(|snapshot| (self.position, snapshot));
+            }
+            Kind::ChangeUnderViews => self.change_under_views(machine, random).await?,
+            Kind::Install => self.install(machine, random).await?,
+            Kind::Flush => {
+                self.calls.push("flush()".into());
+                WHY.ok("flush()", machine.flush())?;
+                self.recoverable = vec![self.position];
+            }
+            Kind::Reset => {
+                self.calls.push("reset()".into());
+                match machine.reset().await {
+                    Err(Error::Unsupported { .. }) => {}
+                    reset => (self.position, self.recoverable) = WHY.ok("reset()", reset).map(|()| (0, vec![0]))?,
+                }
+            }
+            Kind::Tick => {
+                self.calls.push("leadership() and due()".into());
+                optional::tick(WHY, machine, Duration::from_secs(3_600 * self.calls.len() as u64), random)?;
+            }
+            Kind::Maintain => {
+                self.calls.push("scrub(), release_space() and end_watches()".into());
+                optional::scrub(machine, random.bool())?;
+                optional::release_space(WHY, machine)?;
+                optional::watch(WHY, machine)?;
+            }
+            Kind::Reopen if random.bool() => self.calls.push("reopen".into()),
+            Kind::Reopen => {
+                self.calls.push("stop() and reopen".into());
+                WHY.ok("stop()", machine.stop())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Some chunks are empty, and some start with applied entries or consist of them.
+    async fn apply(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
+        let from = self.position.saturating_sub(one_of(random, &[0, 0, 0, 0, 1, 4]));
+        let to = ENTRIES.min(from + one_of(random, &[0, 1, 1, 1, 2, 3, 6, 15]));
+        let chunk = &self.reference.script.log[from..to];
+        let indexes: Vec<u64> = chunk.iter().map(|entry| entry.index).collect();
+        self.calls.push(format!("apply({indexes:?})"));
+        // The first command is valid. A failing one need not pass the check.
+        WHY.ok("check_command()", machine.check_command(&self.reference.script.log[0].data))?;
+        let results = WHY.ok("apply()", machine.apply(chunk.to_vec()).await)?;
+        WHY.equal("the list of indexes in the results", results.iter().map(|result| result.index).collect(), indexes)?;
+        if to > self.position {
+            let expected = &self.reference.results[self.position..to];
+            WHY.equal("the result for the new entries", &results[self.position - from..], expected)?;
+            self.recoverable.extend(self.position..=to);
+            self.position = to;
+        }
+        Ok(())
+    }
+
+    async fn change_under_views(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
+        self.calls.push("begin_snapshot() and begin_digest()".into());
+        let (position, view) = (self.position, WHY.ok("begin_snapshot()", machine.begin_snapshot())?);
+        let digest_view = WHY.ok("begin_digest()", machine.begin_digest())?;
+        self.apply(machine, random).await?;
+        if random.bool() {
+            self.install(machine, random).await?;
+        }
+        self.calls.push("read both views".into());
+        WHY.equal("the digest of the view", digest(WHY, digest_view)?, self.reference.states[position].digest)?;
+        let Some(view) = view else { return Ok(()) };
+        let (label, dir) = (self.reference.script.id_at(position), temporary()?);
+        WHY.equal("SnapshotView::last_applied()", view.last_applied(), label)?;
+        let checksum = WHY.ok("SnapshotView::write()", view.write(dir.path()))?;
+        self.snapshot = Some((position, collect(WHY, dir, label, checksum)?));
+        Ok(())
+    }
+
+    /// Installs a copy of a snapshot, which may be corrupt, and deletes the copy.
+    async fn install(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
+        let own = self.snapshot.as_ref().filter(|_| random.bool()).map(|(position, snapshot)| (position, snapshot));
+        let Some((&position, snapshot)) = own.or(random.choice(&self.reference.snapshots)) else { return Ok(()) };
+        let mut bytes = WHY.ok("reading a snapshot", fs::read(&snapshot.path).map_err(Error::from))?;
+        let (is_corrupt, is_durable) = (random.u8(..4) == 0 && !bytes.is_empty(), random.u8(..3) > 0);
+        if is_corrupt {
+            let at = random.usize(..bytes.len());
+            bytes[at] ^= 1;
+        }
+        let (dir, metadata) = (temporary()?, &snapshot.metadata);
+        let path = dir.path().join(snapshot.path.file_name().unwrap_or_default());
+        WHY.ok("copying a snapshot", fs::write(&path, bytes).map_err(Error::from))?;
+        let method = if is_durable { "apply_snapshot_from_file" } else { "reload_snapshot" };
+        let doing = format!("{method}({}{})", metadata.last_included, if is_corrupt { ", corrupt" } else { "" });
+        self.calls.push(doing.clone());
+        let installed = match is_durable {
+            true => machine.apply_snapshot_from_file(metadata, path).await,
+            false => machine.reload_snapshot(metadata, path).await,
+        };
+        if is_corrupt {
+            return WHY.refused(&doing, installed, "an error", |_| true);
+        }
+        if is_durable {
+            self.recoverable.clear();
+        }
+        self.recoverable.push(position);
+        self.position = position;
+        WHY.ok(&doing, installed)
+    }
+
+    fn recover(&mut self, machine: &dyn StateMachine) -> Checked {
+        let (script, found) = (&self.reference.script, machine.last_applied());
+        if script.is_volatile {
+            self.recoverable = vec![0];
+        }
+        self.position = *self.recoverable.iter().find(|at| script.id_at(**at) == found).ok_or_else(|| {
+            let durable = script.id_at(self.recoverable[0]);
+            WHY.violation(
+                format!("last_applied() is {durable}, which was durable, or a later state"),
+                found.to_string(),
+            )
+        })?;
+        self.recoverable = vec![self.position];
+        Ok(())
+    }
+}
+
+fn temporary() -> Checked<TempDir> {
+    WHY.ok("creating a temporary directory", TempDir::new().map_err(Error::from))
+}

@@ -1,0 +1,150 @@
+//! The reference model of a state machine.
+//!
+//! The suite cannot know what custom commands do. Its model is therefore a recording of the simplest run: one entry at a time, on
+//! an empty state machine. A *position* is the number of entries that have been applied.
+
+pub(super) mod histories;
+mod optional;
+pub(super) mod races;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d_engine_core::{ApplyResult, DigestView, Entry, EntryKind, Error, KvCommand, LogId, StateDigest, StateMachine};
+use fastrand::Rng;
+
+use super::StateMachineBuilder;
+use super::snapshots::{Snapshot, take};
+use crate::model::data::{one_of, payload};
+use crate::model::{Checked, Place};
+use crate::suite::law::Why;
+use crate::suite::show::Show;
+
+pub(super) type Machine = Arc<dyn StateMachine>;
+
+const ENTRIES: usize = 96;
+const ITEMS: u64 = 24;
+/// The reference has a snapshot at each multiple of this position.
+const SNAPSHOT_INTERVAL: usize = 24;
+
+/// What the model needs from a builder.
+pub(crate) struct Script {
+    log: Vec<Entry>,
+    keys: Vec<Bytes>,
+    question: Bytes,
+    is_volatile: bool,
+}
+
+impl Script {
+    pub(super) fn of(builder: &dyn StateMachineBuilder) -> Self {
+        let (random, mut last, mut items) = (&mut Rng::with_seed(1), LogId::new(1, 0), 0);
+        let entry = |at| {
+            last.term += u64::from(random.u8(..6) == 0);
+            last.index += if at == ENTRIES * 2 / 3 { 1 << 32 } else { one_of(random, &[1, 1, 1, 2, 5]) };
+            let command = match (at % 4, builder.failing_command()) {
+                (0, _) => {
+                    items += 1;
+                    builder.command(items)
+                }
+                (_, Some(failing)) if random.u8(..4) == 0 => failing,
+                _ if random.bool() => builder.overwrite(random.u64(1..=items)),
+                _ => builder.command(random.u64(1..=items)),
+            };
+            Entry::new(last.index, last.term, EntryKind::Command, command)
+        };
+        let (log, keys) = ((0..ENTRIES).map(entry).collect(), (1..=ITEMS).map_while(|n| builder.key(n)).collect());
+        Self { log, keys, question: builder.question(), is_volatile: builder.is_volatile() }
+    }
+
+    /// Adds deletes and unusual values, which a builder cannot provide.
+    fn vary_key_value_commands(&mut self) {
+        let random = &mut Rng::with_seed(2);
+        for entry in self.log.iter_mut().skip(2).step_by(4) {
+            if let Ok(KvCommand::Put { key, .. }) = KvCommand::decode(&entry.data) {
+                let command = if random.bool() {
+                    KvCommand::Delete { key }
+                } else {
+                    KvCommand::Put { key, value: payload(random) }
+                };
+                *entry = Entry::new(entry.index, entry.term, entry.kind, command.encode());
+            }
+        }
+    }
+
+    fn id_at(&self, position: usize) -> LogId {
+        self.log[..position].last().map(Entry::id).unwrap_or_default()
+    }
+}
+
+struct Reference {
+    script: Script,
+    results: Vec<ApplyResult>,
+    /// By position.
+    states: Vec<State>,
+    snapshots: BTreeMap<usize, Snapshot>,
+}
+
+struct State {
+    len: usize,
+    values: Vec<Option<Bytes>>,
+    answer: Option<(Bytes, LogId)>,
+    digest: Option<StateDigest>,
+}
+
+impl State {
+    fn of(why: Why, machine: &dyn StateMachine, script: &Script) -> Checked<Self> {
+        let values = script.keys.iter().map(|key| Ok::<_, Error>(machine.get(key)?.map(Bytes::from)));
+        Ok(Self {
+            len: machine.len(),
+            values: why.ok("get()", values.collect())?,
+            answer: machine.read_at(script.question.clone()).ok(),
+            digest: digest(why, why.ok("begin_digest()", machine.begin_digest())?)?,
+        })
+    }
+}
+
+fn digest(why: Why, view: Option<Box<dyn DigestView>>) -> Checked<Option<StateDigest>> {
+    view.map(|view| why.ok("digest()", view.digest(&mut |_| Ok(())))).transpose()
+}
+
+impl Reference {
+    async fn record(why: Why, place: &dyn Place<Machine>, mut script: Script) -> Checked<Self> {
+        let machine = place.open_empty(why).await?;
+        if machine.is_key_value() {
+            script.vary_key_value_commands();
+        }
+        let (mut results, mut states, mut snapshots) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for position in 0..=ENTRIES {
+            states.push(State::of(why, &*machine, &script)?);
+            if position % SNAPSHOT_INTERVAL == 0 {
+                snapshots.extend(take(why, &*machine).await?.map(|snapshot| (position, snapshot)));
+            }
+            if let Some(entry) = script.log.get(position) {
+                results.extend(
+                    why.ok(&format!("applying entry {}", entry.id()), machine.apply(vec![entry.clone()]).await)?,
+                );
+            }
+        }
+        why.equal(&format!("after {ENTRIES} entries, the number of results"), results.len(), ENTRIES)?;
+        Ok(Self { script, results, states, snapshots })
+    }
+
+    fn observe(&self, why: Why, machine: &dyn StateMachine, position: usize) -> Checked {
+        let (found, expected) = (State::of(why, machine, &self.script)?, &self.states[position]);
+        let last_applied = self.script.id_at(position);
+        why.equal("last_applied()", machine.last_applied(), last_applied)?;
+        for ((key, found), expected) in self.script.keys.iter().zip(&found.values).zip(&expected.values) {
+            let bytes = why.ok("get_bytes()", machine.get_bytes(key))?;
+            if (found, &bytes) != (expected, expected) {
+                why.equal(&format!("get({})", key.show()), found, expected)?;
+                why.equal(&format!("get_bytes({})", key.show()), &bytes, expected)?;
+            }
+        }
+        why.equal("len()", found.len, expected.len)?;
+        why.equal("read_at(question())", &found.answer, &expected.answer)?;
+        why.equal("the id that read_at() returns", found.answer.map_or(last_applied, |(_, at)| at), last_applied)?;
+        why.equal("the digest", found.digest, expected.digest)?;
+        optional::check_reads(why, machine, &self.script)
+    }
+}

@@ -1,0 +1,55 @@
+//! Takes a log to its size limits.
+
+use d_engine_core::{ENTRY_HEADER_LEN, Entry, EntryKind, StoreLimits};
+use fastrand::Rng;
+
+use super::Engine;
+use crate::model::data::{MANY, lengths, noise};
+use crate::model::{Checked, Checking, Place};
+use crate::storage_engine_test::subject::LogCall;
+use crate::suite::law::{Why, held, unwinding};
+
+const WHY: Why = Why("an entry that the log cannot hold stops the node; declare a lower limit in store_limits(), so \
+    that the leader rejects such a write");
+
+pub(crate) fn check(place: &dyn Place<Engine>) -> Checking<'_> {
+    Box::pin(async move {
+        let longest = place.open_empty(WHY).await?.log.store_limits().entry_bytes();
+        let mut largest = vec![(1 << 20) - ENTRY_HEADER_LEN; (StoreLimits::BATCH_BYTES - longest) >> 20];
+        largest.insert(1, longest - ENTRY_HEADER_LEN);
+        for (input, lengths, batch) in [
+            ("entries of many lengths up to 64 KiB".to_owned(), lengths().collect(), 7),
+            (format!("a batch of {MANY} entries"), vec![1; MANY], MANY),
+            (format!("a batch of 64 MiB, with an entry of {longest} bytes"), largest, MANY),
+        ] {
+            let stored = unwinding(store(place, lengths, batch)).await.and_then(|result| result);
+            stored.map_err(|violation| violation.with_note("input", input))?;
+        }
+        held()
+    })
+}
+
+/// Writes entries, then removes large parts at both ends, which span files in a store that has several.
+async fn store(place: &dyn Place<Engine>, lengths: Vec<usize>, batch: usize) -> Checked {
+    let (mut engine, mut state) = Engine::empty(place, WHY).await?;
+    let random = &mut Rng::with_seed(1);
+    let data = noise(random, lengths.iter().max().unwrap_or(&0) + 256);
+    let entry = |(index, len)| Entry::new(index, 1, EntryKind::Command, &data[index as usize % 256..][..len]);
+    let entries: Vec<Entry> = (1..).zip(lengths).map(entry).collect();
+    let (purged, from) = (entries[entries.len() / 2].id(), entries[entries.len() * 9 / 16].index);
+    let appends: Vec<_> = entries.chunks(batch).map(|batch| LogCall::Persist(batch.to_vec())).collect();
+    let replace = LogCall::ReplaceFrom(from, vec![Entry::new(from, 2, EntryKind::Noop, [])]);
+    for (calls, rounds) in [(appends, 0), (vec![replace, LogCall::Purge(purged)], 3)] {
+        for call in calls {
+            engine.call(WHY, &mut state, call).await?;
+        }
+        if rounds > 0 {
+            engine.observe(WHY, &state, random, rounds).await?;
+        }
+        WHY.ok("flush()", engine.log.flush().await)?;
+        engine = engine.reopened(place, WHY).await?;
+        let observed = engine.observe(WHY, &state, random, rounds).await;
+        observed.map_err(|violation| violation.with_note("after", "flush() and a reopen"))?;
+    }
+    Ok(())
+}
