@@ -1,15 +1,17 @@
 //! Checks what is synced, and what a crash at any system call would leave. It uses only the trace of system calls, so
 //! it needs no real crash or privileges, and works for every store.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::strace::disk_model::{DiskModel, Survivors};
 use super::strace::syscalls::Call;
 use super::strace::{Images, Step, Traced};
 use super::{CrashLaw, Setup};
-use crate::crash::subject::{Style, Subject};
+use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
+use crate::suite::show::Show;
 
 const CALLS: u64 = 40;
 /// For the states between system calls, of which there may be more than anybody can look at.
@@ -158,7 +160,7 @@ async fn in_every_method<S: Subject>(
     random: &mut fastrand::Rng,
 ) -> Result<(), Early> {
     let (setup, mut previous) = (images.setup, [String::new(), String::new()]);
-    let mut replay = traced.replay(setup);
+    let (mut replay, mut seen) = (traced.replay(setup), BTreeSet::new());
     while let Some(step) = replay.step()? {
         let call = match step {
             Step::Changed(call) => words(&call),
@@ -170,9 +172,39 @@ async fn in_every_method<S: Subject>(
         }
         for (what, mut survivors) in crashes(setup, random) {
             let when = format!("after {what} immediately following {call}");
-            setup.expect_state(&images.make(&replay.disk, &mut *survivors)?, &replay.possible, &when).await?;
+            let subject = images.make(&replay.disk, &mut *survivors)?;
+            let known = seen.len();
+            seen.extend(images.kinds_of_files()?);
+            let state = setup.expect_state(&subject, &replay.possible, &when).await?;
+            if seen.len() > known {
+                expect_every_method_to_work(setup, &subject, state, &when).await?;
+            }
         }
         previous = [std::mem::take(&mut previous[1]), call];
+    }
+    Ok(())
+}
+
+/// A file that an interrupted call has left must not disturb a later call.
+async fn expect_every_method_to_work<S: Subject>(
+    setup: &Setup<'_, S>,
+    subject: &S,
+    state: S::State,
+    when: &str,
+) -> Result<(), Violation> {
+    let (why, mut history) = (setup.why, History::new(subject, state, 4, false));
+    while history.calls < S::TOUR {
+        let store = why.ok(&format!("{when}, reopening the store"), open_patiently(|| subject.open()).await)?;
+        let doing = loop {
+            let (call, is_durable) = history.step(Style::Tour);
+            let doing = format!("{when}, a restart and later {}", call.show());
+            why.ok(&doing, subject.run(&store, call).await)?;
+            if is_durable {
+                break doing;
+            }
+        };
+        drop(store);
+        setup.expect_state(subject, std::slice::from_ref(&history.state), &doing).await?;
     }
     Ok(())
 }

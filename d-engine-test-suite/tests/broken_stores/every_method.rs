@@ -30,9 +30,10 @@ async fn of_a_key_value_store_and_its_views() {
 #[tokio::test]
 async fn of_a_state_machine() {
     machine_laws::random_histories_match_the_model(&Spies).await.unwrap();
-    // The default `apply` calls the first. The next two are internal to the built-in store, and no node calls the others.
-    let expected = "apply_chunk recorded_cluster set_cluster is_empty snapshot_metadata entry_term update_last_applied \
-        persist_last_applied update_last_snapshot_metadata persist_last_snapshot_metadata save_hard_state flush_async";
+    // The default `apply` calls the first. The next three are internal to the built-in store, and no node calls the others.
+    let expected = "apply_chunk recorded_cluster set_cluster app_runtime is_empty snapshot_metadata entry_term \
+        update_last_applied persist_last_applied update_last_snapshot_metadata persist_last_snapshot_metadata \
+        save_hard_state flush_async";
     assert_eq!(uncalled("state_machine.rs", "StateMachine"), expected);
 }
 
@@ -115,6 +116,7 @@ spy! { KvView on &dyn KvView {
 spy! { KvStore on MemKvStore {
     get(key: &[u8]) -> Result<Option<Bytes>>;
     scan(range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>>;
+    scan_within(range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>>;
     write(batch: WriteBatch) -> Result<()>;
     delete_range(range: KeyRange<'_>) -> Result<()>;
     replace_all(sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()>;

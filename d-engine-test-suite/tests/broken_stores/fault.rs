@@ -78,6 +78,10 @@ faults! {
     LargeBatchIsSortedUnstably
     LargeChunkHasResponsesOutOfOrder
     LargeChunkIsAppliedOutOfOrder
+    LastEntryIsReappliedAfterAReopen
+    MalformedSnapshotMovesTheMarker
+    FlushReadsTheMarkerLate
+    TemporaryFileMustBeNew
 }
 
 thread_local! {

@@ -149,6 +149,7 @@ mod faults_of_crashes {
         a_purge_that_gives_nothing_back: PurgeGivesNothingBack, correct_log, log_laws::purge_shrinks_disk_use;
         a_replace_all_that_is_not_atomic: ReplaceAllIsNotAtomic, correct_kv, kv_laws::copies_of_a_stopped_process_hold_a_prefix;
         a_replace_all_that_is_not_atomic_between_two_calls: ReplaceAllIsNotAtomic, correct_kv, kv_laws::crash_images_hold_a_prefix;
+        a_leftover_file_that_blocks_a_later_call: TemporaryFileMustBeNew, correct_kv, kv_laws::crash_images_hold_a_prefix;
         a_marker_apart_from_the_data: MarkerIsApartFromTheData, correct_machine, machine_laws::kill_nine_leaves_one_moment;
     }
 }
@@ -175,6 +176,9 @@ mod faults_of_one_law {
         a_purge_that_uncovers_reset_entries: PurgeUncoversResetEntries, log_laws::removed_entries_stay_away_after_a_purge;
         a_delete_that_uncovers_the_older_value: DeleteUncoversTheOlderValue, kv_laws::replaced_values_stay_away_after_a_delete;
         a_large_batch_that_is_sorted_unstably: LargeBatchIsSortedUnstably, kv_laws::a_large_batch_applies_in_order;
+        an_entry_that_is_reapplied_after_a_reopen: LastEntryIsReappliedAfterAReopen, machine_laws::random_histories_match_the_model;
+        a_malformed_snapshot_that_moves_the_marker: MalformedSnapshotMovesTheMarker, machine_laws::random_histories_match_the_model;
+        a_flush_that_mixes_two_states: FlushReadsTheMarkerLate, machine_laws::concurrent_calls_match_the_model;
         a_large_chunk_with_responses_out_of_order: LargeChunkHasResponsesOutOfOrder, machine_laws::large_chunks_do_not_matter;
         a_large_chunk_that_is_applied_out_of_order: LargeChunkIsAppliedOutOfOrder, machine_laws::large_chunks_do_not_matter;
     }

@@ -62,7 +62,14 @@ pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<F
     let syncs_file = !is(Fault::VoteIsNotSynced) || name != "vote";
     let syncs_name = syncs_file && (!is(Fault::NewNameIsNotSynced) || name != "records");
     let written = (|| {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&temporary)?;
+        let is_new = is(Fault::TemporaryFileMustBeNew) && dir.join(USED).exists();
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .create_new(is_new)
+            .open(&temporary)?;
         file.write_all_at(bytes, 0)?;
         if syncs_file {
             file.sync_all()?;

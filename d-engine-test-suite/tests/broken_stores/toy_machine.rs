@@ -29,6 +29,9 @@ pub(crate) struct ToyMachine {
     dir: PathBuf,
     last: Mutex<LogId>,
     runs: AtomicBool,
+    reapplies: AtomicBool,
+    /// Other threads do not inherit the fault.
+    reads_marker_late: bool,
 }
 
 fn marker(last: LogId) -> Vec<u8> {
@@ -59,7 +62,9 @@ impl ToyMachine {
             last.term = 0;
         }
         let last = Mutex::new(last);
-        Ok(Self { store, dir: dir.to_owned(), last, runs: AtomicBool::new(false) })
+        let (reapplies, reads_marker_late) =
+            (is(Fault::LastEntryIsReappliedAfterAReopen).into(), is(Fault::FlushReadsTheMarkerLate));
+        Ok(Self { store, dir: dir.to_owned(), last, runs: AtomicBool::new(false), reapplies, reads_marker_late })
     }
 
     /// Sets the marker where the data is.
@@ -146,7 +151,8 @@ impl StateMachine for ToyMachine {
         }
         let mut last = self.last.lock().unwrap();
         let mut batch = WriteBatch::new();
-        for entry in chunk.iter().filter(|entry| entry.index > last.index) {
+        let next = last.index + u64::from(!self.reapplies.swap(false, Ordering::Relaxed));
+        for entry in chunk.iter().filter(|entry| entry.index >= next) {
             if let Ok(KvCommand::Put { key, value }) = KvCommand::decode(&entry.data) {
                 batch.put(data_key(&key), value);
             }
@@ -194,6 +200,9 @@ impl StateMachine for ToyMachine {
         if bytes.len() as u64 != metadata.size || check.finish().1 != metadata.checksum {
             return Err(Error::corrupt("a snapshot of another length or checksum"));
         }
+        if is(Fault::MalformedSnapshotMovesTheMarker) {
+            *self.last.lock().unwrap() = metadata.last_included;
+        }
         let mut reader = SnapshotReader::new(&bytes[..])?;
         let mut pairs = Vec::new();
         while let Some((key, mut value)) = reader.next_record()? {
@@ -211,6 +220,12 @@ impl StateMachine for ToyMachine {
     }
 
     fn flush(&self) -> Result<(), Error> {
+        if self.reads_marker_late {
+            let data = self.data()?;
+            std::thread::sleep(std::time::Duration::from_millis(2));
+            let marker = (MARKER.into(), marker(self.last_applied()).into());
+            self.store.replace_all(&mut data.into_iter().chain([marker]).map(Ok))?;
+        }
         self.store.flush()?;
         if is(Fault::MarkerIsApartFromTheData) {
             replace(&self.dir, "marker", &marker(self.last_applied()))?;

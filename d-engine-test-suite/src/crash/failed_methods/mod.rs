@@ -24,9 +24,12 @@ use crate::suite::show::Show;
 
 const WRITES: &str = "write,pwrite64,writev,pwritev,?pwritev2,fallocate";
 const OTHERS: &str = "fsync,fdatasync,ftruncate,?rename,?renameat,renameat2";
-const READS: &str = "read,pread64";
+const READS: &str = "openat,read,pread64";
 /// The time for the system calls between a method's first and last of one kind on one file. A database may make hundreds.
 const TIME: Duration = Duration::from_secs(1);
+
+/// Limits the number of injected errors, each of which costs a traced process. Unset or 0 means no limit.
+const SAMPLE: &str = "D_ENGINE_TEST_SUITE_IO_ERRORS";
 
 /// One system call that is made to fail.
 struct Failure {
@@ -44,7 +47,10 @@ pub(super) async fn check<S: Subject>(setup: &Setup<'_, S>) -> Result<(), Violat
     let root = setup.why.ok("resolving a directory path", fs::canonicalize(scratch.path()).map_err(Error::from))?;
     let trial = Trial { setup, dir: root.join("tour"), trace: root.join("strace") };
     let run = trial.run(S::TOUR + 1, &[format!("--trace={WRITES},{OTHERS},{READS}")])?;
-    let (ends, mut others) = failures(&run.trace, &trial.dir, S::TOUR + 1);
+    let (mut ends, mut others) = failures(&run.trace, &trial.dir, S::TOUR + 1);
+    if let Some(count @ 1..) = std::env::var(SAMPLE).ok().and_then(|count| count.parse().ok()) {
+        (ends, others) = (fastrand::Rng::with_seed(1).choose_multiple(ends, count), Vec::new());
+    }
     for failure in &ends {
         trial.check(failure).await?;
     }

@@ -3,6 +3,7 @@
 pub(crate) mod disk_model;
 pub(crate) mod syscalls;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 use self::disk_model::{DiskModel, Survivors};
 use self::syscalls::{self as trace, Call};
 use crate::crash::Setup;
-use crate::crash::files::in_memory;
+use crate::crash::files::{files_below, in_memory};
 use crate::crash::process::{FIELD, MARK};
 use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::{counted, open_patiently};
@@ -194,6 +195,14 @@ impl<'a, S: Subject> Images<'a, S> {
         };
         self.setup.why.ok("building a crash image", made.map_err(Error::from))?;
         self.setup.at(&place)
+    }
+
+    /// Lists the files of the latest image, without the digits in their names, and whether each is empty.
+    pub(crate) fn kinds_of_files(&self) -> Result<BTreeSet<(String, bool)>, Violation> {
+        let files =
+            self.setup.why.ok("listing a crash image", files_below(self.scratch.path()).map_err(Error::from))?;
+        let is_empty = |file: &Path| file.metadata().is_ok_and(|found| found.len() == 0);
+        Ok(files.iter().map(|file| (file.to_string_lossy().replace(char::is_numeric, ""), is_empty(file))).collect())
     }
 
     /// What the store shows; or, in words, that it cannot.

@@ -75,6 +75,16 @@ impl KvView for Store {
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
         self.0.scan(range, limit, direction)
     }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan_within(range, limit, bytes, direction)
+    }
 }
 
 /// Compares all contents, and some keys and ranges.

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use d_engine_core::{Error, StateMachine};
+use d_engine_core::{Entry, Error, SnapshotChecksum, StateMachine};
 use fastrand::Rng;
 use tempfile::TempDir;
 
@@ -12,8 +12,8 @@ use super::{ENTRIES, Machine, Reference, Script, digest, optional};
 use crate::model::data::one_of;
 use crate::model::histories::{self, Model, Step};
 use crate::model::{Checked, Checking, Place};
-use crate::state_machine_test::snapshots::{Snapshot, collect, take};
-use crate::suite::law::Why;
+use crate::state_machine_test::snapshots::{Snapshot, collect, install, take};
+use crate::suite::law::{Why, unwinding};
 
 const WHY: Why =
     Why("replicas that have applied the same entries must have the same state, whatever else each has done");
@@ -31,6 +31,8 @@ enum Kind {
     Snapshot,
     ChangeUnderViews,
     Install,
+    InstallMalformed,
+    AbandonViews,
     Flush,
     Reset,
     Tick,
@@ -47,6 +49,8 @@ impl Model for Histories<'_> {
         (Kind::Snapshot, 2),
         (Kind::ChangeUnderViews, 2),
         (Kind::Install, 5),
+        (Kind::InstallMalformed, 2),
+        (Kind::AbandonViews, 1),
         (Kind::Flush, 3),
         (Kind::Reset, 1),
         (Kind::Tick, 2),
@@ -58,11 +62,11 @@ impl Model for Histories<'_> {
         let Self(place, reference) = self;
         let mut machine = place.open_empty(WHY).await?;
         let properties = optional::properties(WHY, &*machine)?;
-        let mut run = Run { reference, calls, position: 0, recoverable: vec![0], snapshot: None };
+        let mut run = Run { reference, calls, position: 0, recoverable: vec![0], snapshot: None, has_stopped: false };
         for step in steps {
             let random = &mut Rng::with_seed(step.seed);
             run.step(&*machine, step.kind, random).await?;
-            if matches!(step.kind, Kind::Reopen) {
+            if matches!(step.kind, Kind::Reopen) || std::mem::take(&mut run.has_stopped) {
                 drop(machine);
                 machine = match reference.script.is_volatile {
                     true => place.open_empty(WHY).await?,
@@ -87,6 +91,8 @@ struct Run<'a> {
     recoverable: Vec<usize>,
     /// The latest snapshot of this history, with its position.
     snapshot: Option<(usize, Snapshot)>,
+    /// Whether decoding a malformed snapshot has panicked. That stops the node, which is safe.
+    has_stopped: bool,
 }
 
 impl Run<'_> {
@@ -105,6 +111,17 @@ impl Run<'_> {
             }
             Kind::ChangeUnderViews => self.change_under_views(machine, random).await?,
             Kind::Install => self.install(machine, random).await?,
+            Kind::InstallMalformed => self.install_malformed(machine, random).await?,
+            Kind::AbandonViews => {
+                self.calls.push("drop a snapshot view, and cancel a digest".into());
+                drop(WHY.ok("begin_snapshot()", machine.begin_snapshot())?);
+                if let Some(view) = WHY.ok("begin_digest()", machine.begin_digest())?
+                    && let Ok(digest) = view.digest(&mut |_| Err(Error::invalid("cancelled by the test suite")))
+                {
+                    let whole = self.reference.states[self.position].digest;
+                    WHY.equal("a digest that succeeds although it was cancelled", Some(digest), whole)?;
+                }
+            }
             Kind::Flush => {
                 self.calls.push("flush()".into());
                 WHY.ok("flush()", machine.flush())?;
@@ -138,14 +155,20 @@ impl Run<'_> {
 
     /// Some chunks are empty, and some start with applied entries or consist of them.
     async fn apply(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
-        let from = self.position.saturating_sub(one_of(random, &[0, 0, 0, 0, 1, 4]));
+        let from = self.position.saturating_sub(one_of(random, &[0, 0, 0, 1, 1, 4]));
         let to = ENTRIES.min(from + one_of(random, &[0, 1, 1, 1, 2, 3, 6, 15]));
-        let chunk = &self.reference.script.log[from..to];
+        let mut chunk = self.reference.script.log[from..to].to_vec();
+        for applied in chunk.iter_mut().take(self.position - from) {
+            *applied = Entry::new(applied.index, applied.term, applied.kind, &self.reference.script.intruder);
+        }
         let indexes: Vec<u64> = chunk.iter().map(|entry| entry.index).collect();
-        self.calls.push(format!("apply({indexes:?})"));
+        self.calls.push(match chunk.len().min(self.position - from) {
+            0 => format!("apply({indexes:?})"),
+            applied => format!("apply({indexes:?}), which must skip {:?}", &indexes[..applied]),
+        });
         // The first command is valid. A failing one need not pass the check.
         WHY.ok("check_command()", machine.check_command(&self.reference.script.log[0].data))?;
-        let results = WHY.ok("apply()", machine.apply(chunk.to_vec()).await)?;
+        let results = WHY.ok("apply()", machine.apply(chunk).await)?;
         WHY.equal("the list of indexes in the results", results.iter().map(|result| result.index).collect(), indexes)?;
         if to > self.position {
             let expected = &self.reference.results[self.position..to];
@@ -203,6 +226,33 @@ impl Run<'_> {
         self.recoverable.push(position);
         self.position = position;
         WHY.ok(&doing, installed)
+    }
+
+    /// Installs a snapshot that passes the first checks and fails later: its metadata is right, but the file is missing or incomplete.
+    async fn install_malformed(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
+        let Some((&position, snapshot)) = random.choice(&self.reference.snapshots) else { return Ok(()) };
+        let bytes = WHY.ok("reading a snapshot", fs::read(&snapshot.path).map_err(Error::from))?;
+        let (dir, mut metadata) = (temporary()?, snapshot.metadata.clone());
+        let path = dir.path().join(snapshot.path.file_name().unwrap_or_default());
+        if random.u8(..4) == 0 || SnapshotChecksum::of(&bytes) != metadata.checksum {
+            self.calls.push("apply_snapshot_from_file(a missing file)".into());
+            let installed = machine.apply_snapshot_from_file(&metadata, path).await;
+            return WHY.refused("a missing snapshot", installed, "an error", |_| true);
+        }
+        let part = &bytes[..one_of(random, &[0, bytes.len() / 2, bytes.len().saturating_sub(1)])];
+        (metadata.size, metadata.checksum) = (part.len() as u64, SnapshotChecksum::of(part));
+        WHY.ok("copying a snapshot", fs::write(&path, part).map_err(Error::from))?;
+        let label = metadata.last_included;
+        self.calls.push(format!("apply_snapshot_from_file({label}, truncated before its checksum was computed)"));
+        let installed = unwinding(machine.apply_snapshot_from_file(&metadata, path)).await;
+        self.has_stopped = installed.is_err();
+        if let Ok(Ok(())) = installed {
+            // In some formats, a prefix is the snapshot of another state.
+            self.calls.push(format!("apply_snapshot_from_file({label})"));
+            install(WHY, machine, snapshot).await?;
+            (self.position, self.recoverable) = (position, vec![position]);
+        }
+        Ok(())
     }
 
     fn recover(&mut self, machine: &dyn StateMachine) -> Checked {

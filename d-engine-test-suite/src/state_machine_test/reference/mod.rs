@@ -16,9 +16,9 @@ use fastrand::Rng;
 
 use super::StateMachineBuilder;
 use super::snapshots::{Snapshot, take};
-use crate::model::data::{one_of, payload};
+use crate::model::data::{noise, one_of, payload};
 use crate::model::{Checked, Place};
-use crate::suite::law::Why;
+use crate::suite::law::{Why, unwinding};
 use crate::suite::show::Show;
 
 pub(super) type Machine = Arc<dyn StateMachine>;
@@ -29,8 +29,11 @@ const ITEMS: u64 = 24;
 const SNAPSHOT_INTERVAL: usize = 24;
 
 /// What the model needs from a builder.
+#[derive(Clone)]
 pub(crate) struct Script {
     log: Vec<Entry>,
+    /// A command that is not in the log. It replaces the entries that must be skipped, because repeating those may have no effect.
+    intruder: Bytes,
     keys: Vec<Bytes>,
     question: Bytes,
     is_volatile: bool,
@@ -54,22 +57,25 @@ impl Script {
             Entry::new(last.index, last.term, EntryKind::Command, command)
         };
         let (log, keys) = ((0..ENTRIES).map(entry).collect(), (1..=ITEMS).map_while(|n| builder.key(n)).collect());
-        Self { log, keys, question: builder.question(), is_volatile: builder.is_volatile() }
+        let intruder = builder.command(ITEMS + 1);
+        Self { log, intruder, keys, question: builder.question(), is_volatile: builder.is_volatile() }
     }
 
     /// Adds deletes and unusual values, which a builder cannot provide.
-    fn vary_key_value_commands(&mut self) {
+    fn with_varied_commands(mut self) -> Self {
         let random = &mut Rng::with_seed(2);
-        for entry in self.log.iter_mut().skip(2).step_by(4) {
+        for (at, entry) in self.log.iter_mut().enumerate().skip(2).step_by(4) {
             if let Ok(KvCommand::Put { key, .. }) = KvCommand::decode(&entry.data) {
-                let command = if random.bool() {
-                    KvCommand::Delete { key }
-                } else {
-                    KvCommand::Put { key, value: payload(random) }
+                let command = match at / 4 % 8 {
+                    0 | 2 | 4 | 6 => KvCommand::Delete { key },
+                    1 => KvCommand::Put { key, value: Bytes::new() },
+                    3 => KvCommand::Put { key, value: noise(random, if at > ENTRIES / 2 { 70_000 } else { 300 }) },
+                    _ => KvCommand::Put { key, value: payload(random) },
                 };
                 *entry = Entry::new(entry.index, entry.term, entry.kind, command.encode());
             }
         }
+        self
     }
 
     fn id_at(&self, position: usize) -> LogId {
@@ -109,11 +115,17 @@ fn digest(why: Why, view: Option<Box<dyn DigestView>>) -> Checked<Option<StateDi
 }
 
 impl Reference {
-    async fn record(why: Why, place: &dyn Place<Machine>, mut script: Script) -> Checked<Self> {
+    async fn record(why: Why, place: &dyn Place<Machine>, script: Script) -> Checked<Self> {
         let machine = place.open_empty(why).await?;
-        if machine.is_key_value() {
-            script.vary_key_value_commands();
+        let is_key_value = machine.is_key_value();
+        match unwinding(Self::of(why, machine, script.clone().with_varied_commands())).await.and_then(|run| run) {
+            // A custom state machine need not accept more than its builder's commands.
+            Err(_) if !is_key_value => Self::of(why, place.open_empty(why).await?, script).await,
+            recorded => recorded,
         }
+    }
+
+    async fn of(why: Why, machine: Machine, script: Script) -> Checked<Self> {
         let (mut results, mut states, mut snapshots) = (Vec::new(), Vec::new(), BTreeMap::new());
         for position in 0..=ENTRIES {
             states.push(State::of(why, &*machine, &script)?);

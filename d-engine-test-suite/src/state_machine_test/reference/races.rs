@@ -1,6 +1,7 @@
 //! The calls that a node makes on a state machine at the same time.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use fastrand::Rng;
 use tempfile::TempDir;
 
 use super::{ENTRIES, Machine, Reference, SNAPSHOT_INTERVAL, Script, digest, optional};
-use crate::model::races::{self, Begin, Raced, WHY, blocking, wait};
+use crate::model::races::{self, Begin, Raced, WHY, blocking, detach, wait};
 use crate::model::{Checked, Checking, Place};
 use crate::state_machine_test::snapshots::{collect, install};
 use crate::suite::law::held;
@@ -26,6 +27,7 @@ pub(crate) fn check(place: &dyn Place<Machine>, script: Script) -> Checking<'_> 
             WHY.ok("flush()", machine.flush())?;
             drop(machine);
             reference.observe(WHY, &*place.reopen(WHY).await?, position)?;
+            persist_during_apply(place, &reference).await?;
         }
         held()
     })
@@ -55,6 +57,38 @@ async fn read_views_during_apply(machine: Machine, reference: &Reference) -> Che
     install(WHY, &*machine, &snapshot).await?;
     let observed = reference.observe(WHY, &*machine, before.len());
     observed.map_err(|violation| violation.with_note("after", "installing a snapshot that was written during apply()"))
+}
+
+/// Whatever is saved during `apply` is the state after one entry. Nothing is flushed afterwards, which would hide a mixed state.
+async fn persist_during_apply(place: &dyn Place<Machine>, reference: &Reference) -> Checked {
+    let (script, mut machine, mut position) = (&reference.script, place.open_empty(WHY).await?, 0);
+    for round in 0..12 {
+        let (is_flush, entries) = (round % 4 > 0, script.log[position..position + 8].to_vec());
+        let doing = if is_flush { "flush() during apply()" } else { "release_space() during apply()" };
+        blocking(move || {
+            let (saved, is_applying) = (Arc::clone(&machine), Arc::new(AtomicBool::new(false)));
+            let (is_last, (start, started)) = (Arc::clone(&is_applying), mpsc::channel::<()>());
+            WHY.ok("apply()", wait(machine.apply(entries[..2].to_vec())))?;
+            let saver = detach(move || {
+                drop(start);
+                while !is_last.load(Ordering::SeqCst) {
+                    WHY.ok(doing, if is_flush { saved.flush() } else { saved.release_space() })?;
+                }
+                Ok(())
+            });
+            started.recv().expect_err("the thread only drops the sender");
+            std::thread::sleep(Duration::from_micros(50 << (round % 7)));
+            is_applying.store(true, Ordering::SeqCst);
+            let applied = WHY.ok("apply()", wait(machine.apply(entries[2..].to_vec())));
+            applied.and(saver.recv().expect("the thread always sends its result"))
+        })
+        .await?;
+        machine = place.reopen(WHY).await?;
+        position = (0..=position + 8).find(|at| script.id_at(*at) == machine.last_applied()).unwrap_or(position);
+        let observed = reference.observe(WHY, &*machine, position);
+        observed.map_err(|violation| violation.with_note("after", format!("{doing}, and a reopen")))?;
+    }
+    Ok(())
 }
 
 struct Racing(Machine, Arc<Reference>);
