@@ -53,6 +53,8 @@ pub struct NodeReport {
     pub duplicates: Vec<DuplicateReport>,
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: …".
     pub catching_up: Option<String>,
+    /// The sizes that the node's own stores accept.
+    pub store_limits: d_engine_core::StoreLimits,
     /// The feature levels of the other members, as far as the node knows them.
     pub member_levels: Vec<MemberLevel>,
     /// The keys and values of the settings that should be the same on all members. Empty for releases that do not report them.

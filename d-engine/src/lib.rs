@@ -295,7 +295,7 @@ pub mod storage {
     pub use d_engine_core::{
         Backend, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
         KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result, Scrubber,
-        StorageEngine, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
+        StorageEngine, StoreLimits, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
     };
 }
 

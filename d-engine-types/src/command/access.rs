@@ -166,8 +166,8 @@ impl AccessChange {
         self.secrets().iter().any(|secret| secret.expires_at_ms().is_some())
     }
 
-    /// The names of the role and the user, if any.
-    fn names(&self) -> impl Iterator<Item = &str> {
+    /// Returns the names of the user and the role that the change refers to.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
         let names = match self {
             Self::Off => [None, None],
             Self::Role { role, change: RoleChange::Assign(user) | RoleChange::Unassign(user) } => {

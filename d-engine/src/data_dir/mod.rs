@@ -6,6 +6,7 @@ pub(crate) mod engine_name;
 pub(crate) mod identity_file;
 pub(crate) mod machine_name;
 pub(crate) mod member_levels;
+pub(crate) mod member_limits;
 pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;

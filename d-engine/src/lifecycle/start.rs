@@ -162,6 +162,7 @@ async fn run(setup: Setup) -> Started {
             work: Arc::clone(&work),
             machine: Arc::clone(&machine),
             access_floor: Arc::clone(&recovered.access_floor),
+            log_limits: log.store_limits(),
             names,
         })
     });

@@ -38,6 +38,7 @@ use requests::quota::Quotas;
 pub(crate) use requests::service::Service;
 #[cfg(feature = "server")]
 pub(crate) use requests::service::take_peer_event;
+use requests::store_limits::MemberLimits;
 pub use tasks::admin_recovery::recover_admin;
 use tasks::checks::CheckRequest;
 use tasks::cluster_watch::ClusterState;
@@ -71,6 +72,7 @@ pub(crate) struct NodeCore {
     jump: Awaited,
     check_request: Arc<CheckRequest>,
     quotas: Quotas,
+    limits: MemberLimits,
     app: Option<App>,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
@@ -102,18 +104,32 @@ pub(crate) struct Parts {
     pub(crate) machine: Arc<dyn StateMachine>,
     pub(crate) access_floor: Arc<AccessFloor>,
     pub(crate) names: PartNames,
+    pub(crate) log_limits: d_engine_core::StoreLimits,
 }
 
 impl NodeCore {
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { config, events, view, transport, snapshots, applied, clock, work, machine, access_floor, names } =
-            parts;
+        let Parts {
+            config,
+            events,
+            view,
+            transport,
+            snapshots,
+            applied,
+            clock,
+            work,
+            machine,
+            access_floor,
+            names,
+            log_limits,
+        } = parts;
         Self {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire), access_floor),
             jump: Awaited::of(&*machine),
             check_request: Arc::default(),
+            limits: MemberLimits::new(log_limits.and(machine.store_limits())),
             quotas: Quotas::new(&config),
             app: App::of(&*machine),
             config,
@@ -196,6 +212,11 @@ impl NodeCore {
                     None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
+                        if !self.fits_every_store(&command)
+                            && let Err(error) = Box::pin(self.check_store_limits(&command)).await
+                        {
+                            break error;
+                        }
                         let _reservation = match self.check_space(&command).and_then(|()| self.check_quota(&command)) {
                             Ok(reservation) => reservation,
                             Err(error) => break error,

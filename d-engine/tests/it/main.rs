@@ -46,6 +46,7 @@ mod single_node_file;
 mod slow_disks;
 mod slow_links;
 mod snapshots;
+mod store_limits;
 mod support;
 mod testing_cluster;
 mod three_nodes_grpc;

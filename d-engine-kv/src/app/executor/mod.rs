@@ -118,9 +118,12 @@ impl Executor {
             _ if self.deferred_until(work).is_some() => Ok((Verdict::Retry, Writes::new())),
             (Task::Call(call), objection) => self.call(call, work.stamp.seed, objection),
             (_, Some(why)) => Err(why.into()),
-            (Task::Edit(edit), None) => self
-                .in_context(0, &AppCaller::Local, |cx| Ok(edits::apply(cx, edit)))
-                .map(|(result, effects)| (Verdict::Returned(result), effects.record_in(&mut self.app))),
+            (Task::Edit(edit), None) => {
+                self.in_context(0, &AppCaller::Local, |cx| Ok(edits::apply(cx, edit))).and_then(|(result, effects)| {
+                    self.quota.check_keys(&effects.writes)?;
+                    Ok((Verdict::Returned(result), effects.record_in(&mut self.app)))
+                })
+            }
             (Task::Upgrade(version), None) => self.upgrade(*version, work.stamp.seed),
             (Task::Migrate, None) => self.migrate(work.stamp.seed),
             (Task::Tidy, None) => self.find_next_timer().and_then(|()| self.expire_keys(work.stamp.time_ms)),

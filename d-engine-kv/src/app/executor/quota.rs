@@ -29,13 +29,16 @@ pub struct Limits {
     pub quota_bytes: u64,
     /// How much of it the applied data leaves.
     pub room_bytes: u64,
+    /// The length of the longest key that every member can store. Values and entries fit in every store.
+    pub key_len_max: usize,
     /// The maximum size of the effects in one entry.
     pub part_len_max: usize,
 }
 
 impl Limits {
     /// No limits other than the engine's fixed ones.
-    pub const NONE: Self = Self { quota_bytes: u64::MAX, room_bytes: u64::MAX, part_len_max: 512 << 10 };
+    pub const NONE: Self =
+        Self { quota_bytes: u64::MAX, room_bytes: u64::MAX, key_len_max: usize::MAX, part_len_max: 512 << 10 };
 }
 
 pub(super) struct Quota {
@@ -64,6 +67,7 @@ impl Quota {
 
     /// Checks a command's writes, and adds the removal of the events that must make way for them.
     pub(super) fn admit(&mut self, writes: &mut Writes, rows: &mut InFlight, app: &Installed) -> Result<(), Stop> {
+        self.check_keys(writes)?;
         let [quota, room] =
             [self.limits.quota_bytes, self.limits.room_bytes].map(|bytes| bytes.min(1 << 60).cast_signed());
         let emitted =
@@ -107,6 +111,15 @@ impl Quota {
         self.event_bytes += emitted_bytes;
         rows.grow(growth);
         Ok(())
+    }
+
+    pub(super) fn check_keys(&self, writes: &Writes) -> Result<(), AppError> {
+        let max = self.limits.key_len_max;
+        let Some((key, _)) = writes.iter().find(|(key, value)| key.len() > max && value.is_some()) else {
+            return Ok(());
+        };
+        let why = format!("the application wrote a key of {} bytes; the members' backends can store {max}", key.len());
+        Err(AppError::Misuse { why })
     }
 }
 

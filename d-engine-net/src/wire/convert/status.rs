@@ -1,5 +1,7 @@
 //! Conversions for a node's status.
 
+use d_engine_core::StoreLimits;
+
 use super::{Malformed, id_from_wire, id_or, id_to_wire, maintenance};
 use crate::api::{
     AppReport, CertificateStatus, ListenerStatus, MemberLevel, MemberStatus, NodeEvent, NodeReport, NodeStatus,
@@ -49,6 +51,7 @@ pub(crate) fn report_to_wire(report: NodeReport) -> v1::NodeStatus {
         repairs: report.repairs.into_iter().map(maintenance::repair_to_wire).collect(),
         backup: report.backup.map(maintenance::backup_to_wire),
         catching_up: report.catching_up,
+        store_limits: limits_to_wire(report.store_limits),
         member_levels: report.member_levels.into_iter().map(level_to_wire).collect(),
         shared_settings: report.shared_settings.into_iter().map(|(key, value)| v1::Setting { key, value }).collect(),
         failure_kind: report.failure_kind.map(|kind| kind.name().to_owned()).unwrap_or_default(),
@@ -78,6 +81,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         backup: report.backup.take().map(maintenance::backup_from_wire),
         duplicates: report.duplicates.drain(..).map(maintenance::duplicate_from_wire).collect(),
         catching_up: report.catching_up.take(),
+        store_limits: report.store_limits.map_or(StoreLimits::FULL, limits_from_wire),
         member_levels: report.member_levels.drain(..).map(level_from_wire).collect::<Result<_, _>>()?,
         shared_settings: report.shared_settings.drain(..).map(|setting| (setting.key, setting.value)).collect(),
         failure_kind: match &*report.failure_kind {
@@ -86,6 +90,19 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         },
         status: status_from_wire(report)?,
     }))
+}
+
+fn limits_to_wire(limits: StoreLimits) -> Option<v1::StoreLimits> {
+    (limits != StoreLimits::FULL).then(|| v1::StoreLimits {
+        key_bytes: limits.key_bytes() as u32,
+        value_bytes: limits.value_bytes() as u32,
+        entry_bytes: limits.entry_bytes() as u32,
+    })
+}
+
+/// A later version may allow lower limits than this one can enforce.
+fn limits_from_wire(v1::StoreLimits { key_bytes, value_bytes, entry_bytes }: v1::StoreLimits) -> StoreLimits {
+    StoreLimits::new(key_bytes as usize, value_bytes as usize, entry_bytes as usize).unwrap_or(StoreLimits::LOWEST)
 }
 
 fn level_to_wire(MemberLevel { node, incarnation, level, is_first_hand, .. }: MemberLevel) -> v1::MemberLevel {

@@ -3508,6 +3508,9 @@ pub struct NodeStatus {
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: ...".
     #[prost(string, optional, tag = "53")]
     pub catching_up: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set if the node's stores accept less than the full sizes.
+    #[prost(message, optional, tag = "70")]
+    pub store_limits: ::core::option::Option<StoreLimits>,
     /// The feature levels of the other members, as far as the node knows them.
     #[prost(message, repeated, tag = "54")]
     pub member_levels: ::prost::alloc::vec::Vec<MemberLevel>,
@@ -3539,6 +3542,16 @@ pub struct MemberLevel {
     /// The member has connected to the reporting node since that node started.
     #[prost(bool, tag = "4")]
     pub is_first_hand: bool,
+}
+/// The maximum sizes that a node's stores accept, including everything that the node adds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreLimits {
+    #[prost(uint32, tag = "1")]
+    pub key_bytes: u32,
+    #[prost(uint32, tag = "2")]
+    pub value_bytes: u32,
+    #[prost(uint32, tag = "3")]
+    pub entry_bytes: u32,
 }
 /// A configuration key and its value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

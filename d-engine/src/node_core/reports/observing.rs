@@ -28,6 +28,7 @@ impl NodeCore {
         let mut report = NodeReport::new(self.status());
         let commits = self.work.commits.percentiles();
         report.catching_up = self.catching_up();
+        report.store_limits = self.limits.own;
         report.member_levels = self.member_levels();
         report.shared_settings = self.config.shared_settings();
         report.names = self.names.clone();

@@ -16,6 +16,7 @@ impl NodeCore {
     pub(crate) async fn propose_together(&self, commands: Vec<Bytes>) -> Vec<Result<Reply>> {
         let needs_no_check = self.is_key_value
             && !self.awaits_jump()
+            && commands.iter().all(|command| self.fits_every_store(command))
             && !self.view.space.is_short()
             && self.exceeded_quota(commands.iter().map(Bytes::len).sum()).is_none();
         let Some(_permit) = needs_no_check.then(|| self.admit_together(Kind::Write, &commands)).flatten() else {

@@ -14,3 +14,4 @@ pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
 mod space;
+pub(super) mod store_limits;

@@ -209,6 +209,7 @@ pub(crate) fn take_peer_event(events: &EventLoop, node: &Weak<NodeCore>, event: 
                 feature_level: hello.feature_level,
             });
             if let Some(node) = node.upgrade() {
+                node.limits.expire(hello.node);
                 node.view.adopt_clock_drift(hello.clock_drift_ppm);
                 let advertised = hello.is_advertised.then_some(hello.address);
                 node.in_cluster(|cluster| {

@@ -98,6 +98,8 @@ impl Supervisor<'_> {
     async fn keep_executing(&self, term: u64, proposed: UnboundedSender<Proposed>) -> Result<(), String> {
         let (Self { node, app, threads }, mut leadership) = (self, self.node.view.leadership());
         let limit = Duration::from_millis(node.config.limits.app_command_timeout_ms);
+        // The executor cannot wait for a report.
+        node.learn_store_limits().await;
         let mut alive = Vec::new();
         if app.summary().is_some_and(|summary| summary.suspects_crash) {
             let reports = join_all(node.view.status().peers.iter().map(|peer| node.poll(peer.node))).await;

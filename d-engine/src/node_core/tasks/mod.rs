@@ -30,6 +30,7 @@ mod silence;
 mod space;
 mod space_quorum;
 mod space_relief;
+mod store_limits;
 mod superseded;
 
 use std::ops::RangeInclusive;
@@ -80,6 +81,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     node.spawn(priority::watch(weak()));
     node.spawn(quota::watch_own(weak()));
     node.spawn(quota::watch_peers(weak()));
+    node.spawn(store_limits::remember(node, dir.clone()));
     if node.awaits_jump() {
         node.spawn(revision_bump::jump(weak()));
     }

@@ -234,6 +234,7 @@ impl NodeCore {
     fn app_limits(&self) -> Limits {
         let mut limits = Limits::NONE;
         limits.part_len_max = limits.part_len_max.min(self.config.max_command_bytes() / 2).min(self.app_window_bytes());
+        limits.key_len_max = self.store_limits().client_key_bytes();
         if let Some(quota) = self.quota() {
             limits.quota_bytes = quota.max_bytes;
             limits.room_bytes = if quota.is_exceeded() { 0 } else { quota.max_bytes - quota.data_bytes };

@@ -1,0 +1,168 @@
+//! A write that one member's store cannot hold never enters the log.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use d_engine::key_value::AppError;
+use d_engine::mem::MemKvStore;
+use d_engine::state_machine::app::{Context, Failure, View};
+use d_engine::storage::{
+    Backend, BackendOptions, Bytes, Direction, KeyRange, KvStorageEngine, KvStore, Result, StoreLimits, WriteBatch,
+    WriteOp,
+};
+use d_engine::{ClientError, Handler, KvCommand, KvStateMachine, NodeConfig, Put, Reason, Txn};
+
+use crate::support::{
+    OverTcp, builder, client_of, digests_are_equal, eventually, make_leader, ready, shut_down, until,
+};
+
+const LIMITS: StoreLimits = StoreLimits::LOWEST;
+
+/// Panics on a pair that exceeds its limits, as some databases do.
+#[derive(Default)]
+struct Small(MemKvStore);
+
+impl KvStore for Small {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.scan(range, limit, direction)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        for op in &batch.ops {
+            if let WriteOp::Put(key, value) = op {
+                assert!(key.len() <= LIMITS.key_bytes() && value.len() <= LIMITS.value_bytes());
+            }
+        }
+        self.0.write(batch)
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        self.0.replace_all(sorted)
+    }
+
+    fn flush(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn store_limits(&self) -> StoreLimits {
+        LIMITS
+    }
+}
+
+impl Backend for Small {
+    const NAME: &'static str = "small";
+    const IS_VOLATILE: bool = true;
+    type Log = KvStorageEngine<Self>;
+    type Data = Self;
+
+    fn open_log(_: &Path, _: &BackendOptions) -> Result<Self::Log> {
+        KvStorageEngine::new(Self::default())
+    }
+
+    fn open_data(_: &Path, _: &BackendOptions) -> Result<Self> {
+        Ok(Self::default())
+    }
+}
+
+async fn rejection<T, F: Future<Output = Result<T, ClientError>>>(write: impl Fn() -> F) -> Reason {
+    eventually(|| async {
+        match write().await {
+            Err(ClientError::Rejected { why }) => Ok(why),
+            Err(error) => Err(error),
+            Ok(_) => panic!("the write was accepted"),
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_limit_of_a_follower_applies_until_it_is_removed() {
+    let cluster = OverTcp::new(3);
+    let start = async |id| builder(cluster.founder(id)).start().await.unwrap();
+    let small = builder(cluster.founder(3)).open_state_machine(|_| KvStateMachine::new(Small::default()));
+    let (one, two, small) = tokio::join!(start(1), start(2), async { small.start().await.unwrap() });
+    eventually(|| small.propose(KvCommand::HistoryLimit { keep_ms: Some(0) }.encode())).await;
+    make_leader(&one, 1).await;
+
+    // The history stores each zero byte twice.
+    let key = |len| vec![0; len];
+    let (client, too_long) = (client_of(&one), Reason::KeyTooLarge { len: 251, limit: 250 });
+    assert_eq!(rejection(|| two.put(key(251), "v")).await, too_long);
+    assert_eq!(rejection(|| client.put(key(251), "v")).await, too_long);
+    assert_eq!(rejection(|| client.txn(Txn::new().otherwise(Put::new(key(251), "v")))).await, too_long);
+    eventually(|| client.put(key(250), "v")).await;
+    eventually(|| client.delete(key(251))).await;
+    digests_are_equal([&one, &two, &small]).await;
+
+    until("the limits are stored", || (1..=2).all(|id| cluster.directory(id).join("MEMBER_LIMITS").exists())).await;
+    shut_down([small, one, two]).await;
+    let (one, two) = tokio::join!(start(1), start(2));
+    assert_eq!(rejection(|| one.put(key(251), "v")).await, too_long);
+    eventually(|| one.remove(3)).await;
+    eventually(|| one.put(key(251), "v")).await;
+    shut_down([one, two]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_and_entries_are_limited_whatever_the_configuration_allows() {
+    let mut config = NodeConfig::for_dir("unused");
+    config.limits.max_value_bytes = 5 << 20;
+    let node = ready(builder(config).backend::<Small>()).await;
+    let longest = LIMITS.client_value_bytes();
+    node.put("k", vec![1; longest]).await.unwrap();
+    assert!(matches!(rejection(|| node.put("k", vec![1; longest + 1])).await, Reason::ValueTooLarge { .. }));
+    assert!(matches!(rejection(|| node.put(vec![1; 200], vec![1; longest])).await, Reason::TooLarge { .. }));
+    node.put("k", vec![2; longest]).await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+/// Writes a row whose key is as long as the command says, so that the command itself is short.
+struct Padding;
+
+impl Handler for Padding {
+    fn name(&self) -> &str {
+        "padding"
+    }
+
+    fn version(&self) -> u32 {
+        1
+    }
+
+    fn runs_on_leader(&self) -> bool {
+        true
+    }
+
+    fn since(&self, _: &[u8]) -> Result<u32, String> {
+        Ok(1)
+    }
+
+    fn apply(&self, cx: &mut Context<'_>, command: &[u8]) -> Result<Bytes, Failure> {
+        cx.put(&vec![b'k'; str::from_utf8(command).unwrap().parse().unwrap()], "v");
+        Ok(Bytes::new())
+    }
+
+    fn query(&self, _: &View<'_>, _: &[u8]) -> Result<Bytes, String> {
+        Ok(Bytes::new())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_limit_of_a_follower_applies_to_the_rows_of_an_application() {
+    let cluster = OverTcp::new(2);
+    let with_app = |machine: KvStateMachine| machine.with_handler(Arc::new(Padding));
+    let one = builder(cluster.founder(1)).extend_machine(move |machine| Ok(with_app(machine)));
+    let small =
+        builder(cluster.founder(2)).open_state_machine(move |_| KvStateMachine::new(Small::default()).map(with_app));
+    let (one, small) = tokio::try_join!(one.start(), small.start()).unwrap();
+    make_leader(&one, 1).await;
+
+    let why = rejection(|| one.app_call("padding", "600")).await;
+    assert!(matches!(&why, Reason::App(AppError::Misuse { why }) if why.ends_with("can store 250")), "{why}");
+    eventually(|| one.app_call("padding", "200")).await;
+    digests_are_equal([&one, &small]).await;
+    shut_down([one, small]).await;
+}
