@@ -54,7 +54,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [backup, soak, clients, packages, manual, timed, macos]
+        lane: [backup, soak, laws, clients, packages, manual, timed, macos]
     steps:
       - uses: actions/checkout@v4
         with:

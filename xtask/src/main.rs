@@ -12,6 +12,7 @@ macro_rules! without_rocksdb {
     };
 }
 
+mod adaptor_mutants;
 mod bench;
 mod book;
 mod clients;
@@ -106,6 +107,8 @@ enum Task {
     #[command(disable_help_flag = true)]
     /// Breaks the rules of Raft one at a time and shows that the simulation notices
     Mutants(Forwarded),
+    /// Mutates storage adaptors with cargo-mutants, and lists the mutants that pass every law
+    AdaptorMutants(adaptor_mutants::Arguments),
     #[command(disable_help_flag = true)]
     /// Runs nodes as processes under random faults and checks every response, as in `chaos --minutes 30 --nodes 5`
     Chaos(Forwarded),
@@ -166,6 +169,7 @@ fn main() -> ExitCode {
         Task::Explore(Forwarded { arguments }) => raft_example("explore", &["--release"], &arguments),
         // With debug assertions, which notice some breaches before they do harm.
         Task::Mutants(Forwarded { arguments }) => raft_example("mutants", &[], &arguments),
+        Task::AdaptorMutants(arguments) => adaptor_mutants::check(&arguments),
         Task::Package(arguments) => package::package(&arguments),
         Task::Dist(arguments) => dist::dist(&arguments),
         Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use super::step::Lane::{Backup, Clients, Everyday, Macos, Manual, Packages, Rocksdb, Soak, Timed};
+use super::step::Lane::{Backup, Clients, Everyday, Laws, Macos, Manual, Packages, Rocksdb, Soak, Timed};
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
@@ -323,6 +323,17 @@ pub(super) const STEPS: &[Step] = &[
         "the laws on files and sled again, through `run_all_tests`",
         Tests("--locked -p unify-features -p d-engine-file -p d-engine-sled --test=laws -- --ignored in_one_call::"),
     ),
+    step(
+        Laws,
+        "io-errors",
+        "the file, redb and sled backends with every injected I/O error instead of a sample",
+        Tests(
+            "--locked --config=env.D_ENGINE_TEST_SUITE_IO_ERRORS='0' -p unify-features -p d-engine-file \
+             -p d-engine-redb -p d-engine-sled --tests -- _laws::a_failed_",
+        ),
+    ),
+    step(Laws, "adaptor-mutants", "the laws catch a sample of the mutants of five adaptors", Xtask("adaptor-mutants"))
+        .with(CARGO_MUTANTS),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
     step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
@@ -478,6 +489,7 @@ const SEMVER: Tool = Tool {
     name: "cargo-semver-checks and the full git history",
     is_present: || installed("cargo-semver-checks").is_some() && upgrade::is_in_history(),
 };
+const CARGO_MUTANTS: Tool = Tool { name: "cargo-mutants", is_present: || crate::adaptor_mutants::program().is_some() };
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
 
 /// Debian installs servers in /usr/sbin, which is only in root's PATH.
