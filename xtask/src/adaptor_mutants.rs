@@ -81,7 +81,7 @@ fn mutate(place: &Path, name: &str, arguments: &Arguments) -> Result<PathBuf> {
     let target = target()?;
     let command = || {
         let mut command = Command::new(&program);
-        command.current_dir(place).env("CARGO_TARGET_DIR", &target).env("D_ENGINE_TEST_SUITE_IO_ERRORS", "0");
+        command.current_dir(place).env("CARGO_TARGET_DIR", &target).env("D_ENGINE_TEST_SUITE_QUICK", "0");
         command.args(["mutants", "--exclude-re=Debug for", &format!("--package=mutated-{name}")]);
         command
     };

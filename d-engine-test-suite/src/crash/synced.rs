@@ -1,7 +1,7 @@
 //! Checks what is synced, and what a crash at any system call would leave. It uses only the trace of system calls, so
 //! it needs no real crash or privileges, and works for every store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::strace::disk_model::{DiskModel, Survivors};
@@ -17,6 +17,7 @@ const CALLS: u64 = 40;
 /// For the states between system calls, of which there may be more than anybody can look at.
 const TIME: Duration = Duration::from_millis(1000);
 const PASSES: u64 = 7;
+const KILL: &str = "kill -9";
 const NO_CHANGE: &str = "strace recorded no change in the directory that was passed to at(dir)";
 
 /// When a call returns that makes everything durable, what it needs is synced.
@@ -160,7 +161,7 @@ async fn in_every_method<S: Subject>(
     random: &mut fastrand::Rng,
 ) -> Result<(), Early> {
     let (setup, mut previous) = (images.setup, [String::new(), String::new()]);
-    let (mut replay, mut seen) = (traced.replay(setup), BTreeSet::new());
+    let (mut replay, mut files, mut appearances) = (traced.replay(setup), BTreeSet::new(), BTreeMap::new());
     while let Some(step) = replay.step()? {
         let call = match step {
             Step::Changed(call) => words(&call),
@@ -173,10 +174,16 @@ async fn in_every_method<S: Subject>(
         for (what, mut survivors) in crashes(setup, random) {
             let when = format!("after {what} immediately following {call}");
             let subject = images.make(&replay.disk, &mut *survivors)?;
-            let known = seen.len();
-            seen.extend(images.kinds_of_files()?);
+            let mut has_new_file = false;
+            if what == KILL {
+                let before = std::mem::replace(&mut files, images.kinds_of_files()?);
+                // A temporary file often appears first while the store is created, and then in a method.
+                for file in files.difference(&before) {
+                    has_new_file |= *appearances.entry(file.clone()).and_modify(|count| *count += 1).or_insert(1) <= 2;
+                }
+            }
             let state = setup.expect_state(&subject, &replay.possible, &when).await?;
-            if seen.len() > known {
+            if has_new_file {
                 expect_every_method_to_work(setup, &subject, state, &when).await?;
             }
         }
@@ -214,7 +221,7 @@ fn crashes<'a, S: Subject>(
     setup: &Setup<'_, S>,
     random: &mut fastrand::Rng,
 ) -> Vec<(&'static str, Box<Survivors<'a>>)> {
-    let mut crashes: Vec<(&'static str, Box<Survivors<'a>>)> = vec![("kill -9", Box::new(|_, changes| changes))];
+    let mut crashes: Vec<(&'static str, Box<Survivors<'a>>)> = vec![(KILL, Box::new(|_, changes| changes))];
     if setup.survives_power_loss {
         let mut random = random.fork();
         crashes.push(("a power cut that loses all unsynced changes", Box::new(|_, _| 0)));

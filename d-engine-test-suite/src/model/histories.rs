@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use fastrand::Rng;
 
-use super::Checked;
+use super::{Checked, is_quick};
 use crate::suite::law::{LawResult, Violation, held, unwinding};
 
 const HISTORIES: u64 = 16;
+const QUICK_HISTORIES: u64 = 4;
 const STEPS: usize = 50;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -32,7 +33,7 @@ pub(crate) trait Model: Sync {
 }
 
 pub(crate) async fn check<M: Model>(model: &M) -> LawResult {
-    for seed in 0..HISTORIES {
+    for seed in 0..if is_quick() { QUICK_HISTORIES } else { HISTORIES } {
         let steps = history(M::KINDS, seed);
         if let Some(failure) = failure_of(model, &steps).await {
             let (violation, calls) = shrink(model, steps, failure).await;

@@ -15,6 +15,11 @@ use crate::suite::law::{LawResult, Violation, Why};
 
 pub(crate) type Checked<T = ()> = Result<T, Violation>;
 
+/// Whether the laws that search for faults try only a fixed sample of their cases.
+pub(crate) fn is_quick() -> bool {
+    std::env::var_os("D_ENGINE_TEST_SUITE_QUICK").is_some_and(|value| value == "1")
+}
+
 /// The location of a store of type `T`. The caller drops the store before it opens it again.
 #[async_trait]
 pub(crate) trait Place<T>: Sync {

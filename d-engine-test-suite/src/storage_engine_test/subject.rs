@@ -146,6 +146,16 @@ fn some(random: &mut fastrand::Rng, from: u64, term: u64, len_max: usize) -> Vec
     batch(random, from, count, term, len_max)
 }
 
+/// Names a read that returns more than the stored entries, such as a batch that the log has cached and then failed to write.
+async fn read_that_exceeds(log: &dyn LogStore, stored: &[Entry]) -> Result<Option<&'static str>, Error> {
+    if log.entry(log.last_index() + 1).await?.is_some() {
+        return Ok(Some("entry()"));
+    }
+    let tail = &stored[stored.len().saturating_sub(1)..];
+    let found = log.read_limited(log.last_index() + 1 - tail.len() as u64..=u64::MAX, usize::MAX).await?;
+    Ok((found != tail).then_some("read_limited()"))
+}
+
 impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
     type Store = Arc<B::Engine>;
     type Call = LogCall;
@@ -212,6 +222,9 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
                 return Err(Unreadable::Inconsistent(text));
             }
         }
+        if let Some(read) = read_that_exceeds(&*log, &entries).await? {
+            return Err(Unreadable::Inconsistent(format!("{read} returns other entries than {first}..={last}")));
+        }
         let summary = log.summary().await?;
         if (summary.purged, summary.last.index) != (purged, last) {
             return Err(Unreadable::Inconsistent(format!(
@@ -255,7 +268,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
                 let data = [format!("{number} ").as_bytes(), &[b'x'; 512 << 10]].concat();
                 return LogCall::Persist(vec![Entry::new(next, term, EntryKind::Command, data)]);
             }
-            Style::Tour => return tour(number - 1, state, random, 4),
+            Style::Tour => return tour(number - 1, state, random, 40),
             Style::Mixed => {}
         }
         let len_max = if random.u8(..12) == 0 { 20_000 } else { 300 };

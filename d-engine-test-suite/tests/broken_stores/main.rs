@@ -7,6 +7,7 @@ mod digests;
 mod every_method;
 mod fault;
 mod in_memory;
+mod minimal_machines;
 mod toy_dir;
 mod toy_disk;
 mod toy_file;

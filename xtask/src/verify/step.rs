@@ -30,7 +30,7 @@ pub(super) enum Lane {
     Backup,
     /// Long simulations, chaos, accidents, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history
     Soak,
-    /// The storage laws with every I/O error, and on mutated adaptors; requires cargo-mutants, strace and root
+    /// The storage laws with all their cases, and on mutated adaptors; requires cargo-mutants, strace and root
     Laws,
     /// Clients in other languages, the test suites of etcd's clients, load balancers, the browser and OpenTelemetry
     Clients,

@@ -325,11 +325,11 @@ pub(super) const STEPS: &[Step] = &[
     ),
     step(
         Laws,
-        "io-errors",
-        "the file, redb and sled backends with every injected I/O error instead of a sample",
+        "all-cases",
+        "the laws on mem, file, redb and sled with all their cases instead of a sample",
         Tests(
-            "--locked --config=env.D_ENGINE_TEST_SUITE_IO_ERRORS='0' -p unify-features -p d-engine-file \
-             -p d-engine-redb -p d-engine-sled --tests -- _laws::a_failed_",
+            "--locked --config=env.D_ENGINE_TEST_SUITE_QUICK='0' -p unify-features -p d-engine-file \
+             -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::",
         ),
     ),
     step(Laws, "adaptor-mutants", "the laws catch a sample of the mutants of five adaptors", Xtask("adaptor-mutants"))
@@ -460,6 +460,12 @@ pub(super) const STEPS: &[Step] = &[
         )
     },
     on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),
+    on_rocksdb(
+        Soak,
+        "rocksdb-all-cases",
+        "the laws on RocksDB with all their cases instead of a sample",
+        Tests("--locked --config=env.D_ENGINE_TEST_SUITE_QUICK='0' -p unify-features -p d-engine-rocksdb --test=laws"),
+    ),
     on_rocksdb(
         Timed,
         "rocksdb-timed",

@@ -19,6 +19,7 @@ use super::process::{FIELD, SILENCE_MAX, Said};
 use super::strace::{Images, SEED, Step, Traced, syscalls};
 use super::subject::{History, Style, Subject};
 use super::synced::expect_synced;
+use crate::model::is_quick;
 use crate::suite::law::Violation;
 use crate::suite::show::Show;
 
@@ -27,9 +28,8 @@ const OTHERS: &str = "fsync,fdatasync,ftruncate,?rename,?renameat,renameat2";
 const READS: &str = "openat,read,pread64";
 /// The time for the system calls between a method's first and last of one kind on one file. A database may make hundreds.
 const TIME: Duration = Duration::from_secs(1);
-
-/// Limits the number of injected errors, each of which costs a traced process. Unset or 0 means no limit.
-const SAMPLE: &str = "D_ENGINE_TEST_SUITE_IO_ERRORS";
+/// Each injected error costs a traced process.
+const QUICK_FAILURES: usize = 4;
 
 /// One system call that is made to fail.
 struct Failure {
@@ -48,8 +48,8 @@ pub(super) async fn check<S: Subject>(setup: &Setup<'_, S>) -> Result<(), Violat
     let trial = Trial { setup, dir: root.join("tour"), trace: root.join("strace") };
     let run = trial.run(S::TOUR + 1, &[format!("--trace={WRITES},{OTHERS},{READS}")])?;
     let (mut ends, mut others) = failures(&run.trace, &trial.dir, S::TOUR + 1);
-    if let Some(count @ 1..) = std::env::var(SAMPLE).ok().and_then(|count| count.parse().ok()) {
-        (ends, others) = (fastrand::Rng::with_seed(1).choose_multiple(ends, count), Vec::new());
+    if is_quick() {
+        (ends, others) = (fastrand::Rng::with_seed(1).choose_multiple(ends, QUICK_FAILURES), Vec::new());
     }
     for failure in &ends {
         trial.check(failure).await?;

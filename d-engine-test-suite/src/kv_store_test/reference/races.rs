@@ -1,18 +1,18 @@
 //! The calls that a node makes on a key-value store at the same time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d_engine_core::{Direction, KeyRange, KvView, Result, WriteBatch};
 use fastrand::Rng;
 
-use super::Store;
+use super::{Store, expect_value};
 use crate::entries::key;
 use crate::kv_store_test::call::{KvCall, Map, Replace, Span};
 use crate::model::data::noise;
 use crate::model::races::{self, Begin, Raced, WHY, blocking, detach};
 use crate::model::scrubs::Probe;
-use crate::model::{Checked, Checking, Place};
+use crate::model::{Checked, Checking, Place, is_quick};
 use crate::suite::law::held;
 use crate::suite::show::Show;
 
@@ -22,6 +22,8 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
     Box::pin(async move {
         interrupt_scrubs(place).await?;
         write_during_flushes(place).await?;
+        let store = place.open_empty(WHY).await?;
+        blocking(move || write_during_first_reads(&store)).await?;
         let store = place.open_empty(WHY).await?;
         let has_views = store.in_view(WHY, |_| Ok(()))?.is_some();
         let racing = Racing { store: store.clone(), has_views, keys: (0..KEYS).map(key).collect() };
@@ -78,6 +80,31 @@ async fn write_during_flushes(place: &dyn Place<Store>) -> Checked {
         let observed = store.observe(WHY, &map, &mut Rng::with_seed(round));
         observed
             .map_err(|violation| violation.with_note("after", "writes during a flush, another flush and a reopen"))?;
+    }
+    Ok(())
+}
+
+/// A read that misses a cache must not fill it with a value that has been overwritten in the meantime. That requires a reader to be
+/// interrupted in the middle of its call, so there are many.
+fn write_during_first_reads(store: &Store) -> Checked {
+    let (keys, map, random) = ((0..512).map(key).collect::<Vec<_>>(), &mut Map::new(), &mut Rng::with_seed(3));
+    let until = Instant::now() + Duration::from_millis(if is_quick() { 100 } else { 2_000 });
+    while Instant::now() < until {
+        let [old, new] = [(); 2].map(|()| {
+            let value = noise(random, 8);
+            KvCall::puts(keys.iter().map(|key| (key.clone(), value.clone())))
+        });
+        store.call(WHY, map, old)?;
+        new.apply(map);
+        let read = |keys: &[Bytes]| {
+            let (store, keys) = (store.clone(), keys.to_vec());
+            detach(move || keys.iter().try_for_each(|key| WHY.ok("get()", store.get(key)).map(drop)))
+        };
+        let readers: Vec<_> = keys.chunks(128).map(read).collect();
+        std::thread::sleep(Duration::from_micros(random.u64(..300)));
+        WHY.ok("write()", new.run(&*store.0))?;
+        readers.iter().try_for_each(|reader| reader.recv().expect("the thread always sends its result"))?;
+        keys.iter().try_for_each(|key| expect_value(WHY, "after a write during other reads, ", store, map, key))?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use super::{Store, expect_scan, expect_value};
 use crate::kv_store_test::call::{KvCall, Map, Replace, Span};
 use crate::model::data::{MANY, lengths, noise};
-use crate::model::{Checked, Checking, Place};
+use crate::model::{Checked, Checking, Place, is_quick};
 use crate::suite::law::{Why, held, unwinding};
 use crate::suite::show::Show;
 
@@ -27,12 +27,13 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
         };
         let mut largest = vec![1 << 20; (StoreLimits::BATCH_BYTES - value_max) >> 20];
         largest.insert(0, value_max);
-        for (input, pairs) in [
+        let inputs = [
             (format!("keys of up to {key_max} bytes"), long_keys(key_max)),
             ("values of many lengths up to 64 KiB".into(), values(lengths().collect())),
             (format!("a batch of {MANY} pairs"), values(vec![1; MANY])),
             (format!("a batch of 64 MiB, with a value of {value_max} bytes"), values(largest)),
-        ] {
+        ];
+        for (input, pairs) in inputs.into_iter().take(if is_quick() { 1 } else { usize::MAX }) {
             let stored = unwinding(store(place, pairs)).await.and_then(|result| result);
             stored.map_err(|violation| violation.with_note("input", input))?;
         }

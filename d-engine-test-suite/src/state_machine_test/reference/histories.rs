@@ -1,7 +1,7 @@
 //! The steps of a state machine's histories.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use d_engine_core::{Entry, Error, SnapshotChecksum, StateMachine};
@@ -19,7 +19,13 @@ const WHY: Why =
     Why("replicas that have applied the same entries must have the same state, whatever else each has done");
 
 pub(crate) fn check(place: &dyn Place<Machine>, script: Script) -> Checking<'_> {
-    Box::pin(async move { histories::check(&Histories(place, Reference::record(WHY, place, script).await?)).await })
+    Box::pin(async move {
+        let reference = Reference::record(WHY, place, script).await?;
+        // A state that depends on the clock differs only once the clock has moved to the next second.
+        let now = Duration::from_nanos(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
+        std::thread::sleep(Duration::from_secs(1) - now);
+        histories::check(&Histories(place, reference)).await
+    })
 }
 
 struct Histories<'a>(&'a dyn Place<Machine>, Reference);

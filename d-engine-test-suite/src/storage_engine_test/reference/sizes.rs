@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use super::Engine;
 use crate::model::data::{MANY, lengths, noise};
-use crate::model::{Checked, Checking, Place};
+use crate::model::{Checked, Checking, Place, is_quick};
 use crate::storage_engine_test::subject::LogCall;
 use crate::suite::law::{Why, held, unwinding};
 
@@ -17,11 +17,12 @@ pub(crate) fn check(place: &dyn Place<Engine>) -> Checking<'_> {
         let longest = place.open_empty(WHY).await?.log.store_limits().entry_bytes();
         let mut largest = vec![(1 << 20) - ENTRY_HEADER_LEN; (StoreLimits::BATCH_BYTES - longest) >> 20];
         largest.insert(1, longest - ENTRY_HEADER_LEN);
-        for (input, lengths, batch) in [
+        let inputs = [
             ("entries of many lengths up to 64 KiB".to_owned(), lengths().collect(), 7),
             (format!("a batch of {MANY} entries"), vec![1; MANY], MANY),
             (format!("a batch of 64 MiB, with an entry of {longest} bytes"), largest, MANY),
-        ] {
+        ];
+        for (input, lengths, batch) in inputs.into_iter().take(if is_quick() { 1 } else { usize::MAX }) {
             let stored = unwinding(store(place, lengths, batch)).await.and_then(|result| result);
             stored.map_err(|violation| violation.with_note("input", input))?;
         }
