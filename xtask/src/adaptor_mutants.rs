@@ -114,14 +114,17 @@ fn write_workspace(place: &Path) -> Result<()> {
             None => copy_sources(&from.join("tests"), &to.join("tests"))?,
         }
         let mut dependencies = Table::new();
-        for (name, own) in manifest(directory)?.get("dependencies").and_then(Value::as_table).into_iter().flatten() {
+        let original = manifest(directory)?;
+        let declared = original.get("dependencies").and_then(Value::as_table);
+        for (name, own) in declared.into_iter().flatten() {
             if backend.is_some() && !name.starts_with("d-engine") && own.get("optional").is_none() {
                 let source =
                     if own.get("workspace").is_some() { &workspace["workspace"]["dependencies"][name] } else { own };
                 dependencies.insert(name.clone(), source.clone());
             }
         }
-        for name in ["d-engine-core", "d-engine-test-suite"] {
+        let log = Some("d-engine-file").filter(|log| declared.is_some_and(|declared| declared.contains_key(*log)));
+        for name in ["d-engine-core", "d-engine-test-suite"].into_iter().chain(log) {
             let path = root().join(name).display().to_string();
             dependencies.insert(name.into(), toml::toml! { path = path }.into());
         }

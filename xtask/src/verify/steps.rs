@@ -34,6 +34,14 @@ macro_rules! backup {
     };
 }
 
+/// Arguments of cargo that make the storage laws try all their cases. This program has inherited the variable, so it must be forced.
+macro_rules! all_cases {
+    () => {
+        "--locked --config=env.D_ENGINE_TEST_SUITE_QUICK.value='0' --config=env.D_ENGINE_TEST_SUITE_QUICK.force=true \
+         -p unify-features "
+    };
+}
+
 /// Arguments of cargo that add the released programs that use continuous backup.
 macro_rules! released_backup {
     () => {
@@ -327,10 +335,10 @@ pub(super) const STEPS: &[Step] = &[
         Laws,
         "all-cases",
         "the laws on mem, file, redb and sled with all their cases instead of a sample",
-        Tests(
-            "--locked --config=env.D_ENGINE_TEST_SUITE_QUICK='0' -p unify-features -p d-engine-file \
-             -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::",
-        ),
+        Tests(concat!(
+            all_cases!(),
+            "-p d-engine-file -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::"
+        )),
     ),
     step(Laws, "adaptor-mutants", "the laws catch a sample of the mutants of five adaptors", Xtask("adaptor-mutants"))
         .with(CARGO_MUTANTS),
@@ -464,7 +472,7 @@ pub(super) const STEPS: &[Step] = &[
         Soak,
         "rocksdb-all-cases",
         "the laws on RocksDB with all their cases instead of a sample",
-        Tests("--locked --config=env.D_ENGINE_TEST_SUITE_QUICK='0' -p unify-features -p d-engine-rocksdb --test=laws"),
+        Tests(concat!(all_cases!(), "-p d-engine-rocksdb --test=laws")),
     ),
     on_rocksdb(
         Timed,
