@@ -24,6 +24,12 @@ pub trait Backend: 'static {
     const IS_VOLATILE: bool = false;
     /// Whether flushed data survives power loss. If not, a node votes in a multi-node cluster only with `allow_unsafe_voters`.
     const SURVIVES_POWER_LOSS: bool = !Self::IS_VOLATILE;
+    /// Whether the key-value data is unreliable after a crash. If so, the node uses it only after a clean close. After any other
+    /// stop, it opens an empty store, and rebuilds the data from its snapshot and log.
+    ///
+    /// Only the log must then survive power loss; with a log that does not, this constant has no effect. The data store must keep all
+    /// of its files in its directory, and must have closed them when it is dropped.
+    const REBUILDS_DATA_AFTER_CRASH: bool = false;
     /// Whether all key-value data must fit in memory. `doctor` then compares the data with the available memory.
     const KEEPS_DATA_IN_MEMORY: bool = Self::IS_VOLATILE;
 
@@ -56,10 +62,13 @@ pub struct BackendOptions {
     pub tail_bytes: usize,
     /// The maximum size of one log file.
     pub segment_bytes_max: u64,
+    /// The node will replace the stored data with a snapshot, so the file backend need not load it.
+    #[doc(hidden)]
+    pub is_data_outdated: bool,
 }
 
 impl Default for BackendOptions {
     fn default() -> Self {
-        Self { cache_bytes: 256 << 20, tail_bytes: 16 << 20, segment_bytes_max: 64 << 20 }
+        Self { cache_bytes: 256 << 20, tail_bytes: 16 << 20, segment_bytes_max: 64 << 20, is_data_outdated: false }
     }
 }

@@ -331,7 +331,7 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Like [`apply_snapshot_from_file`](Self::apply_snapshot_from_file), which the default calls, but the new state need not be
-    /// durable. A starting node calls this if it must restore the state from its own snapshot, and the disk is full.
+    /// durable. A starting node calls this if it must restore the state from its own snapshot, which it keeps.
     async fn reload_snapshot(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         self.apply_snapshot_from_file(metadata, path).await
     }
@@ -463,6 +463,12 @@ pub trait SnapshotView: Send {
 
     /// Writes the snapshot into `dir`, syncs it, and returns its checksum.
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error>;
+
+    /// Returns whether the checksum is the SHA-256 of the whole file, which the node then need not compute again.
+    #[doc(hidden)]
+    fn hashes_whole_file(&self) -> bool {
+        false
+    }
 }
 
 /// The destination for a watcher's events. Implementations must be bounded. The state machine calls a sink from one of its own

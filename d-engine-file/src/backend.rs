@@ -30,7 +30,7 @@ impl Backend for Files {
         FileStorageEngine::open_with(dir, &options)
     }
 
-    fn open_data(dir: &Path, _: &BackendOptions) -> Result<FileKvStore> {
-        FileKvStore::open(dir)
+    fn open_data(dir: &Path, options: &BackendOptions) -> Result<FileKvStore> {
+        if options.is_data_outdated { FileKvStore::open_unloaded(dir) } else { FileKvStore::open(dir) }
     }
 }

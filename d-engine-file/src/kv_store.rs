@@ -80,7 +80,15 @@ impl FileKvStore {
     /// # Errors
     /// As `open`.
     pub fn open_on(disk: Arc<dyn Vfs>, dir: impl AsRef<Path>) -> Result<Self> {
-        let dir = dir.as_ref().to_path_buf();
+        Self::open_with(disk, dir.as_ref().to_path_buf(), true)
+    }
+
+    /// Opens the store as if it were empty. The checkpoint stays until a write is flushed.
+    pub(crate) fn open_unloaded(dir: &Path) -> Result<Self> {
+        Self::open_with(Arc::new(PinnedDisk::at(dir)), dir.to_path_buf(), false)
+    }
+
+    fn open_with(disk: Arc<dyn Vfs>, dir: PathBuf, loads: bool) -> Result<Self> {
         disk.create_dir_all(&dir).map_err(|e| Error::io(format!("creating the directory {}", dir.display()), e))?;
         let lock = disk
             .try_lock(&dir.join(LOCK))
@@ -96,7 +104,7 @@ impl FileKvStore {
             // Best effort: only the owner of a directory may change its permissions.
             let _ = disk.make_private(&dir);
         }
-        let map = if has(CHECKPOINT) {
+        let map = if loads && has(CHECKPOINT) {
             let path = dir.join(CHECKPOINT);
             load(&*disk.open(&path).map_err(|source| name_read(&path, source))?, &path)?
         } else {
@@ -135,7 +143,7 @@ impl FileKvStore {
     pub fn memory_needed(path: &Path) -> Result<u64> {
         const STEP_BYTES: usize = 2 << 20;
         let file = std::fs::File::open(path).map_err(|source| name_read(path, source))?;
-        let mut records = SnapshotReader::new(file)?.peekable();
+        let mut records = SnapshotReader::new(file)?.without_digest().peekable();
         let mut needed = 0;
         while records.peek().is_some() {
             let mut bytes = 0;
@@ -202,7 +210,13 @@ impl KvStore for FileKvStore {
         &self,
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
     ) -> Result<(), Error> {
-        self.map.read(|_| ())?;
+        // With nothing to free first, an error can leave the store unchanged.
+        if self.map.read(OrderedMap::is_empty)? {
+            self.map.replace(OrderedMap::from_sorted(sorted)?, || {
+                self.writes.fetch_add(1, Ordering::Relaxed);
+            });
+            return Ok(());
+        }
         self.map.reload(|| {
             self.writes.fetch_add(1, Ordering::Relaxed);
             OrderedMap::from_sorted(sorted)

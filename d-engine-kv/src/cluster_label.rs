@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use d_engine_core::{Error, KvView, Result};
 
-const KEY: &[u8] = b"\x05cluster";
+pub(crate) const KEY: &[u8] = b"\x05cluster";
 const VERSION: u8 = 1;
 
 /// Returns the record of `cluster`: `version u8 = 1 | cluster u128`, little-endian.
@@ -19,7 +19,7 @@ pub(crate) fn load(view: &dyn KvView) -> Result<Option<u128>> {
     view.get(KEY)?.map(|bytes| decode(&bytes)).transpose()
 }
 
-fn decode(bytes: &[u8]) -> Result<u128> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<u128> {
     match bytes {
         [VERSION, id @ ..] if let Ok(id) = id.try_into() => Ok(u128::from_le_bytes(id)),
         [version, ..] if *version > VERSION => Err(Error::unsupported(format!(

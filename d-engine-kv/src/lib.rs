@@ -41,6 +41,7 @@ mod scan;
 mod seed;
 mod sessions;
 mod snapshot;
+mod snapshot_search;
 mod sparing;
 mod tables;
 mod watch;
@@ -50,6 +51,7 @@ pub use inspect::SnapshotContent;
 pub use machine::KvStateMachine;
 pub use seed::Seed;
 pub use snapshot::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
+pub use snapshot_search::checkpoint_position;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

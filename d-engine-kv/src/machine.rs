@@ -290,14 +290,21 @@ impl KvStateMachine {
 
     /// Replaces the state with the snapshot at `path`.
     fn install(&self, metadata: &SnapshotMetadata, path: &Path, is_durable: bool) -> Result<(), Error> {
-        let verified = snapshot::Verified::open(metadata, path)?;
+        // A store may free its old contents first, so only an empty one is given a snapshot that has not been verified yet.
+        let is_one_pass = !is_durable && self.book.now() == Bookkeeping::default();
+        let verified = (!is_one_pass).then(|| snapshot::Verified::open(metadata, path)).transpose()?;
         let mut live = write_lock(&self.applying);
-        // Publish the snapshot's access settings before its keys become readable.
         live.stale = true;
-        verified.access.show(&self.access);
         self.app.interrupt_queries();
         self.paging.holds.interrupt();
-        let install = || verified.install(&*self.store, live.cluster, is_durable);
+        // Publish the snapshot's access settings before its keys become readable.
+        let install = || match verified {
+            Some(verified) => {
+                verified.access.show(&self.access);
+                verified.install(&*self.store, live.cluster, is_durable)
+            }
+            None => snapshot::load(metadata, path, &*self.store, live.cluster, |access| access.show(&self.access)),
+        };
         let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
         self.replaced(&mut live, book)?;
         self.watches.restore(&snapshot_history::load(path), &book);

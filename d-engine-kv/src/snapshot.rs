@@ -4,6 +4,7 @@
 //! The last applied entry and the revision are in the header, and the keys are counted on load, so the bookkeeping
 //! record is not included. Keys keep their store prefix, which identifies the kind of record.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufWriter, Read, Seek, SeekFrom};
@@ -28,6 +29,7 @@ use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key
 use crate::past;
 use crate::record::Record;
 use crate::scan::Scan;
+use crate::snapshot_search::count_user_keys;
 use crate::sparing::Sparing;
 use crate::tables::Tables;
 use crate::watch::{History, snapshot_history};
@@ -91,37 +93,14 @@ impl Verified {
     /// `Corrupt` for damage, `Invalid` for a snapshot of another entry than the metadata's, `Unsupported` for one that a
     /// newer version wrote, `Io`.
     pub(crate) fn open(metadata: &SnapshotMetadata, path: &Path) -> Result<Self> {
-        let shown = path.display();
-        let opening = |source| Error::io(format!("opening snapshot {shown}"), source);
-        let file = File::open(path).map_err(opening)?;
-        let len = file.metadata().map_err(opening)?.len();
-        if len != metadata.size {
-            return Err(Error::corrupt(format!(
-                "snapshot {shown}: the file is {len} bytes long, expected {}",
-                metadata.size
-            )));
-        }
-        let mut input = ChecksumReader { input: file, digest: Sha256::new() };
-        let named = |error| match error {
-            Error::Corrupt { place, .. } => Error::corrupt(format!("{shown}: {place}")),
-            other => other,
-        };
-        let mut reader = SnapshotReader::new(&mut input).map_err(named)?;
+        let (file, digest) = (open_file(metadata, path)?, RefCell::default());
+        let mut reader = SnapshotReader::new(ChecksumReader { input: &file, digest: &digest }).map_err(named(path))?;
         let header = reader.header();
         let mut content = Content::default();
-        while let Some((key, value)) = reader.next_record().map_err(named)? {
+        while let Some((key, value)) = reader.next_record().map_err(named(path))? {
             content.take_in(&key, value)?;
         }
-        let ChecksumReader { input: file, digest } = input;
-        if digest.finalize()[..] != *metadata.checksum.as_ref() {
-            return Err(Error::corrupt(format!("snapshot {shown}: checksum mismatch, expected {}", metadata.checksum)));
-        }
-        if header.last_included != metadata.last_included {
-            return Err(Error::invalid(format!(
-                "snapshot {shown} contains the state at entry {}, but its metadata specifies entry {}",
-                header.last_included, metadata.last_included
-            )));
-        }
+        check_identity(metadata, path, header, digest.take())?;
         content.check()?;
         let book = Bookkeeping { last_applied: header.last_included, revision: header.revision, keys: content.keys };
         Ok(Self { file, book, access: content.tables.access })
@@ -135,14 +114,7 @@ impl Verified {
         is_durable: bool,
     ) -> Result<Bookkeeping> {
         self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
-        let reader = SnapshotReader::new(&self.file)?;
-        // Copied, because a store may keep them for long, and they share the memory of a whole block.
-        let copied = |(key, value): (Bytes, Bytes)| compact_pair(&key, &value);
-        let records = reader.map(|record| record.map(copied));
-        // A machine in its initial state has no bookkeeping record.
-        let book = (self.book != Bookkeeping::default()).then(|| self.book.to_pair());
-        let label = cluster.filter(|_| book.is_some()).map(cluster_label::pair);
-        let mut pairs = WithBook { book, records: records.peekable() }.chain(label.map(Ok));
+        let mut pairs = stored_pairs(SnapshotReader::new(&self.file)?.without_digest(), self.book, cluster);
         if !is_durable {
             store.replace_all_unflushed(&mut pairs)?;
         } else if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
@@ -152,6 +124,91 @@ impl Verified {
         }
         Ok(self.book)
     }
+}
+
+/// Loads a snapshot into an empty store, reading and hashing it once, and returns the bookkeeping. The result need not be durable.
+///
+/// The checks of [`Verified::open`] end before the pairs do, so a failed check aborts the replacement. `verified` is called after
+/// them, before any key is readable.
+pub(crate) fn load(
+    metadata: &SnapshotMetadata,
+    path: &Path,
+    store: &dyn KvStore,
+    cluster: Option<u128>,
+    verified: impl Fn(&Access),
+) -> Result<Bookkeeping> {
+    let (file, digest) = (open_file(metadata, path)?, RefCell::default());
+    // The bookkeeping record precedes the keys that it counts.
+    let keys = count_user_keys(&file).map_err(named(path))?;
+    let input = ChecksumReader { input: &file, digest: &digest };
+    let mut reader = SnapshotReader::new(input).map_err(named(path))?.without_digest();
+    let header = reader.header();
+    let book = Bookkeeping { last_applied: header.last_included, revision: header.revision, keys };
+    let mut content = Content::default();
+    let mut next = || {
+        if let Some((key, value)) = reader.next_record().map_err(named(path))? {
+            content.take_in(&key, value.clone())?;
+            return Ok(Some((key, value)));
+        }
+        check_identity(metadata, path, header, digest.take())?;
+        content.check()?;
+        book.expect_keys(content.keys)?;
+        verified(&content.tables.access);
+        Ok(None)
+    };
+    store.replace_all_unflushed(&mut stored_pairs(std::iter::from_fn(|| next().transpose()).fuse(), book, cluster))?;
+    Ok(book)
+}
+
+/// Opens a snapshot, and checks its length.
+fn open_file(metadata: &SnapshotMetadata, path: &Path) -> Result<File> {
+    let shown = path.display();
+    let opening = |source| Error::io(format!("opening snapshot {shown}"), source);
+    let file = File::open(path).map_err(opening)?;
+    let len = file.metadata().map_err(opening)?.len();
+    if len != metadata.size {
+        return Err(Error::corrupt(format!(
+            "snapshot {shown}: the file is {len} bytes long, expected {}",
+            metadata.size
+        )));
+    }
+    Ok(file)
+}
+
+/// Checks that the file with this header and digest is the one that `metadata` describes.
+fn check_identity(metadata: &SnapshotMetadata, path: &Path, header: SnapshotHeader, digest: Sha256) -> Result<()> {
+    let shown = path.display();
+    if digest.finalize()[..] != *metadata.checksum.as_ref() {
+        return Err(Error::corrupt(format!("snapshot {shown}: checksum mismatch, expected {}", metadata.checksum)));
+    }
+    if header.last_included != metadata.last_included {
+        return Err(Error::invalid(format!(
+            "snapshot {shown} contains the state at entry {}, but its metadata specifies entry {}",
+            header.last_included, metadata.last_included
+        )));
+    }
+    Ok(())
+}
+
+fn named(path: &Path) -> impl Fn(Error) -> Error {
+    move |error| match error {
+        Error::Corrupt { place, .. } => Error::corrupt(format!("{}: {place}", path.display())),
+        other => other,
+    }
+}
+
+/// Turns the records of a snapshot into the contents of a store.
+fn stored_pairs(
+    records: impl Iterator<Item = Result<(Bytes, Bytes)>>,
+    book: Bookkeeping,
+    cluster: Option<u128>,
+) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+    // Copied, because a store may keep them for long, and they share the memory of a whole block.
+    let records = records.map(|record| record.map(|(key, value)| compact_pair(&key, &value)));
+    // A machine in its initial state has no bookkeeping record.
+    let book = (book != Bookkeeping::default()).then(|| book.to_pair());
+    let label = cluster.filter(|_| book.is_some()).map(cluster_label::pair);
+    WithBook { book, records: records.peekable() }.chain(label.map(Ok))
 }
 
 /// The records of a snapshot with the bookkeeping record in its place among them.
@@ -213,15 +270,15 @@ impl Content {
 }
 
 /// Passes reads on and computes the checksum of every byte.
-struct ChecksumReader<R> {
-    input: R,
-    digest: Sha256,
+struct ChecksumReader<'a> {
+    input: &'a File,
+    digest: &'a RefCell<Sha256>,
 }
 
-impl<R: Read> Read for ChecksumReader<R> {
+impl Read for ChecksumReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let n = self.input.read(out)?;
-        self.digest.update(&out[..n]);
+        self.digest.borrow_mut().update(&out[..n]);
         Ok(n)
     }
 }
@@ -276,6 +333,10 @@ struct HeldView {
 impl SnapshotView for HeldView {
     fn last_applied(&self) -> LogId {
         self.last_applied
+    }
+
+    fn hashes_whole_file(&self) -> bool {
+        true
     }
 
     fn write(mut self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error> {

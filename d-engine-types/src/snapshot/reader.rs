@@ -25,7 +25,7 @@ pub struct SnapshotReader<R> {
     body: Bytes,
     body_records: u32,
     last_key: Bytes,
-    digest: Sha256,
+    digest: Option<Sha256>,
     seen: SnapshotFooter,
     state: ReaderState,
 }
@@ -51,10 +51,18 @@ impl<R: Read> SnapshotReader<R> {
             body: Bytes::new(),
             body_records: 0,
             last_key: Bytes::new(),
-            digest: Sha256::new(),
+            digest: Some(Sha256::new()),
             seen: SnapshotFooter::default(),
             state: ReaderState::Reading,
         })
+    }
+
+    /// Accepts the footer's digest without computing it, for a caller that hashes the whole file. Every CRC is still verified.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_digest(mut self) -> Self {
+        self.digest = None;
+        self
     }
 
     /// Returns the header, which identifies the state in the snapshot.
@@ -113,7 +121,9 @@ impl<R: Read> SnapshotReader<R> {
         if section.records == 0 {
             return Err(self.corrupt("the block has no records"));
         }
-        self.digest.update(&section.body);
+        if let Some(digest) = &mut self.digest {
+            digest.update(&section.body);
+        }
         self.seen.bytes += section.body.len() as u64;
         self.seen.blocks.push(SnapshotBlock {
             offset: self.position,
@@ -139,8 +149,9 @@ impl<R: Read> SnapshotReader<R> {
 
     /// Compares the footer with what was read, and checks that the input ends where the snapshot does.
     fn finish(&mut self, section: &Section) -> Result<()> {
-        self.seen.digest = SnapshotChecksum::new(std::mem::take(&mut self.digest).finalize().into());
-        if SnapshotFooter::decode(&section.body)? != self.seen {
+        let footer = SnapshotFooter::decode(&section.body)?;
+        self.seen.digest = self.digest.take().map_or(footer.digest, |it| SnapshotChecksum::new(it.finalize().into()));
+        if footer != self.seen {
             return Err(self.corrupt("the footer does not match the blocks"));
         }
         let trailer_at = self.position + u64::from(section.len());

@@ -306,8 +306,9 @@ impl Snapshots {
         let events = Weak::clone(&self.events);
         let (is_key_value, machine) = (self.machine.is_key_value(), Arc::clone(&self.machine));
         let write = move || {
-            let write = |view: Box<dyn SnapshotView>| store.build(is_key_value, |dir| view.write(dir));
-            let result = write(view).and_then(|sum| store.keep_built(at, configuration_of(&label)?, sum));
+            let is_hashed = view.hashes_whole_file();
+            let keep = |sum| store.keep_hashed(at, configuration_of(&label)?, sum, is_hashed.then_some(sum));
+            let result = store.build(is_key_value, |dir| view.write(dir)).and_then(keep);
             if result.is_ok() {
                 flush_data_on_disk(&*machine);
             }

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::snapshots::Label;
-use crate::damage::{Marker, Stage, is_disk_full, reached, unless_panic};
+use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name};
 use crate::error::StartupStep;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
@@ -129,7 +129,7 @@ fn restore(
         let is_installed = match step {
             // The state may be wrong, so it is replaced however far it has advanced.
             _ if is_repair => {
-                install(machine, &record, &path, runtime)?;
+                install(machine, &record, &path, true, runtime)?;
                 reached("installed");
                 true
             }
@@ -189,23 +189,30 @@ fn reinstall(
             index = record.at().index,
             "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
         );
-        match install(machine, &record, &path, runtime) {
-            // The snapshot stays, so the next start can do the same.
-            Err(error) if is_disk_full(&error) => runtime.block_on(machine.reload_snapshot(&record.metadata, path))?,
-            installed => installed?,
-        }
+        // The snapshot stays until a newer one exists, so the next start can do the same.
+        install(machine, &record, &path, false, runtime)?;
     }
     Ok(())
 }
 
 /// Installs a snapshot. If that fails, the file's checksum decides whether it is damaged, because a state machine cannot tell a
 /// damaged file from one in another format.
-fn install(machine: &dyn StateMachine, record: &Record, path: &Path, runtime: &Handle) -> Result<(), Error> {
+fn install(
+    machine: &dyn StateMachine,
+    record: &Record,
+    path: &Path,
+    is_durable: bool,
+    runtime: &Handle,
+) -> Result<(), Error> {
     #[cfg(feature = "embedded")]
     if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_some()) {
         crate::host::data_fit::check_file(path).map_err(crate::host::data_fit::as_error)?;
     }
-    let Err(error) = runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf())) else {
+    let installing = match is_durable {
+        true => machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf()),
+        false => machine.reload_snapshot(&record.metadata, path.to_path_buf()),
+    };
+    let Err(error) = runtime.block_on(installing) else {
         return Ok(());
     };
     let mut sum = d_engine_core::snapshot::ChecksumWriter::new(std::io::sink());

@@ -238,11 +238,26 @@ impl SnapshotStore {
         configuration: &Configuration,
         checksum: SnapshotChecksum,
     ) -> Result<()> {
+        self.keep_hashed(at, configuration, checksum, None)
+    }
+
+    /// Like [`keep_built`](Self::keep_built), but does not read the file if its `digest` is known.
+    pub(crate) fn keep_hashed(
+        &self,
+        at: LogId,
+        configuration: &Configuration,
+        checksum: SnapshotChecksum,
+        digest: Option<SnapshotChecksum>,
+    ) -> Result<()> {
         if checksum.is_zero() {
             return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
         }
         let dir = self.dir.join(BUILDING);
-        let (digest, size) = self.place.with(&dir, |dir| files::digest(&files::settle_data(dir)?))?;
+        let (digest, size) = self.place.with(&dir, |dir| {
+            let path = files::settle_data(dir)?;
+            let Some(digest) = digest else { return files::digest(&path) };
+            Ok((digest, fs::metadata(&path).map_err(io_error("reading", &path))?.len()))
+        })?;
         let metadata = SnapshotMetadata::new(at, configuration.membership.clone(), checksum, size);
         let record = Record { metadata, digest };
         self.place
