@@ -9,7 +9,9 @@
 //! What must be durable at once is one small record, so that a full disk can be answered by putting the old one back. Entries that
 //! do not count any more are removed afterwards, or when the store is opened.
 
+use std::marker::PhantomData;
 use std::ops::{Bound, RangeInclusive};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use async_trait::async_trait;
@@ -43,7 +45,11 @@ fn entry_key(index: u64) -> Bytes {
 /// * The engine flushes after each group of writes, so [`flush`](KvStore::flush) should cost no more than an fsync.
 /// * Flushed writes must survive power loss.
 /// * A store with a missing file must return an error instead of opening empty, which would lose the node's vote.
-pub struct KvStorageEngine<S: KvStore>(Arc<KvLog<S>>);
+pub struct KvStorageEngine<S: KvStore> {
+    stores: Arc<KvLog<S>>,
+    is_volatile: bool,
+    survives_power_loss: bool,
+}
 
 impl<S: KvStore> KvStorageEngine<S> {
     /// Opens the log and the hard state in `store`, which must not be used for anything else.
@@ -58,14 +64,26 @@ impl<S: KvStore> KvStorageEngine<S> {
             ));
         }
         let ends = found.as_deref().map_or(Ok(Ends::default()), Ends::decode)?;
-        let log = KvLog { store, writer: Mutex::new(None), ends: RwLock::new(ends) };
+        let is_volatile = store.is_volatile();
+        let log = Arc::new(MapLog { store, writer: Mutex::new(None), ends: RwLock::new(ends) });
         if found.is_none() {
             log.save(ENDS, ends.encode())?;
         }
         match log.remove(0..=ends.purged.index).and_then(|()| log.remove(ends.last.saturating_add(1)..=u64::MAX)) {
             // Entries outside the log are harmless, so a full disk does not prevent opening.
             Err(error) if error.severity() != Severity::Retryable => Err(error),
-            _ => Ok(Self(Arc::new(log))),
+            _ => Ok(Self { stores: KvLog::of(log.clone(), log), is_volatile, survives_power_loss: !is_volatile }),
+        }
+    }
+
+    /// Uses the stores of `engine` instead of a `KvStore`.
+    ///
+    /// With this, a [`Backend`](crate::Backend) can give new directories another log, and still open its existing ones.
+    pub fn delegating_to(engine: &impl StorageEngine) -> Self {
+        Self {
+            stores: KvLog::of(engine.log_store(), engine.meta_store()),
+            is_volatile: engine.is_volatile(),
+            survives_power_loss: engine.survives_power_loss(),
         }
     }
 }
@@ -75,17 +93,38 @@ impl<S: KvStore> StorageEngine for KvStorageEngine<S> {
     type MetaStore = KvLog<S>;
 
     fn log_store(&self) -> Arc<KvLog<S>> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.stores)
     }
 
     fn meta_store(&self) -> Arc<KvLog<S>> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.stores)
     }
 
     fn is_volatile(&self) -> bool {
-        self.0.store.is_volatile()
+        self.is_volatile
+    }
+
+    fn survives_power_loss(&self) -> bool {
+        self.survives_power_loss
     }
 }
+
+/// The Raft log and the hard state of a [`KvStorageEngine`].
+pub struct KvLog<S: KvStore> {
+    // The auto traits of this type follow those of `S`.
+    log: AssertUnwindSafe<Arc<dyn LogStore>>,
+    meta: AssertUnwindSafe<Arc<dyn MetaStore>>,
+    store: PhantomData<S>,
+}
+
+impl<S: KvStore> KvLog<S> {
+    fn of(log: Arc<dyn LogStore>, meta: Arc<dyn MetaStore>) -> Arc<Self> {
+        Arc::new(Self { log: AssertUnwindSafe(log), meta: AssertUnwindSafe(meta), store: PhantomData })
+    }
+}
+
+crate::forward_log_store!(KvLog<S: KvStore>, log);
+crate::forward_meta_store!(KvLog<S: KvStore>, meta);
 
 /// Which entries count.
 #[derive(Clone, Copy, Default)]
@@ -118,7 +157,7 @@ impl Ends {
 }
 
 /// The Raft log and the hard state of one node in a [`KvStore`].
-pub struct KvLog<S: KvStore> {
+struct MapLog<S: KvStore> {
     store: S,
     /// Locked by who writes. The first failed write or sync, after which all others are refused.
     writer: Mutex<Option<String>>,
@@ -126,7 +165,7 @@ pub struct KvLog<S: KvStore> {
     ends: RwLock<Ends>,
 }
 
-impl<S: KvStore> KvLog<S> {
+impl<S: KvStore> MapLog<S> {
     fn writer(&self) -> Result<MutexGuard<'_, Option<String>>> {
         let writer = lock(&self.writer);
         match &*writer {
@@ -262,7 +301,7 @@ fn decode(index: u64, encoded: Bytes) -> Result<Entry> {
     }
 }
 
-impl<S: KvStore> Drop for KvLog<S> {
+impl<S: KvStore> Drop for MapLog<S> {
     fn drop(&mut self) {
         if self.writer().is_ok() {
             // Nobody is left to be told of a failure.
@@ -272,7 +311,7 @@ impl<S: KvStore> Drop for KvLog<S> {
 }
 
 #[async_trait]
-impl<S: KvStore> LogStore for KvLog<S> {
+impl<S: KvStore> LogStore for MapLog<S> {
     async fn persist_entries(&self, entries: Vec<Entry>) -> Result<()> {
         self.replace_end(None, &entries)
     }
@@ -351,7 +390,7 @@ impl<S: KvStore> LogStore for KvLog<S> {
     }
 }
 
-impl<S: KvStore> MetaStore for KvLog<S> {
+impl<S: KvStore> MetaStore for MapLog<S> {
     fn save_hard_state(&self, state: &HardState) -> Result<()> {
         let mut writer = self.writer()?;
         noted(&mut writer, self.save(HARD_STATE, state.encode()))

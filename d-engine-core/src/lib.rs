@@ -12,6 +12,7 @@
 
 mod backend;
 mod digest;
+mod forward;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
