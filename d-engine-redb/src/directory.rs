@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, sync_dir};
 use d_engine_core::{Error, Result};
@@ -65,7 +66,7 @@ impl Directory {
         written.and_then(|()| self.lock.file().sync_all()).map_err(self.failed("writing the lock file"))
     }
 
-    fn is_used(&self) -> Result<bool> {
+    pub(crate) fn is_used(&self) -> Result<bool> {
         Ok(self.lock.file().metadata().map_err(self.failed("reading the lock file"))?.len() > 0)
     }
 
@@ -83,7 +84,7 @@ impl Directory {
 
     /// Gives the store's file a second name, under which it outlasts its replacement. Returns a path for removing it.
     pub(crate) fn keep_damaged(&self) -> io::Result<PathBuf> {
-        let path = self.locate(&format!("{STORE}.damaged-{}", d_engine_core::command::unix_time_ms()))?;
+        let path = self.locate(&format!("{STORE}.damaged-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()))?;
         fs::hard_link(self.locate(STORE)?, &path).map(|()| path)
     }
 
@@ -115,11 +116,11 @@ impl Directory {
         Ok(())
     }
 
-    fn locate(&self, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn locate(&self, name: &str) -> io::Result<PathBuf> {
         self.open.locate(&self.path.join(name))
     }
 
-    fn failed(&self, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
+    pub(crate) fn failed(&self, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
         move |error| Error::refused(format!("{doing} in {}", self.path.display()), error)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Pass [`Redb`] to `NodeBuilder::backend`. The crate's README describes durability, disk use and recovery.
 //!
-//! The log and the data each have a directory with these files:
+//! The log is that of `d-engine-file`. The directory of the data has these files:
 //!
 //! ```text
 //! LOCK        locked while the store is open; not empty once `store` exists
@@ -12,10 +12,14 @@
 //! ```
 
 use std::path::Path;
+use std::sync::{LockResult, PoisonError};
 
 use d_engine_core::{Backend, BackendOptions, KvStorageEngine, Result};
 
+mod commits;
 mod directory;
+mod layers;
+mod log;
 mod pages;
 mod recent;
 mod store;
@@ -24,10 +28,7 @@ mod tree;
 pub use store::RedbKvStore;
 use tree::Settings;
 
-/// The node keeps the end of the log in memory, so the log needs little cache.
-const LOG_CACHE_BYTES: usize = 16 << 20;
-
-/// The backend that stores the Raft log, the hard state and the data in redb.
+/// The backend that stores the data in redb, and the Raft log and the hard state in files.
 #[derive(Debug, Clone, Copy)]
 pub struct Redb;
 
@@ -39,10 +40,7 @@ impl Backend for Redb {
     type Data = RedbKvStore;
 
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
-        // The log commits for every batch, and the node reads all of it at startup anyway.
-        let settings =
-            Settings { cache_bytes: (cache_bytes(options) / 8).min(LOG_CACHE_BYTES), recovers_quickly: false };
-        KvStorageEngine::new(RedbKvStore::open_with(dir, settings)?)
+        log::open(dir, options)
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<RedbKvStore> {
@@ -52,4 +50,9 @@ impl Backend for Redb {
 
 fn cache_bytes(options: &BackendOptions) -> usize {
     usize::try_from(options.cache_bytes).unwrap_or(usize::MAX)
+}
+
+/// Ignores poisoning. A panic during a write poisons the writer's lock, which rejects further writes.
+fn unpoisoned<T>(result: LockResult<T>) -> T {
+    result.unwrap_or_else(PoisonError::into_inner)
 }

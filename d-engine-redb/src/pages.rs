@@ -16,9 +16,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use d_engine_core::sync::lock;
-use d_engine_core::{Error, checksum};
+use d_engine_core::Error;
 use redb::{BackendError, StorageBackend};
+
+use crate::unpoisoned;
 
 pub(crate) const PAGE: usize = 4096;
 const CHECKSUM: usize = 4;
@@ -29,6 +30,8 @@ const SECTOR: usize = 512;
 const VERSION_AT: usize = SECTOR - 8;
 const CHECKSUM_AT: usize = SECTOR - CHECKSUM;
 const VERSION: u32 = 1;
+/// The version of a file that holds no database; see [`placeholder`].
+const PLACEHOLDER_VERSION: u32 = 2;
 /// The number of pages in one word of [`Status::seen`], and in one step of a scrub.
 const WORD: usize = u64::BITS as usize;
 
@@ -55,7 +58,7 @@ pub(crate) struct Status {
 
 impl Status {
     fn note_seen(&self, first: u64, bytes: usize) {
-        let (mut seen, pages) = (lock(&self.seen), first as usize..first as usize + bytes / PAGE);
+        let (mut seen, pages) = (unpoisoned(self.seen.lock()), first as usize..first as usize + bytes / PAGE);
         if seen.len() < pages.end.div_ceil(WORD) {
             seen.resize(pages.end.div_ceil(WORD), 0);
         }
@@ -63,7 +66,7 @@ impl Status {
     }
 
     fn forget_from(&self, page: u64) {
-        let (mut seen, page) = (lock(&self.seen), page as usize);
+        let (mut seen, page) = (unpoisoned(self.seen.lock()), page as usize);
         seen.truncate(page / WORD + 1);
         if let Some(word) = seen.get_mut(page / WORD) {
             *word &= (1 << (page % WORD)) - 1;
@@ -141,7 +144,7 @@ impl Pages {
     /// Verifies the pages of one step that have been [seen](Status::seen), without failing redb. A page that is being written may
     /// look damaged.
     pub(crate) fn scrub(&self, step: usize) -> Scrubbed {
-        let Some(seen) = lock(&self.status.seen).get(step).copied() else { return Scrubbed::End };
+        let Some(seen) = unpoisoned(self.status.seen.lock()).get(step).copied() else { return Scrubbed::End };
         // With a status of its own, so that the damage is not recorded as redb's.
         let status = Arc::new(Status { path: self.status.path.clone(), ..Status::default() });
         let (reader, mut page) = (Self { file: Arc::clone(&self.file), status }, [0; PAGE]);
@@ -173,9 +176,7 @@ impl Pages {
     fn write_header(&self, header: &[u8]) -> Result<(), BackendError> {
         let mut sector = [0; SECTOR];
         sector[..VERSION_AT].get_mut(..header.len()).ok_or_else(unexpected_access)?.copy_from_slice(header);
-        sector[VERSION_AT..CHECKSUM_AT].copy_from_slice(&VERSION.to_le_bytes());
-        let sum = sum(0, &sector[..CHECKSUM_AT]);
-        sector[CHECKSUM_AT..].copy_from_slice(&sum);
+        finish_header(&mut sector, VERSION);
         self.writable()?.write(page_at(0), &sector)
     }
 
@@ -199,6 +200,19 @@ impl Pages {
         let first = self.status.damage.get_or_init(|| format!("{}: {what}", self.status.path.display()));
         own(Error::corrupt(first))
     }
+}
+
+/// Returns a file that consists of an intact header, and that every reader of version 1 refuses as too new.
+pub(crate) fn placeholder() -> Vec<u8> {
+    let mut file = vec![0; file_bytes(1) as usize];
+    finish_header(&mut file[page_at(0) as usize..][..SECTOR], PLACEHOLDER_VERSION);
+    file
+}
+
+fn finish_header(sector: &mut [u8], version: u32) {
+    sector[VERSION_AT..CHECKSUM_AT].copy_from_slice(&version.to_le_bytes());
+    let sum = sum(0, &sector[..CHECKSUM_AT]);
+    sector[CHECKSUM_AT..].copy_from_slice(&sum);
 }
 
 /// Splits an access into runs of pages that are adjacent in the file. Yields the first page of each and its part of the buffer.
@@ -230,7 +244,10 @@ fn checksum_at(page: u64) -> u64 {
 
 /// Includes the page number, so that a page in the wrong place is detected.
 fn sum(number: u64, page: &[u8]) -> [u8; CHECKSUM] {
-    checksum(&[&number.to_le_bytes(), page]).to_le_bytes()
+    let mut sum = crc32fast::Hasher::new();
+    sum.update(&number.to_le_bytes());
+    sum.update(page);
+    sum.finalize().to_le_bytes()
 }
 
 fn unexpected_access() -> BackendError {

@@ -49,8 +49,9 @@ impl Recent {
         self.versions.is_empty()
     }
 
-    pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
-        self.versions.len() >= KEYS_MAX || self.bytes >= bytes_max
+    /// The share of its limit that the buffer has reached. A commit is due at 1.
+    pub(crate) fn fullness(&self, bytes_max: usize) -> f64 {
+        (self.versions.len() as f64 / KEYS_MAX as f64).max(self.bytes as f64 / bytes_max as f64)
     }
 
     /// Whether a commit can no longer be postponed for lack of disk space.

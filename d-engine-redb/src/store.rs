@@ -3,15 +3,17 @@
 use std::fmt;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, LockResult, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, scrub_pairs};
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 
+use crate::commits::{Commits, Writer};
 use crate::directory::Directory;
+use crate::layers::View;
 use crate::pages::Scrubbed;
-use crate::recent::{self, Recent, next};
+use crate::recent;
 use crate::tree::{Pair, Settings, Tree};
 
 /// The cache of a replacement while it is written. The store that it replaces still has its own.
@@ -21,22 +23,12 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 
 /// A [`KvStore`] on redb, for data that may be larger than memory. [`Redb`](crate::Redb) opens it.
 ///
-/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or once they reach 8,192 keys or 16 MiB, less
-/// with a small cache. On a full disk, they can reach four times as much before a write fails.
+/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or in the background once they reach 8,192 keys or
+/// 16 MiB, less with a small cache. On a full disk, they can reach four times as much before a write fails.
 /// [`replace_all`](KvStore::replace_all) streams the pairs into a new file. Dropping the store flushes it.
 pub struct RedbKvStore {
-    current: RwLock<Arc<Layers>>,
-    /// Serializes writes. Holds the first failure after which the contents of the disk are unknown.
-    writer: Mutex<Option<String>>,
+    commits: Arc<Commits>,
     settings: Settings,
-    // Declared last, so that the database closes while the directory is locked.
-    directory: Directory,
-}
-
-/// A commit and the writes that follow it. A view keeps both alive.
-struct Layers {
-    recent: RwLock<Recent>,
-    tree: Tree,
 }
 
 impl RedbKvStore {
@@ -48,25 +40,34 @@ impl RedbKvStore {
             None => replace_file(&directory, settings, &mut std::iter::empty())?,
         };
         directory.mark_used()?;
-        Ok(Self { current: RwLock::new(Layers::on(tree)), writer: Mutex::new(None), settings, directory })
-    }
-
-    fn current(&self) -> Arc<Layers> {
-        Arc::clone(&*unpoisoned(self.current.read()))
+        Ok(Self { commits: Commits::new(tree, directory, recent::bytes_max(settings.cache_bytes)), settings })
     }
 
     fn view(&self) -> View {
-        let layers = self.current();
-        let batch = unpoisoned(layers.recent.read()).latest();
-        View { layers, batch }
+        View::of(self.commits.current())
     }
 
-    fn writer(&self) -> Result<Writer<'_>> {
-        let failure = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write panicked".into() })?;
-        match &*failure {
-            None => Ok(Writer { store: self, failure }),
-            Some(why) => Err(Error::Poisoned { why: why.clone() }),
+    fn replace(&self, writer: &mut Writer<'_>, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
+        let tree = replace_file(&self.commits.directory, self.settings, sorted)?;
+        self.commits.current().tree.retire();
+        writer.advance(self.commits.directory.sync().map(|()| tree))
+    }
+
+    /// Checks a step of the scrub again while nothing is written, and replaces the file if it is damaged. Returns the damage.
+    fn repair(&self, step: usize) -> Result<Option<Error>> {
+        let mut writer = self.commits.exclusive()?;
+        let Scrubbed::Damaged(damage) = self.commits.current().tree.pages().scrub(step) else { return Ok(None) };
+        let kept = self.commits.directory.keep_damaged();
+        let replaced = writer.commit().and_then(|()| {
+            let layers = self.commits.current();
+            self.replace(&mut writer, &mut layers.tree.pairs(KeyRange::ALL)?)
+        });
+        if replaced.is_ok() {
+            return Ok(Some(damage));
         }
+        // The damaged file still has its own name.
+        let _ = kept.and_then(std::fs::remove_file);
+        Err(damage)
     }
 }
 
@@ -88,62 +89,53 @@ impl KvStore for RedbKvStore {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
-        let mut writer = self.writer()?;
-        // Commit before adding the batch, so that a full disk leaves the store unchanged.
-        let is_full = unpoisoned(self.current().recent.read()).is_full(recent::bytes_max(self.settings.cache_bytes));
-        match if is_full { writer.commit() } else { Ok(()) } {
-            // This batch may be the delete that makes room.
-            Err(Error::NoSpace { .. }) if !unpoisoned(self.current().recent.read()).is_overfull() => {}
-            committed => committed?,
-        }
-        unpoisoned(self.current().recent.write()).add(batch);
-        Ok(())
+        self.commits.write(batch)
     }
 
     fn flush(&self) -> Result<()> {
-        self.writer()?.commit()
+        self.commits.flush()
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
-        self.writer()?.replace(sorted)
+        self.replace(&mut self.commits.exclusive()?, sorted)
     }
 
     /// If the range holds at least a quarter of the keys, copies the other keys to a new file. This is faster than deleting, and
     /// returns the space to the file system.
     fn delete_range(&self, range: KeyRange<'_>) -> Result<()> {
-        let mut writer = self.writer()?;
+        let mut writer = self.commits.exclusive()?;
         if self.scan(range, 1, Direction::Forward)?.is_empty() {
             return Ok(());
         }
         writer.commit()?;
-        let layers = self.current();
+        let layers = self.commits.current();
         let tree = &layers.tree;
-        let is_large = self.directory.store_path().metadata().is_ok_and(|file| file.len() >= REWRITE_BYTES_MIN);
+        let is_large = self.commits.directory.store_path().metadata().is_ok_and(|file| file.len() >= REWRITE_BYTES_MIN);
         let quarter = usize::try_from(tree.len()? / 4).unwrap_or(usize::MAX);
         if is_large && tree.pairs(range)?.nth(quarter).transpose()?.is_some() {
             let before = opposite(range.start).map(|end| tree.pairs(KeyRange { end, ..KeyRange::ALL })).transpose()?;
             let after = opposite(range.end).map(|start| tree.pairs(KeyRange { start, ..KeyRange::ALL })).transpose()?;
-            match writer.replace(&mut before.into_iter().chain(after).flatten()) {
+            match self.replace(&mut writer, &mut before.into_iter().chain(after).flatten()) {
                 // There is no room for a copy. Deleting at least makes the pages reusable.
                 Err(Error::NoSpace { .. }) => {}
                 replaced => return replaced,
             }
         }
-        self.directory.check_space(0)?;
+        self.commits.directory.check_space(0)?;
         writer.advance(tree.delete(range))
     }
 
     /// Verifies the pages that may be cached by reading them from the file, and all other pages by scanning the pairs. If every pair is
     /// still readable despite a damaged page, this writes a new file.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
-        self.directory.forget_cached();
+        self.commits.directory.forget_cached();
         for step in 0.. {
-            let scrubbed = self.current().tree.pages().scrub(step);
+            let scrubbed = self.commits.current().tree.pages().scrub(step);
             match scrubbed {
                 Scrubbed::Intact(bytes) => scrubber.pace(bytes)?,
                 Scrubbed::End => break,
                 Scrubbed::Damaged(_) => {
-                    let repaired = self.writer()?.repair(step)?;
+                    let repaired = self.repair(step)?;
                     repaired.into_iter().for_each(|damage| scrubber.repaired(damage));
                 }
             }
@@ -156,68 +148,13 @@ impl Drop for RedbKvStore {
     fn drop(&mut self) {
         // There is no caller to report an error to, and unflushed writes were never promised to be durable.
         let _ = self.flush();
+        self.commits.join();
     }
 }
 
 impl fmt::Debug for RedbKvStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedbKvStore").field("path", &self.directory.store_path()).finish_non_exhaustive()
-    }
-}
-
-impl Layers {
-    fn on(tree: Tree) -> Arc<Self> {
-        Arc::new(Self { recent: RwLock::default(), tree })
-    }
-}
-
-/// The exclusive right to change a store.
-struct Writer<'a> {
-    store: &'a RedbKvStore,
-    failure: MutexGuard<'a, Option<String>>,
-}
-
-impl Writer<'_> {
-    /// Makes the recent writes durable.
-    fn commit(&mut self) -> Result<()> {
-        let layers = self.store.current();
-        let recent = unpoisoned(layers.recent.read());
-        if recent.is_empty() {
-            return Ok(());
-        }
-        self.store.directory.check_space(recent.disk_bytes())?;
-        self.advance(layers.tree.apply(&recent.scan(KeyRange::ALL, usize::MAX, Direction::Forward, recent.latest())))
-    }
-
-    fn replace(&mut self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
-        let RedbKvStore { directory, settings, .. } = self.store;
-        let tree = replace_file(directory, *settings, sorted)?;
-        self.store.current().tree.retire();
-        self.advance(directory.sync().map(|()| tree))
-    }
-
-    /// Checks a step of the scrub again while nothing is written, and replaces the file if it is damaged. Returns the damage.
-    fn repair(&mut self, step: usize) -> Result<Option<Error>> {
-        let Scrubbed::Damaged(damage) = self.store.current().tree.pages().scrub(step) else { return Ok(None) };
-        let kept = self.store.directory.keep_damaged();
-        let replaced = self.commit().and_then(|()| {
-            let layers = self.store.current();
-            self.replace(&mut layers.tree.pairs(KeyRange::ALL)?)
-        });
-        if replaced.is_ok() {
-            return Ok(Some(damage));
-        }
-        // The damaged file still has its own name.
-        let _ = kept.and_then(std::fs::remove_file);
-        Err(damage)
-    }
-
-    /// Continues with a new commit, or poisons the store if the commit failed.
-    fn advance(&mut self, tree: Result<Tree>) -> Result<()> {
-        let layers = Layers::on(tree.inspect_err(|error| *self.failure = Some(error.to_string()))?);
-        // Freeing the old layers can take a while, so it happens after the lock is released.
-        let _old = std::mem::replace(&mut *unpoisoned(self.store.current.write()), layers);
-        Ok(())
+        f.debug_struct("RedbKvStore").field("path", &self.commits.directory.store_path()).finish_non_exhaustive()
     }
 }
 
@@ -283,57 +220,4 @@ fn opposite(bound: Bound<&[u8]>) -> Option<Bound<&[u8]>> {
         Bound::Excluded(key) => Some(Bound::Included(key)),
         Bound::Unbounded => None,
     }
-}
-
-/// The store as of one batch.
-struct View {
-    layers: Arc<Layers>,
-    batch: u64,
-}
-
-impl KvView for View {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let change = unpoisoned(self.layers.recent.read()).get(key, self.batch);
-        change.map_or_else(|| self.layers.tree.get(key), Ok)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
-        self.scan_within(range, limit, usize::MAX, direction)
-    }
-
-    fn scan_within(&self, range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>> {
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let changes = unpoisoned(self.layers.recent.read()).scan(range, limit, direction, self.batch);
-        let mut changes = changes.into_iter().peekable();
-        let mut pairs = self.layers.tree.pairs(range)?;
-        let mut committed = std::iter::from_fn(|| next(&mut pairs, direction)).fuse();
-        let (mut found, mut waiting, mut size) = (Vec::new(), None, 0);
-        while found.len() < limit && size < bytes {
-            if waiting.is_none() {
-                waiting = committed.next().transpose()?;
-            }
-            let change = changes.next_if(|(changed, _)| match (&waiting, direction) {
-                (None, _) => true,
-                (Some((key, _)), Direction::Forward) => changed <= key,
-                (Some((key, _)), Direction::Backward) => changed >= key,
-            });
-            let pair = match change {
-                Some((changed, value)) => {
-                    waiting.take_if(|(key, _)| *key == changed);
-                    value.map(|value| (changed, value))
-                }
-                None if waiting.is_some() => waiting.take(),
-                None => break,
-            };
-            found.extend(pair.inspect(|(key, value)| size += key.len() + value.len()));
-        }
-        Ok(found)
-    }
-}
-
-/// Ignores poisoning. A panic during a write poisons the writer's lock, which rejects further writes.
-fn unpoisoned<T>(result: LockResult<T>) -> T {
-    result.unwrap_or_else(PoisonError::into_inner)
 }

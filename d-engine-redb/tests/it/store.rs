@@ -39,6 +39,8 @@ fn overwrites_without_a_flush_are_committed_and_reuse_their_space() {
     (0..2000).for_each(|_| put(&store, written.iter().cloned()));
     let bytes = disk_bytes(dir.path().join("store"));
     assert!(bytes < 2 << 20, "{bytes}");
+    // This deletes and commits nothing, but waits for the commit in progress.
+    store.delete_range(KeyRange::from(&[9])).unwrap();
     fs::copy(dir.path().join("store"), crashed.path().join("store")).unwrap();
     assert!(contents(&open(crashed.path())) == written);
 }
@@ -184,4 +186,26 @@ fn a_scan_stops_at_its_byte_limit_when_large_values_follow_small_ones() {
     store.flush().unwrap();
     put(&store, pairs(100..101, 10_000));
     assert!(store.scan_within(KeyRange::ALL, 1024, 25_000, Direction::Forward).unwrap() == contents(&store)[..103]);
+}
+
+#[test]
+fn a_new_log_is_in_files_with_a_placeholder_that_a_reader_of_version_1_refuses() {
+    let (dir, options) = (tempfile::tempdir().unwrap(), BackendOptions::default());
+    for _ in ["new", "after damage to the placeholder"] {
+        drop(Redb::open_log(dir.path(), &options).unwrap());
+        assert!(dir.path().join("wal").is_dir());
+        let refused = Redb::open_data(dir.path(), &options);
+        assert!(matches!(refused, Err(Error::Unsupported { .. })), "{refused:?}");
+        fs::write(dir.path().join("store"), "damaged").unwrap();
+    }
+}
+
+#[test]
+fn a_log_in_redb_stays_there_even_if_its_file_is_lost() {
+    let (dir, options) = (tempfile::tempdir().unwrap(), BackendOptions::default());
+    drop(open(dir.path()));
+    drop(Redb::open_log(dir.path(), &options).unwrap());
+    fs::remove_file(dir.path().join("store")).unwrap();
+    assert!(matches!(Redb::open_log(dir.path(), &options), Err(Error::Corrupt { .. })));
+    assert!(!dir.path().join("wal").exists());
 }

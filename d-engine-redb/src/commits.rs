@@ -1,0 +1,242 @@
+//! Commits the recent writes while further writes continue.
+//!
+//! A commit freezes the buffer, and writes go to a second one. If they arrive faster than commits complete, each is delayed a little,
+//! so that none has to wait for a whole commit.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
+
+use crate::directory::Directory;
+use crate::layers::Layers;
+use crate::tree::Tree;
+use crate::unpoisoned;
+
+/// During a commit, writes are delayed from the first of these fullnesses, and blocked from the second.
+const DELAYED_FROM: f64 = 0.25;
+const BLOCKED_FROM: f64 = 2.0;
+
+/// The layers of a store, and the commit in progress.
+pub(crate) struct Commits {
+    current: RwLock<Arc<Layers>>,
+    /// Serializes writes, and changes to `current`.
+    state: Mutex<State>,
+    ended: Condvar,
+    /// The size of a full buffer.
+    bytes_max: usize,
+    // Declared last, so that the database closes while the directory is locked.
+    pub(crate) directory: Directory,
+}
+
+#[derive(Default)]
+struct State {
+    /// The start of the commit in progress, and the fullness of its buffer.
+    running: Option<(Instant, f64)>,
+    completed: u64,
+    exclusive_waiters: usize,
+    /// How long the latest commit of a full buffer took.
+    pace: Duration,
+    thread: Option<JoinHandle<()>>,
+    /// The first failure after which the contents of the disk are unknown.
+    failure: Option<String>,
+    /// That failure, until a caller has received it.
+    unreported: Option<Error>,
+}
+
+impl Commits {
+    pub(crate) fn new(tree: Tree, directory: Directory, bytes_max: usize) -> Arc<Self> {
+        let current = RwLock::new(Arc::new(Layers::on(tree)));
+        Arc::new(Self { current, state: Mutex::default(), ended: Condvar::new(), bytes_max, directory })
+    }
+
+    pub(crate) fn current(&self) -> Arc<Layers> {
+        Arc::clone(&*unpoisoned(self.current.read()))
+    }
+
+    pub(crate) fn write(self: &Arc<Self>, batch: WriteBatch) -> Result<()> {
+        let mut writer = self.writer()?;
+        while let Some(delay) = writer.state.delay(self.fullness()) {
+            writer = writer.wait(delay)?;
+        }
+        // The space is checked before the batch is added, so that a full disk leaves the store unchanged.
+        if writer.state.running.is_none() && writer.state.exclusive_waiters == 0 && self.fullness() >= 1.0 {
+            match writer.freeze() {
+                Ok(_) => self.commit_in_background(&mut writer)?,
+                // This batch may be the delete that makes room.
+                Err(Error::NoSpace { .. }) if !unpoisoned(self.current().recent.read()).is_overfull() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        unpoisoned(self.current().recent.write()).add(batch);
+        Ok(())
+    }
+
+    /// Makes the completed writes durable, without blocking further ones.
+    pub(crate) fn flush(&self) -> Result<()> {
+        let mut writer = self.writer()?;
+        let needed = writer.state.completed + u64::from(writer.state.running.is_some()) + 1;
+        while writer.state.completed < needed {
+            writer = if writer.state.running.is_some() {
+                writer.wait(Duration::MAX)?
+            } else if writer.freeze()? {
+                drop(writer);
+                self.commit_frozen();
+                self.writer()?
+            } else {
+                break;
+            };
+        }
+        Ok(())
+    }
+
+    /// Waits until no commit is in progress, and keeps all other writers out.
+    pub(crate) fn exclusive(&self) -> Result<Writer<'_>> {
+        let mut writer = self.writer()?;
+        // Under load, a write would otherwise start the next commit first.
+        writer.state.exclusive_waiters += 1;
+        while writer.state.running.is_some() {
+            writer = writer.wait(Duration::MAX)?;
+        }
+        writer.state.exclusive_waiters -= 1;
+        Ok(writer)
+    }
+
+    /// Waits until the background thread has released the database.
+    pub(crate) fn join(&self) {
+        let thread = unpoisoned(self.state.lock()).thread.take();
+        let _ = thread.map(JoinHandle::join);
+    }
+
+    fn writer(&self) -> Result<Writer<'_>> {
+        let state = self.state.lock().map_err(|_| panicked())?;
+        let mut writer = Writer { commits: self, state };
+        writer.check().map(|()| writer)
+    }
+
+    fn fullness(&self) -> f64 {
+        unpoisoned(self.current().recent.read()).fullness(self.bytes_max)
+    }
+
+    fn commit_in_background(self: &Arc<Self>, writer: &mut Writer<'_>) -> Result<()> {
+        // The previous thread is at most freeing its buffer.
+        let _ = writer.state.thread.take().map(JoinHandle::join);
+        let commits = Arc::clone(self);
+        match thread::Builder::new().name("redb-commit".into()).spawn(move || commits.commit_frozen()) {
+            Ok(thread) => writer.state.thread = Some(thread),
+            Err(_) => writer.finish(apply_frozen(&self.current())),
+        }
+        writer.check()
+    }
+
+    fn commit_frozen(&self) {
+        // Freeing the old layers can take a while, so this reference outlives the lock.
+        let layers = self.current();
+        let tree = apply_frozen(&layers);
+        Writer { commits: self, state: unpoisoned(self.state.lock()) }.finish(tree);
+    }
+}
+
+impl State {
+    /// How long a write must wait, so that the second buffer becomes full when the commit is expected to end.
+    fn delay(&self, fullness: f64) -> Option<Duration> {
+        let (started, frozen) = self.running?;
+        if fullness >= BLOCKED_FROM {
+            return Some(Duration::MAX);
+        }
+        let share = (fullness - DELAYED_FROM).max(0.0) / (1.0 - DELAYED_FROM);
+        self.pace.mul_f64(frozen * share).checked_sub(started.elapsed())
+    }
+}
+
+/// The exclusive right to change a store.
+pub(crate) struct Writer<'a> {
+    commits: &'a Commits,
+    state: MutexGuard<'a, State>,
+}
+
+impl Writer<'_> {
+    /// Makes the recent writes durable on this thread.
+    pub(crate) fn commit(&mut self) -> Result<()> {
+        if self.freeze()? {
+            self.finish(apply_frozen(&self.commits.current()));
+        }
+        self.check()
+    }
+
+    /// Continues with only this tree, or poisons the store if writing it has failed.
+    pub(crate) fn advance(&mut self, tree: Result<Tree>) -> Result<()> {
+        let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
+        self.publish(Layers::on(tree));
+        Ok(())
+    }
+
+    /// Begins a commit, and returns false if there is nothing to commit.
+    fn freeze(&mut self) -> Result<bool> {
+        assert!(self.state.running.is_none(), "a second commit would discard the writes of the first");
+        let layers = self.commits.current();
+        let recent = unpoisoned(layers.recent.read());
+        if recent.is_empty() {
+            return Ok(false);
+        }
+        self.commits.directory.check_space(recent.disk_bytes())?;
+        self.state.running = Some((Instant::now(), recent.fullness(self.commits.bytes_max)));
+        let (frozen, tree) = (Some(Arc::clone(&layers.recent)), Arc::clone(&layers.tree));
+        self.publish(Layers { recent: Arc::default(), frozen, tree });
+        Ok(true)
+    }
+
+    /// Ends the commit in progress. After a failure, its writes stay readable.
+    fn finish(&mut self, tree: Result<Tree>) {
+        if let Some((started, fullness)) = self.state.running.take().filter(|(_, fullness)| *fullness >= 1.0) {
+            self.state.pace = started.elapsed().div_f64(fullness);
+        }
+        match tree {
+            Ok(tree) => {
+                self.state.completed += 1;
+                self.publish(Layers { recent: Arc::clone(&self.commits.current().recent), ..Layers::on(tree) });
+            }
+            Err(error) => (self.state.failure, self.state.unreported) = (Some(error.to_string()), Some(error)),
+        }
+        self.commits.ended.notify_all();
+    }
+
+    fn publish(&self, layers: Layers) {
+        // Readers must not wait while the old layers are freed.
+        let _old = std::mem::replace(&mut *unpoisoned(self.commits.current.write()), Arc::new(layers));
+    }
+
+    /// Lets others write until the commit in progress ends, or at most for `time`.
+    fn wait(mut self, time: Duration) -> Result<Self> {
+        self.state = self.commits.ended.wait_timeout(self.state, time).map_err(|_| panicked())?.0;
+        self.check().map(|()| self)
+    }
+
+    fn check(&mut self) -> Result<()> {
+        let Some(why) = self.state.failure.clone() else { return Ok(()) };
+        match self.state.unreported.take() {
+            // A flush that comes first must not hide the damage from the node, which repairs it.
+            Some(Error::Corrupt { place, .. }) => {
+                self.state.unreported = Some(Error::corrupt(&place));
+                Err(Error::corrupt(place))
+            }
+            error => Err(error.unwrap_or(Error::Poisoned { why })),
+        }
+    }
+}
+
+fn apply_frozen(layers: &Layers) -> Result<Tree> {
+    let frozen = layers.frozen.as_ref().expect("a commit freezes its writes first");
+    let changes = unpoisoned(frozen.read()).scan(KeyRange::ALL, usize::MAX, Direction::Forward, u64::MAX);
+    // Other threads wait for the outcome.
+    catch_unwind(AssertUnwindSafe(|| layers.tree.apply(&changes))).unwrap_or_else(|_| Err(panicked()))
+}
+
+fn panicked() -> Error {
+    Error::Poisoned { why: "a write panicked".into() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,94 @@
+//! Reads through the layers of a store: the recent writes, those that are being committed, and the latest commit.
+
+use std::sync::{Arc, RwLock};
+
+use d_engine_core::{Bytes, Direction, KeyRange, KvView, Result};
+
+use crate::recent::{Change, Recent, next};
+use crate::tree::{Pair, Tree};
+use crate::unpoisoned;
+
+/// A commit and the writes that follow it. A view keeps them alive.
+pub(crate) struct Layers {
+    pub(crate) recent: Arc<RwLock<Recent>>,
+    /// The writes that are being committed. They precede `recent`, and no longer change.
+    pub(crate) frozen: Option<Arc<RwLock<Recent>>>,
+    pub(crate) tree: Arc<Tree>,
+}
+
+impl Layers {
+    pub(crate) fn on(tree: Tree) -> Self {
+        Self { recent: Arc::default(), frozen: None, tree: Arc::new(tree) }
+    }
+}
+
+/// The store as of one batch.
+pub(crate) struct View {
+    layers: Arc<Layers>,
+    batch: u64,
+}
+
+impl View {
+    pub(crate) fn of(layers: Arc<Layers>) -> Self {
+        let batch = unpoisoned(layers.recent.read()).latest();
+        Self { layers, batch }
+    }
+
+    /// Returns the uncommitted changes in a range. They are complete up to the `limit`th that is not a deletion.
+    fn changes(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Vec<Change> {
+        let mut changes = unpoisoned(self.layers.recent.read()).scan(range, limit, direction, self.batch);
+        if let Some(frozen) = &self.layers.frozen {
+            let hidden = changes.iter().filter(|(_, value)| value.is_none()).count();
+            changes.extend(unpoisoned(frozen.read()).scan(range, limit.saturating_add(hidden), direction, u64::MAX));
+            // The sort is stable, so the newer change to a key comes first, and is kept.
+            changes.sort_by(|(one, _), (other, _)| match direction {
+                Direction::Forward => one.cmp(other),
+                Direction::Backward => other.cmp(one),
+            });
+            changes.dedup_by(|one, other| one.0 == other.0);
+        }
+        changes
+    }
+}
+
+impl KvView for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let change = unpoisoned(self.layers.recent.read()).get(key, self.batch);
+        let change = change.or_else(|| unpoisoned(self.layers.frozen.as_ref()?.read()).get(key, u64::MAX));
+        change.map_or_else(|| self.layers.tree.get(key), Ok)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(&self, range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut changes = self.changes(range, limit, direction).into_iter().peekable();
+        let mut pairs = self.layers.tree.pairs(range)?;
+        let mut committed = std::iter::from_fn(|| next(&mut pairs, direction)).fuse();
+        let (mut found, mut waiting, mut size) = (Vec::new(), None, 0);
+        while found.len() < limit && size < bytes {
+            if waiting.is_none() {
+                waiting = committed.next().transpose()?;
+            }
+            let change = changes.next_if(|(changed, _)| match (&waiting, direction) {
+                (None, _) => true,
+                (Some((key, _)), Direction::Forward) => changed <= key,
+                (Some((key, _)), Direction::Backward) => changed >= key,
+            });
+            let pair = match change {
+                Some((changed, value)) => {
+                    waiting.take_if(|(key, _)| *key == changed);
+                    value.map(|value| (changed, value))
+                }
+                None if waiting.is_some() => waiting.take(),
+                None => break,
+            };
+            found.extend(pair.inspect(|(key, value)| size += key.len() + value.len()));
+        }
+        Ok(found)
+    }
+}
