@@ -6,20 +6,20 @@ use d_engine_core::{Backend, BackendOptions, Result};
 
 use crate::{SledKvStore, SledStorageEngine};
 
-/// The experimental [`Backend`] named `sled`. It stores the log and the data in sled, and can lose data in a power failure.
+/// The [`Backend`] named `sled`. It stores the data in sled and the log in files. After a crash, the node rebuilds the data.
 #[derive(Debug, Clone, Copy)]
 pub struct Sled;
 
 impl Backend for Sled {
     const NAME: &'static str = "sled";
-    const ABOUT: &'static str = "sled (experimental); data may be lost in a power failure";
-    const SURVIVES_POWER_LOSS: bool = false;
+    const ABOUT: &'static str = "sled, with the log in files; the data is rebuilt after a crash";
+    const REBUILDS_DATA_AFTER_CRASH: bool = true;
 
     type Log = SledStorageEngine;
     type Data = SledKvStore;
 
-    fn open_log(dir: &Path, _: &BackendOptions) -> Result<SledStorageEngine> {
-        SledStorageEngine::open(dir)
+    fn open_log(dir: &Path, options: &BackendOptions) -> Result<SledStorageEngine> {
+        SledStorageEngine::open_durable(dir, options)
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<SledKvStore> {

@@ -12,13 +12,13 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use d_engine_core::directory::{
-    FORMAT, FileLock, OpenDirectory, create_durably, has_format, make_private, parent_of, sync_dir,
+    FORMAT, FileLock, OpenDirectory, create_durably, create_file, has_format, make_private, parent_of, sync_dir,
 };
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
 
-const SLED: &str = "sled";
+pub(crate) const SLED: &str = "sled";
 /// This file exists while sled makes its first files, because sled cannot open what a crash leaves of them.
 const MAKING: &str = "MAKING";
 const VERSION: u32 = 1;
@@ -44,7 +44,7 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    fn format(self) -> String {
+    pub(crate) fn format(self) -> String {
         let name = match self {
             Self::Log => "log",
             Self::Data => "data",
@@ -206,11 +206,7 @@ impl Database {
         let doing = |error| Error::io(format!("syncing the contents of {}", self.dir.display()), error);
         sync_files(&self.dir.join(SLED)).map_err(doing)?;
         if let Some(content) = new {
-            let temporary = self.dir.join("FORMAT.tmp");
-            File::create(&temporary)
-                .and_then(|mut file| file.write_all(content.format().as_bytes()).and_then(|()| file.sync_all()))
-                .and_then(|()| fs::rename(&temporary, self.dir.join(FORMAT)))
-                .map_err(doing)?;
+            write_format(&self.dir, &content.format()).map_err(doing)?;
         }
         sync_dir(&self.dir).map_err(doing)?;
         // The marker must outlive any crash that could lose `FORMAT`.
@@ -231,6 +227,15 @@ impl Drop for Database {
             std::mem::forget(self.open.clone());
         }
     }
+}
+
+/// Replaces `FORMAT` atomically. It is durable once `dir` is fsynced.
+pub(crate) fn write_format(dir: &Path, format: &str) -> io::Result<()> {
+    let temporary = dir.join("FORMAT.tmp");
+    let mut file = create_file(&temporary)?;
+    file.write_all(format.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(FORMAT))
 }
 
 /// Drops the last handle, and waits until sled's threads have closed its file: they may outlive the handle for a moment, and

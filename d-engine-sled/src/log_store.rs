@@ -32,7 +32,7 @@ const REMOVED_AT_ONCE: usize = 1024;
 ///
 /// Written calls are readable at once and durable after [`flush`](LogStore::flush). Dropping the last handle flushes and
 /// waits until sled has closed its files; nothing relies on that.
-pub struct SledLogStore {
+pub(crate) struct TreeLog {
     // Before the database: its last handle closes sled.
     log: Tree,
     /// Held during a write and its sync.
@@ -94,16 +94,16 @@ impl State {
     }
 }
 
-impl fmt::Debug for SledLogStore {
+impl fmt::Debug for TreeLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SledLogStore")
+        f.debug_struct("TreeLog")
             .field("state", &*self.state())
             .field("database", &self.database)
             .finish_non_exhaustive()
     }
 }
 
-impl SledLogStore {
+impl TreeLog {
     pub(crate) fn new(database: Arc<Database>) -> Result<Self> {
         let log = database.tree("log")?;
         let state = open_state(&log, &database)?;
@@ -233,7 +233,7 @@ fn open_state(log: &Tree, database: &Database) -> Result<State> {
 }
 
 #[async_trait]
-impl LogStore for SledLogStore {
+impl LogStore for TreeLog {
     async fn persist_entries(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
         let state = *self.state();

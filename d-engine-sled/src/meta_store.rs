@@ -11,19 +11,19 @@ use crate::database::Database;
 const HARD_STATE: &str = "hard_state";
 
 /// The hard state of one data directory: term, vote and identity. Saving is one write and one sync.
-pub struct SledMetaStore {
+pub(crate) struct TreeMeta {
     // Before the database: its last handle closes sled.
     meta: Tree,
     database: Arc<Database>,
 }
 
-impl fmt::Debug for SledMetaStore {
+impl fmt::Debug for TreeMeta {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SledMetaStore").field("database", &self.database).finish_non_exhaustive()
+        f.debug_struct("TreeMeta").field("database", &self.database).finish_non_exhaustive()
     }
 }
 
-impl SledMetaStore {
+impl TreeMeta {
     /// # Errors
     /// As [`MetaStore::load_hard_state`]: an unreadable state is noticed now.
     pub(crate) fn new(database: Arc<Database>) -> Result<Self> {
@@ -33,7 +33,7 @@ impl SledMetaStore {
     }
 }
 
-impl MetaStore for SledMetaStore {
+impl MetaStore for TreeMeta {
     fn save_hard_state(&self, state: &HardState) -> Result<(), Error> {
         self.database.check()?;
         self.database.check_space(0)?;

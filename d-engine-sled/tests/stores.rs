@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::{
-    Entry, EntryKind, Error, HardState, KvStore, LogId, LogStore, MetaStore, StorageEngine, WriteBatch,
+    Backend, Entry, EntryKind, Error, HardState, KvStore, LogId, LogStore, MetaStore, StorageEngine, WriteBatch,
 };
-use d_engine_sled::{SledKvStore, SledLogStore, SledStorageEngine};
+use d_engine_sled::{Sled, SledKvStore, SledLogStore, SledStorageEngine};
 
 fn entries(range: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
     range.map(|index| Entry::new(index, 1, EntryKind::Command, format!("entry {index}"))).collect()
@@ -207,4 +207,30 @@ async fn purged_entries_are_removed() {
 fn sled_does_not_promise_to_survive_a_loss_of_power() {
     let dir = tempfile::tempdir().unwrap();
     assert!(!SledStorageEngine::open(dir.path()).unwrap().survives_power_loss());
+}
+
+#[test]
+fn a_new_log_is_in_files_and_is_marked_for_earlier_versions() {
+    let (dir, state) = (tempfile::tempdir().unwrap(), HardState::new(7, Some(2), None));
+    let engine = Sled::open_log(dir.path(), &Default::default()).unwrap();
+    engine.meta_store().save_hard_state(&state).unwrap();
+    assert!(engine.survives_power_loss());
+    drop(engine);
+    for _ in ["as created", "written again"] {
+        assert_eq!(std::fs::read_to_string(dir.path().join("FORMAT")).unwrap(), "d-engine-sled log 2\n");
+        std::fs::write(dir.path().join("FORMAT"), "damaged").unwrap();
+        let direct = SledStorageEngine::open(dir.path()).unwrap();
+        assert_eq!(direct.meta_store().load_hard_state().unwrap(), Some(state));
+        assert!(!direct.survives_power_loss() && !dir.path().join("sled").exists());
+    }
+}
+
+#[test]
+fn a_log_in_sled_stays_there_even_if_its_files_are_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()));
+    assert!(!Sled::open_log(dir.path(), &Default::default()).unwrap().survives_power_loss());
+    std::fs::remove_dir_all(dir.path().join("sled")).unwrap();
+    assert!(matches!(Sled::open_log(dir.path(), &Default::default()), Err(Error::Corrupt { .. })));
+    assert!(!dir.path().join("wal").exists());
 }

@@ -53,8 +53,8 @@ impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = E::KNOWN_FAILURES;
     const TELLS_TORN_TAIL_FROM_DAMAGE: bool = E::TELLS_TORN_TAIL_FROM_DAMAGE;
     const REFUSES_CLEANLY_WHEN_FULL: bool = E::REFUSES_CLEANLY_WHEN_FULL;
-    // The node relies on the backend's own constant, so the laws must test that claim.
-    const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS;
+    // The node relies on the backend's own constant, so the laws must test that claim. The log's laws ask the open engine instead.
+    const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS && !B::REBUILDS_DATA_AFTER_CRASH;
 }
 
 impl<B: Backend, E: directory::Exceptions> OpenEngine for Stores<B, E> {

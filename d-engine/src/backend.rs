@@ -13,6 +13,7 @@ pub struct AnyBackend {
     pub about: &'static str,
     pub is_volatile: bool,
     pub survives_power_loss: bool,
+    pub rebuilds_data_after_crash: bool,
     pub keeps_data_in_memory: bool,
     pub open_log: fn(&Path, &BackendOptions) -> Result<Storage>,
     pub open_data: fn(&Path, &BackendOptions) -> Result<Arc<dyn KvStore>>,
@@ -26,6 +27,7 @@ impl AnyBackend {
             about: B::ABOUT,
             is_volatile: B::IS_VOLATILE,
             survives_power_loss: B::SURVIVES_POWER_LOSS,
+            rebuilds_data_after_crash: B::REBUILDS_DATA_AFTER_CRASH,
             keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
             open_log: |dir, options| {
                 let mut storage = Storage::of(&B::open_log(dir, options)?);
@@ -36,6 +38,11 @@ impl AnyBackend {
             },
             open_data: |dir, options| Ok(Arc::new(B::open_data(dir, options)?)),
         }
+    }
+
+    /// Whether the data directory `dir`, which may be new, survives power loss on this backend.
+    pub fn survives_power_loss_in(&self, dir: &Path) -> bool {
+        self.survives_power_loss && !(self.name == "sled" && has_sled_log(dir))
     }
 
     /// The `rocksdb` backend, extended to directories whose log is stored in RocksDB as well.
@@ -50,6 +57,11 @@ impl AnyBackend {
             ..Self::of::<RocksDb>()
         }
     }
+}
+
+/// Whether a data directory keeps its log in sled, as those of version 0.3.1 and earlier do.
+pub(crate) fn has_sled_log(dir: &Path) -> bool {
+    dir.join("log").join("sled").is_dir()
 }
 
 const fn is_name(name: &str) -> bool {
@@ -80,6 +92,11 @@ impl Storage {
             never_waits: engine.never_waits(),
             survives_power_loss: engine.survives_power_loss(),
         }
+    }
+
+    /// Returns the cluster in the hard state, if that is readable.
+    pub(crate) fn cluster(&self) -> Option<u128> {
+        Some(crate::util::threads::catch(|| self.meta.load_hard_state()).ok()?.ok()??.identity?.cluster)
     }
 }
 

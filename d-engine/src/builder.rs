@@ -305,7 +305,9 @@ impl Assembled {
                 notice.resume(&config).await;
                 attempts.is_last = closed.is_machine_given();
                 let damage = error.to_string();
-                repair::after(error, &closed, &config, router.as_ref(), &notice, &mut attempts).await?;
+                repair::after(error, &closed, &config, router.as_ref(), &notice, &mut attempts)
+                    .await
+                    .map_err(|error| crate::data_dir::stale::mention(&config.node.data_dir, error))?;
                 if closed.is_machine_given() {
                     let why = "a state machine can be started only once; start the node again with a new one".into();
                     return Err(StartupError::RepairPending { damage, why });

@@ -85,7 +85,7 @@
 //! | `file::Files` (default) | Feature `embedded` or `file` | In memory, with a log and checkpoints on disk |
 //! | `d_engine_redb::Redb` | Crate `d-engine-redb` | On disk, in pure Rust |
 //! | `rocksdb::RocksDb` | Feature `rocksdb`, a C++ compiler | On disk |
-//! | `sled::Sled` | Feature `sled` | On disk; experimental |
+//! | `sled::Sled` | Feature `sled` | On disk; rebuilt after a crash |
 //! | `mem::Memory` | Feature `mem` | In memory only |
 //!
 //! To write your own, see [`storage`].
@@ -301,6 +301,7 @@ pub mod storage {
 
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
+    pub use crate::data_dir::seal::is_sealed;
     pub use crate::rebuild::{
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
         replay, restore, state_digest,
@@ -379,7 +380,7 @@ pub use d_engine_mem as mem;
 /// RocksDB storage, for data larger than memory. RocksDB is built from source, which requires a C++ compiler and libclang.
 #[cfg(feature = "rocksdb")]
 pub use d_engine_rocksdb as rocksdb;
-/// Experimental storage on sled. Read its limitations before you use it.
+/// Storage on sled. Read its limitations before you use it.
 #[cfg(feature = "sled")]
 pub use d_engine_sled as sled;
 /// Superseded by the same items in `d-engine-test-suite`.

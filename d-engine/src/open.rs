@@ -2,6 +2,7 @@
 
 #[cfg(feature = "embedded")]
 mod check;
+mod sealed;
 mod stores;
 
 #[cfg(feature = "embedded")]

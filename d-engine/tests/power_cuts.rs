@@ -1,4 +1,4 @@
-//! Power cuts while saving or restoring an archive or recovering a directory, on a file system that really loses unsynced data.
+//! Power cuts under load, and during a save, restore or recovery, on a file system that really loses unsynced data.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests")]
 #![cfg(all(feature = "embedded", feature = "test-suite"))]
 
@@ -6,12 +6,15 @@
 mod support;
 
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::{Ext4, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore};
-use support::{on_files, ready};
+use d_engine::config::Engine;
+use d_engine::{
+    Ext4, LocalRouter, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore,
+};
+use support::{eventually, on_files, ready};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -204,4 +207,73 @@ async fn a_recovery_that_loses_power_leaves_the_old_directory_or_the_new_one() {
     }
     eprintln!("{CUTS} power cuts: {replaced} between the two, {new} new");
     assert!(new > 0, "no recovery came to its end");
+}
+
+/// `D_ENGINE_POWER_CUTS` sets the number of cuts, and `D_ENGINE_POWER_CUT_ENGINE` selects another engine.
+#[tokio::test(flavor = "multi_thread")]
+async fn three_sled_nodes_that_lose_power_together_keep_every_acknowledged_write() {
+    const WRITERS: u64 = 4;
+    /// A new cluster is founded after this many cuts, which bounds the cost of a rebuild.
+    const CLUSTER_CUTS: u64 = 10;
+    let cuts: u64 = std::env::var("D_ENGINE_POWER_CUTS").map_or(3, |cuts| cuts.parse().unwrap());
+    Engine::register::<d_engine_redb::Redb>();
+    let engine = std::env::var("D_ENGINE_POWER_CUT_ENGINE").map_or(Engine::Sled, |name| name.parse().unwrap());
+    let mut checked = 0;
+    for first in (0..cuts).step_by(CLUSTER_CUTS as usize) {
+        let disks = (0..3).map(|_| disk("three nodes that lose power keep every write"));
+        let Some(mut disks) = disks.collect::<Option<Vec<_>>>() else { return };
+        let dirs: Vec<_> = disks.iter().map(|disk| disk.dir().to_path_buf()).collect();
+        let (mut nodes, mut acknowledged) = (start_all(dirs.clone(), engine).await.unwrap(), Vec::new());
+        for seed in first..cuts.min(first + CLUSTER_CUTS) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (sender, mut receiver) = tokio::sync::mpsc::channel(1000);
+            let mut writers = tokio::task::JoinSet::new();
+            for writer in 0..WRITERS {
+                let (node, sender) = (nodes[writer as usize % 3].clone(), sender.clone());
+                writers.spawn(async move {
+                    for key in (0..).map(|n| format!("{writer}/{seed}/{n}")) {
+                        eventually(|| node.put(key.clone(), key.repeat(20))).await;
+                        sender.send(key).await.unwrap();
+                    }
+                });
+            }
+            drop(sender);
+            for _ in 0..rng.u32(10..120) {
+                acknowledged.push(receiver.recv().await.unwrap());
+            }
+            disks.iter().for_each(|disk| disk.cut().unwrap());
+            writers.shutdown().await;
+            acknowledged.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
+            drop(nodes);
+            disks.iter_mut().for_each(|disk| disk.remount().unwrap());
+            // Sometimes the power fails again, while the nodes rebuild their data or close it.
+            if seed % 3 == 1 {
+                let starting = start_all(dirs.clone(), engine);
+                let work = tokio::spawn(async { drop(starting.await) });
+                wait_for(&work, Some(Duration::from_millis(rng.u64(..300)))).await;
+                disks.iter().for_each(|disk| disk.cut().unwrap());
+                work.await.unwrap();
+                disks.iter_mut().for_each(|disk| disk.remount().unwrap());
+            }
+            nodes = start_all(dirs.clone(), engine).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            support::digests_are_equal(&nodes).await;
+            for key in &acknowledged {
+                let found = eventually(|| nodes[0].get(key.clone())).await.value;
+                assert_eq!(found, Some(key.repeat(20).into()), "seed {seed}");
+            }
+            assert!(dirs.iter().all(|dir| !dir.join("damaged").exists()), "seed {seed}: a crash was taken for damage");
+        }
+        checked += acknowledged.len();
+    }
+    eprintln!("{cuts} power cuts on {engine}: all {checked} acknowledged writes were kept");
+}
+
+async fn start_all(dirs: Vec<PathBuf>, engine: Engine) -> Result<Vec<Node>, StartupError> {
+    let router = LocalRouter::new();
+    let start = |(id, dir)| {
+        let mut config = support::founder_in_process(id, dir).allow_unsafe_voters(false).engine(engine);
+        (config.snapshot.entries, config.storage.segment_bytes_max) = (50, 128 << 10);
+        support::builder(config).in_process(&router).start()
+    };
+    futures_util::future::join_all((1..).zip(dirs).map(start)).await.into_iter().collect()
 }

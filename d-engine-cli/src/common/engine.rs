@@ -23,8 +23,8 @@ fn about(engine: Engine) -> String {
 }
 
 /// Whether a node on this engine needs --allow-unsafe-voters to vote in a multi-node cluster.
-pub(crate) fn is_unsafe(engine: Engine) -> bool {
-    engine.backend().is_some_and(|backend| !backend.survives_power_loss)
+pub(crate) fn is_unsafe(engine: Engine, data_dir: &std::path::Path) -> bool {
+    engine.backend().is_some_and(|backend| !backend.survives_power_loss_in(data_dir))
 }
 
 /// Whether a node on this engine loses all data when it exits.

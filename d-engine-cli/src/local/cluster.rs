@@ -226,7 +226,7 @@ impl LocalCluster {
         if self.temporary.is_some() {
             command.args(["--set", "repair.automatic=true"]);
         }
-        if is_unsafe(self.engine) {
+        if is_unsafe(self.engine, &self.data(id)) {
             command.arg("--allow-unsafe-voters");
         }
         if let Some(certificates) = &self.certificates {

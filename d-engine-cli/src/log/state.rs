@@ -20,6 +20,9 @@ pub(super) fn damage(dir: &Path, temporary: &Path) -> Result<Vec<Error>, Error> 
     let checked = match engine.filter(|_| data.is_dir()).map(|engine| (engine, engine.backend())) {
         None => Ok(()),
         Some((Engine::File, _)) => FileKvStore::check(&data),
+        Some((_, Some(backend))) if backend.rebuilds_data_after_crash && backend.survives_power_loss_in(dir) => {
+            check_seal(dir).and_then(|is_sealed| if is_sealed { check_copy(backend, &data, temporary) } else { Ok(()) })
+        }
         Some((_, Some(backend))) => check_copy(backend, &data, temporary),
         Some((engine, None)) => {
             let note =
@@ -33,6 +36,20 @@ pub(super) fn damage(dir: &Path, temporary: &Path) -> Result<Vec<Error>, Error> 
         checked => damage.extend(checked.err()),
     }
     Ok(damage)
+}
+
+/// Returns whether the data was closed cleanly.
+fn check_seal(dir: &Path) -> Result<bool, Error> {
+    const REBUILT: &str = "the node rebuilds the data from its snapshot and log when it starts";
+    match d_engine::recovery::is_sealed(dir) {
+        Ok(false) => {
+            let note = format!("note: {} was not closed cleanly; {REBUILT}", dir.join("kv").display());
+            crate::common::output::print_error(note);
+            Ok(false)
+        }
+        Err(Error::Corrupt { place, .. }) => Err(Error::corrupt(format!("{place}; {REBUILT}"))),
+        checked => checked,
+    }
 }
 
 fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path) -> Result<(), Error> {

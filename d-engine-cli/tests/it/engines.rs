@@ -61,12 +61,39 @@ fn a_node_serves_on_sled() {
 
 #[cfg(feature = "sled")]
 #[test]
-fn an_engine_that_must_not_vote_leaves_no_directory_of_its_own() {
+fn a_log_in_sled_votes_only_if_that_is_allowed() {
     let place = tempfile::tempdir().unwrap();
-    let data = place.path().join("n1");
-    let ran = run(&["serve", "--engine", "sled", "--data", data.to_str().unwrap(), "--peers", "1=a:1,2=b:1"]);
-    ran.failed(2, "can lose data in a power failure");
-    assert!(!data.exists());
+    drop(d_engine::sled::SledStorageEngine::open(place.path().join("log")).unwrap());
+    let peers = crate::common::members(&[free_address(), free_address()]);
+    run(&["serve", "--data", place.path().to_str().unwrap(), "--peers", &peers])
+        .failed(2, "can lose data in a power failure");
+    assert!(!place.path().join("kv").exists());
+}
+
+#[cfg(feature = "sled")]
+#[test]
+fn a_killed_sled_directory_is_checked_saved_and_recovered() {
+    let (place, address) = (tempfile::tempdir().unwrap(), free_address());
+    let [data, copy, archive, unused] = ["n1", "copy", "archive", "unused"].map(|name| place.path().join(name));
+    let server = Server::start(&data, 1, &address, &["--engine", "sled"]);
+    server.wait_for_line("leads");
+    server.run(&["put", "in the snapshot", "1"]).ok();
+    server.run(&["snapshot", "save", unused.to_str().unwrap()]).ok();
+    server.run(&["put", "in the log", "2"]).ok();
+    server.kill();
+    d_engine::storage::directory::copy_dir(&data, &copy).unwrap();
+
+    let checked = run(&["log", "check", data.to_str().unwrap()]);
+    assert!(checked.code == 0 && checked.err.contains("was not closed cleanly"), "{checked:?}");
+    let saved = run(&["snapshot", "save", archive.to_str().unwrap(), "--dir", copy.to_str().unwrap()]);
+    assert!(saved.code == 0 && archive.exists(), "{saved:?}");
+    run(&["recover", "--yes", "--force-new-cluster", data.to_str().unwrap()]).ok();
+    for dir in [data, copy] {
+        let server = Server::leading(&dir, 1, &address);
+        assert_eq!(["in the snapshot", "in the log"].map(|key| server.run(&["get", key]).ok()), ["1", "2"]);
+        assert_eq!(server.terminate(), 0);
+        assert!(d_engine::recovery::is_sealed(&dir).unwrap());
+    }
 }
 
 #[cfg(feature = "redb")]

@@ -27,7 +27,7 @@ pub enum Engine {
     Mem,
     /// Stores the data in RocksDB, so it can be larger than memory, and the log in files.
     Rocksdb,
-    /// Stores the log and the data in sled. Experimental: a power failure can lose data.
+    /// Stores the data in sled, and the log in files. The data is rebuilt after a crash.
     Sled,
     /// Any other backend, by its [name](Backend::NAME). See [`Engine::register`].
     Other(&'static str),

@@ -10,8 +10,9 @@ use super::machine_name::MACHINE;
 use crate::StartupError;
 use crate::util::text::is_utf16;
 
-/// Subdirectories that a node rebuilds from its log or has set aside, and one that the file system owns.
-const SKIPPED: &[&str] = &[crate::damage::DAMAGED, "kv", "snapshots", "lost+found"];
+/// What a node rebuilds from its log or has set aside, and a directory that the file system owns.
+const SKIPPED: &[&str] =
+    &[crate::damage::DAMAGED, "kv", super::stale::STALE, super::seal::SEAL, "snapshots", "lost+found"];
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
     "archive", "bz2", "cer", "crl", "crt", "deb", "der", "gpg", "gz", "jks", "key", "keystore", "log", "p12", "pdf",

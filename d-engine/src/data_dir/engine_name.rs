@@ -27,8 +27,16 @@ pub fn engine_of(dir: &Path) -> Result<Option<Engine>> {
 
 /// Returns the name of a directory's backend, from its label or else from the layout of its log.
 pub(crate) fn name_of(dir: &Path) -> Result<Option<String>> {
-    let by_layout = || LOGS.iter().find(|(name, _)| dir.join("log").join(name).is_dir());
-    Ok(label_of(dir)?.or_else(|| by_layout().map(|(_, engine)| engine.to_string())))
+    Ok(label_of(dir)?.or_else(|| by_layout(&dir.join("log")).map(|engine| engine.to_string())))
+}
+
+fn by_layout(log: &Path) -> Option<Engine> {
+    match LOGS.iter().find(|(name, _)| log.join(name).is_dir())?.1 {
+        // The sled and redb backends each add a marker to the file log.
+        Engine::File if log.join("FORMAT").exists() => Some(Engine::Sled),
+        Engine::File if log.join("store").exists() => Some(Engine::Other("redb")),
+        engine => Some(engine),
+    }
 }
 
 /// Returns the name in `ENGINE`. An empty file is left by a crash during the first start, and counts as missing.

@@ -122,6 +122,9 @@ async fn run(setup: Setup) -> Started {
             if recovered.is_name_missing {
                 crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
             }
+            if let Some(Err(error)) = held.first().map(|dir| dir.within(crate::data_dir::stale::remove)) {
+                tracing::warn!(%error, "cannot delete the key-value data of the last run; will retry at the next start");
+            }
             finish_repair(&journal, recovered.repair.as_ref());
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine))

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use d_engine_api::PartNames;
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::{Error, KEY_VALUE_MACHINE, StateMachine};
+use d_engine_core::{BackendOptions, Error, KEY_VALUE_MACHINE, KvStore, StateMachine};
 use d_engine_kv::KvStateMachine;
 
+use super::sealed::Unsealed;
 use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
 use crate::damage::unless_panic;
@@ -16,6 +17,7 @@ use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_
 use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
+use crate::data_dir::seal::SEAL;
 use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
 
@@ -98,12 +100,12 @@ impl Parts {
         self.dir.as_ref().map_or(Ok(()), StartupError::if_replaced)
     }
 
-    /// Returns the subdirectory in which the node opens the state machine, if it does.
+    /// Returns the state machine's entries in the data directory, if the node opens it.
     pub(crate) fn machine_files(&self) -> Vec<String> {
         match self.open_machine {
             Some(_) => vec!["state".to_owned()],
             None if self.machine.is_some() => Vec::new(),
-            None => vec!["kv".to_owned()],
+            None => vec!["kv".to_owned(), SEAL.to_owned()],
         }
     }
 
@@ -116,7 +118,10 @@ impl Parts {
         let by_name = || config.storage.engine.or_else(|| engine_of(&config.node.data_dir).ok()?)?.backend();
         match &self.storage {
             Some(storage) => (storage.is_volatile, storage.survives_power_loss),
-            None => self.backend.or_else(by_name).map_or((false, true), |it| (it.is_volatile, it.survives_power_loss)),
+            None => self
+                .backend
+                .or_else(by_name)
+                .map_or((false, true), |it| (it.is_volatile, it.survives_power_loss_in(&config.node.data_dir))),
         }
     }
 
@@ -220,10 +225,16 @@ impl Parts {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);
         }
         #[cfg(feature = "embedded")]
-        self.check_memory(backend, dir)?;
+        let options = {
+            let mut options = options;
+            options.is_data_outdated = backend.name == Engine::File.name() && self.is_checkpoint_outdated(dir);
+            if !options.is_data_outdated {
+                self.check_memory(backend, dir)?;
+            }
+            options
+        };
         if !self.has_machine() {
-            let (kv, open) =
-                (dir.join("kv"), |dir: &Path| open_and_hold(dir, |dir| (backend.open_data)(dir, &options)));
+            let (kv, open) = (dir.join("kv"), |kv: &Path| self.open_data(backend, kv, &options));
             let (data, held) = if repairs {
                 unless_panic(&kv, || open(&kv)).map_err(StartupStep::OpeningKvStore.failed())?
             } else {
@@ -239,6 +250,34 @@ impl Parts {
             });
         }
         Ok(())
+    }
+
+    fn open_data(
+        &self,
+        backend: AnyBackend,
+        kv: &Path,
+        options: &BackendOptions,
+    ) -> Result<(Arc<dyn KvStore>, OpenDirectory), Error> {
+        let open = || open_and_hold(kv, |kv| (backend.open_data)(kv, options));
+        // A log that can lose entries is no more reliable than the data.
+        let storage = self.storage.as_ref().filter(|it| backend.rebuilds_data_after_crash && it.survives_power_loss);
+        let Some((storage, dir)) = storage.zip(self.dir.as_ref()) else { return open() };
+        let unsealed = Unsealed::prepare(dir, storage)?;
+        // Verifying a large store leaves time for a mount.
+        dir.check()?;
+        let (store, held) = open()?;
+        Ok((unsealed.wrap(store, held.clone())?, held))
+    }
+
+    /// Whether the file backend's checkpoint precedes the log, so that the start will replace its contents with a snapshot. A
+    /// checkpoint that is unreadable or belongs to another cluster is loaded, which reports it.
+    #[cfg(feature = "embedded")]
+    fn is_checkpoint_outdated(&self, dir: &Path) -> bool {
+        let Some(storage) = self.storage.as_ref().filter(|it| it.log.purged().index > 0) else { return false };
+        let checkpoint = d_engine_file::FileKvStore::checkpoint_path(&dir.join("kv"));
+        d_engine_kv::checkpoint_position(&checkpoint).is_ok_and(|(applied, cluster)| {
+            applied.index < storage.log.purged().index && (cluster.is_none() || cluster == storage.cluster())
+        })
     }
 
     /// Refuses to load more data than fits in memory. Blocks.

@@ -121,6 +121,26 @@ async fn a_node_restores_its_state_from_a_snapshot_without_space_for_a_checkpoin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sled_is_rebuilt_without_space_for_two_copies() {
+    let Some(disk) = disk() else { return };
+    let start = || ready(builder(NodeConfig::for_dir(disk.dir()).engine(Engine::Sled)));
+    let node = start().await;
+    node.put("key", "value").await.unwrap();
+    let snapshot = node.snapshot().await.unwrap().index;
+    until("the log is purged", || node.status().purged == snapshot).await;
+    node.shutdown().await.unwrap();
+    // As after a crash, with a large store and a reserve that is used up.
+    for name in ["KV_CLOSED", "RESERVE"] {
+        fs::remove_file(disk.dir().join(name)).unwrap();
+    }
+    allocate(&File::create(disk.dir().join("kv/large")).unwrap(), 40 << 20);
+    fill(&disk);
+    let node = start().await;
+    assert_eq!(node.get("key").await.unwrap().value.unwrap(), "value");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_short_of_space_hands_over_and_a_short_quorum_accepts_only_what_makes_room() {
     let Some(disks) = (0..3).map(|_| disk()).collect::<Option<Vec<_>>>() else { return };
     let (router, mut nodes) = (LocalRouter::new(), Vec::new());

@@ -52,6 +52,7 @@ mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
 mod typed_apps;
+mod unclean_stops;
 mod volumes;
 mod watches;
 mod wrapped_machines;

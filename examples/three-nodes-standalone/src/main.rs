@@ -70,7 +70,7 @@ async fn start(id: u64, peers: &[(u64, String)], engine: Engine, data: &Path) ->
         Engine::Mem => Node::builder(config.allow_unsafe_voters(true)).backend::<Memory>(),
         #[cfg(feature = "rocksdb")]
         Engine::Rocksdb => Node::builder(config).backend::<RocksDb>(),
-        Engine::Sled => Node::builder(config.allow_unsafe_voters(true)).backend::<Sled>(),
+        Engine::Sled => Node::builder(config).backend::<Sled>(),
     };
     Ok(builder.start().await?)
 }

@@ -52,8 +52,7 @@ pub async fn one_stops_and_catches_up<B: Backend>() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let peers = free_peers()?;
     let run = async |id: u64| -> Result<Node> {
-        // A backend that can lose data in a power failure may vote only if the configuration allows it.
-        let config = member(id, &peers, dir.path())?.allow_unsafe_voters(!B::SURVIVES_POWER_LOSS);
+        let config = member(id, &peers, dir.path())?;
         Ok(Node::builder(config).backend::<B>().start().await?)
     };
     let mut nodes = Vec::new();

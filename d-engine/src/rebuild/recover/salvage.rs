@@ -13,8 +13,11 @@ use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member,
 use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
+use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
+use crate::data_dir::seal::{SEAL, is_sealed};
+use crate::data_dir::stale::{KV, STALE};
 use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
@@ -197,7 +200,7 @@ impl Salvage {
             !is_label
                 && !name.starts_with('.')
                 && !name.contains("damaged")
-                && ![LOG, "snapshots", "lost+found"].contains(&name)
+                && ![LOG, STALE, "snapshots", "lost+found"].contains(&name)
         };
         if let Some((stores, dir)) = self.open_copy("state", is_state)? {
             let machine = &stores.machine;
@@ -217,6 +220,15 @@ impl Salvage {
         let to = self.scratch.subdirectory(name)?;
         // This labels the directory, which would otherwise be refused for its unknown contents.
         drop((self.open)(&to)?);
+        // A backend that seals its data cannot be trusted without the seal.
+        let needs_seal = is_wanted(KV) && to.join(SEAL).exists() && !has_sled_log(&self.dir);
+        if is_wanted(KV) {
+            crate::data_dir::seal::remove(&to)?;
+        }
+        if needs_seal && self.dir.join(KV).exists() && unless_damaged(&self.dir, || is_sealed(&self.dir))? != Some(true)
+        {
+            return Ok(None);
+        }
         unless_damaged(&self.dir, || {
             for entry in fs::read_dir(&self.dir).map_err(io_error("listing", &self.dir))?.flatten() {
                 if entry.file_name().to_str().is_some_and(&is_wanted) {

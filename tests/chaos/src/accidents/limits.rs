@@ -63,13 +63,6 @@ pub(super) const LIMITS: &[Limit] = &[
         allows: &[LastWrite],
     },
     Limit {
-        name: "the last batch is damaged on sled",
-        reason: "sled discards it without an error",
-        outcome: "only the writes in that batch are lost",
-        applies: |trial, _| trial.engine.as_deref() == Some("sled") && !trial.harmed(Harm::DamagedTail).is_empty(),
-        allows: &[LastWrite],
-    },
-    Limit {
         name: "a bit flips in memory",
         reason: "only a consistency check can find it",
         outcome: "the wrong value is served until then, and never by a node that no accident has hit",
@@ -133,8 +126,7 @@ mod tests {
 
     #[test]
     fn every_row_applies_to_a_trial_and_none_excuses_an_accident_that_leaves_the_data_intact() {
-        let on_sled = plan::sample().into_iter().map(|trial| Trial { engine: Some("sled".into()), ..trial });
-        let trials = [plan::singles(), plan::pairs(), on_sled.collect()].concat();
+        let trials = [plan::singles(), plan::pairs()].concat();
         for limit in LIMITS {
             assert!(trials.iter().any(|trial| (limit.applies)(trial, false)), "{}", limit.name);
         }

@@ -40,9 +40,7 @@ pub(super) fn flags(trial: &Trial, repairs: bool) -> Vec<String> {
     let varying = [format!("snapshot.bytes={SNAPSHOT_BYTES}"), format!("repair.automatic={repairs}")];
     let settings = fixed.map(|setting| (*setting).to_owned()).chain(varying).map(|setting| format!("--set={setting}"));
     let engine = trial.engine.iter().map(|engine| format!("--engine={engine}"));
-    // No trial cuts the power, so sled loses nothing.
-    let sled = (trial.engine.as_deref() == Some("sled")).then(|| "--set=cluster.allow_unsafe_voters=true".to_owned());
-    settings.chain(engine).chain(sled).collect()
+    settings.chain(engine).collect()
 }
 
 /// Starts the nodes and the clients. Returns the cluster's id.

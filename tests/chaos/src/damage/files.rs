@@ -17,7 +17,7 @@ const RUINED: u8 = 0xa5;
 /// The purpose of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Log entries; on redb also the hard state.
+    /// Log entries.
     Log,
     /// The term, the vote and the bounds of the log.
     HardState,

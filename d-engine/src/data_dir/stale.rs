@@ -1,0 +1,84 @@
+//! The directory `kv.stale`, which holds the key-value data of an unclean stop until it has been rebuilt.
+//!
+//! It is next to `kv`, or inside it if `kv` is a mount point or a symbolic link, and must therefore stay in place.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use d_engine_core::{Error, Result};
+use d_engine_raft::StartError;
+
+use crate::StartupError;
+use crate::util::fs::{io_error, make_dir_all, parent, sync_dir};
+
+pub(crate) const KV: &str = "kv";
+pub(crate) const STALE: &str = "kv.stale";
+/// Collects the files inside `kv`, and becomes [`STALE`] once it has all of them.
+const COLLECTING: &str = "kv.stale.tmp";
+
+/// Returns the stale data of the data directory `dir`, if it has any.
+pub(crate) fn find(dir: &Path) -> Option<PathBuf> {
+    [dir.join(STALE), dir.join(KV).join(STALE)].into_iter().find(|path| path.is_dir())
+}
+
+/// Durably leaves `kv` without a store.
+pub(crate) fn set_aside(dir: &Path) -> Result<()> {
+    let kv = dir.join(KV);
+    // An earlier rebuild was interrupted, so `kv` holds nothing but its partial result.
+    if find(dir).is_some() {
+        for path in contents(&kv)? {
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }
+                .map_err(io_error("removing", &path))?;
+        }
+        return sync_dir(&kv);
+    }
+    if !kv.is_symlink() {
+        match fs::rename(&kv, dir.join(STALE)) {
+            Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices) => {}
+            renamed => return renamed.map_err(io_error("setting aside", &kv)).and_then(|()| sync_dir(dir)),
+        }
+    }
+    let collecting = kv.join(COLLECTING);
+    make_dir_all(&collecting)?;
+    for path in contents(&kv)?.into_iter().filter(|path| *path != collecting) {
+        let to = collecting.join(path.file_name().unwrap_or_default());
+        fs::rename(&path, to).map_err(io_error("setting aside", &path))?;
+    }
+    sync_dir(&collecting)?;
+    fs::rename(&collecting, kv.join(STALE)).map_err(io_error("renaming", &collecting))?;
+    sync_dir(&kv)
+}
+
+/// Deletes the stale data durably, if there is any.
+pub(crate) fn remove(dir: &Path) -> Result<()> {
+    let Some(stale) = find(dir) else { return Ok(()) };
+    fs::remove_dir_all(&stale).map_err(io_error("removing", &stale))?;
+    sync_dir(parent(&stale))
+}
+
+/// Lists what belongs to the store in one of its directories, which may not exist.
+pub(crate) fn contents(dir: &Path) -> Result<Vec<PathBuf>> {
+    let listed = fs::read_dir(dir).and_then(|entries| entries.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>());
+    let mut paths = match listed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(io_error("listing", dir))?,
+    };
+    paths.retain(|path| !path.ends_with(STALE) && !path.ends_with("lost+found"));
+    Ok(paths)
+}
+
+/// Names the stale data in the error of a start that could not rebuild it.
+pub(crate) fn mention(dir: &Path, error: StartupError) -> StartupError {
+    let Some(stale) = find(dir) else { return error };
+    let note = format!("the data of the last run, which may be incomplete, is kept in {}", stale.display());
+    match error {
+        StartupError::Storage { doing, source: Error::Corrupt { place, indexes } } => {
+            StartupError::Storage { doing, source: Error::Corrupt { place: format!("{place}; {note}"), indexes } }
+        }
+        StartupError::Directory(StartError::SnapshotLost { .. } | StartError::StateBehindLog { .. }) => {
+            StartupError::Damaged { why: format!("{error}; {note}") }
+        }
+        error => error,
+    }
+}
