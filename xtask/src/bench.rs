@@ -33,6 +33,8 @@ pub(crate) enum Benchmark {
     Growth(Options),
     /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
     Large(Options),
+    /// One node on each storage engine: a restart after kill -9, compared with a clean restart
+    Restart(Options),
     /// Three nodes compared with etcd
     Peers(Options),
     /// Consensus compared with openraft
@@ -73,6 +75,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
         Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
         Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
+        Benchmark::Restart(options) => measure(&[Program::Cluster("restart")], options),
         Benchmark::Peers(options) => measure(&[Program::Peers("cluster")], options),
         Benchmark::Consensus(options) => measure(&[Program::Peers("consensus")], options),
         Benchmark::Log(options) => measure(&[Program::Peers("log")], options),
@@ -84,17 +87,17 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
 }
 
 fn storage() -> Vec<Program> {
-    let mut programs = vec![
-        Program::Criterion("d-engine-file", "log"),
-        Program::Criterion("d-engine-file", "kv"),
-        Program::Criterion("d-engine-sled", "log"),
-    ];
-    if libclang::is_ready() {
-        programs.push(Program::Criterion("d-engine-rocksdb", "log"));
+    let backends = if libclang::is_ready() {
+        "storage-bench --features=rocksdb"
     } else {
         eprintln!("skipping RocksDB, which requires a C++ compiler and libclang; run .ci/install rocksdb");
-    }
-    programs
+        "storage-bench"
+    };
+    vec![
+        Program::Criterion(backends, "backends"),
+        Program::Criterion("d-engine-file", "log"),
+        Program::Criterion("d-engine-file", "kv"),
+    ]
 }
 
 fn measure(programs: &[Program], options: &Options) -> Result<(), Failed> {
@@ -134,7 +137,7 @@ enum Program {
     Cluster(&'static str),
     /// A subcommand of `benches/peers`.
     Peers(&'static str),
-    /// A package and one of its benchmarks.
+    /// A package, with any flags for cargo, and one of its benchmarks.
     Criterion(&'static str, &'static str),
 }
 

@@ -16,6 +16,7 @@ mod large;
 mod processes;
 mod repair;
 mod report;
+mod restart;
 mod samples;
 mod writes;
 
@@ -59,6 +60,8 @@ enum Benchmark {
     Growth(growth::Growth),
     /// One node with more data than memory, on each storage engine: loading, throughput and recovery
     Large(large::Large),
+    /// One node on each storage engine: a restart after kill -9, compared with a clean restart
+    Restart(restart::Restart),
 }
 
 /// Three nodes in this process.
@@ -134,6 +137,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Etcd(etcd) => etcd.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,
+        Benchmark::Restart(restart) => restart.measure().await?,
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::writes::{self, Rates};
 const VALUE_BYTES: usize = 1024;
 const AUTOMATIC: &[&str] = &["repair.automatic=true"];
 /// Nothing runs in the background except the checks and snapshots that the benchmark requests.
-const QUIET: &[&str] = &[
+pub(crate) const QUIET: &[&str] = &[
     "repair.check_interval_ms=0",
     "repair.scrub_interval_ms=0",
     "snapshot.entries=1000000000",

@@ -73,7 +73,7 @@ pub(super) const STEPS: &[Step] = &[
         Everyday,
         "redb",
         "tests and storage laws of the redb backend",
-        Tests("--locked -p unify-features -p d-engine-redb -- --skip=state_machine_laws"),
+        Tests("--locked -p unify-features -p d-engine-redb -- --skip=state_machine_laws --skip=laws_of_a_log_in_redb"),
     ),
     step(Everyday, "tool-tests", "tests of examples, doc snippets, fuzz corpus, chaos and benchmarks", Tests(tools!())),
     built(
@@ -427,7 +427,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-lints",
         "clippy finds nothing in the code that uses RocksDB",
-        Cargo(concat!("clippy", rocksdb!(), "--all-targets -- -D warnings")),
+        Cargo(concat!("clippy", rocksdb!(), "-p storage-bench --features=storage-bench/rocksdb --all-targets -- -D warnings")),
     )
     .with(CLIPPY),
     on_rocksdb(

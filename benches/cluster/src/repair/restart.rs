@@ -27,7 +27,7 @@ pub(super) async fn measure(repair: &Repair, program: &Path, dir: &Path) -> Resu
     }
     writes::append(&cluster.client, entries, CALLERS).await?;
     let mut times = Vec::new();
-    // Each node once, because a restart from a snapshot writes a checkpoint that makes the next one faster. The leader last.
+    // Each node once, and the leader last.
     let leader = cluster.leader().await?;
     let followers = cluster.nodes.ids().into_iter().filter(|id| *id != leader);
     for node in followers.chain([leader]) {
