@@ -76,9 +76,9 @@ pub(crate) fn mention(dir: &Path, error: StartupError) -> StartupError {
         StartupError::Storage { doing, source: Error::Corrupt { place, indexes } } => {
             StartupError::Storage { doing, source: Error::Corrupt { place: format!("{place}; {note}"), indexes } }
         }
-        StartupError::Directory(StartError::SnapshotLost { .. } | StartError::StateBehindLog { .. }) => {
-            StartupError::Damaged { why: format!("{error}; {note}") }
-        }
+        StartupError::Directory(
+            StartError::SnapshotLost { .. } | StartError::StateBehindLog { .. } | StartError::NoMembership,
+        ) => StartupError::Damaged { why: format!("{error}; {note}") },
         error => error,
     }
 }

@@ -151,31 +151,13 @@ async fn a_backend_that_loses_old_keys_in_a_crash_keeps_them_only_with_the_const
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_file_log_alone_does_not_protect_sled_from_the_loss_of_an_old_part_of_its_file() {
-    const COUNT: usize = 600;
-    const SEGMENT_BYTES: usize = 512 << 10;
-    let key = |key| format!("key {key:03}");
+    // A node was killed after 100 puts, and one segment of sled's file was zeroed. It is a fixture because sled's layout varies.
+    let archive = &include_bytes!("../golden/sled-zeroed.tar.zst")[..];
     let dir = tempfile::tempdir().unwrap();
-    let node = ready(on::<TrustedSled>(dir.path())).await;
-    for first in (0..COUNT).step_by(50) {
-        let puts = (first..first + 50).fold(d_engine::Txn::new(), |txn, n| txn.then_put(key(n), vec![b'v'; 1000]));
-        node.txn(puts).await.unwrap();
-    }
-    node.shutdown().await.unwrap();
-    // Opening makes sled summarize its file, which it does not verify again.
-    drop(SledKvStore::open(dir.path().join("kv")).unwrap());
-    let path = dir.path().join("kv/sled/db");
-    let (mut bytes, lost) = (fs::read(&path).unwrap(), key(COUNT / 2));
-    assert!(bytes.len() > SEGMENT_BYTES);
-    let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(lost.as_bytes())).collect();
-    places.into_iter().for_each(|at| bytes[at..at + lost.len()].fill(0));
-    fs::write(path, bytes).unwrap();
-
-    let copy = copy_of(&dir);
-    let trusting = ready(on::<TrustedSled>(copy.path())).await;
-    assert!(!trusting.get(lost.clone()).await.is_ok_and(|found| found.value.is_some()));
-    let rebuilt = ready(on::<Sled>(dir.path())).await;
-    assert!(rebuilt.get(lost).await.unwrap().value.is_some());
-    assert_eq!(rebuilt.digest().await.unwrap().keys, COUNT as u64);
+    tar::Archive::new(ruzstd::decoding::StreamingDecoder::new(archive).unwrap()).unpack(dir.path()).unwrap();
+    let keys = async |node| ready(node).await.range(d_engine::Range::all()).await.unwrap().records.len();
+    assert!(keys(on::<TrustedSled>(copy_of(&dir).path())).await < 100);
+    assert_eq!(keys(on::<Sled>(dir.path())).await, 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]

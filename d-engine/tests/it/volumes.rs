@@ -158,6 +158,10 @@ async fn the_state_of_another_cluster_is_rebuilt_from_the_log() {
             Engine::File => fs::rename(theirs.join("kv/checkpoint"), ours.join("kv/checkpoint")).unwrap(),
             _ => drop(mount(&theirs.join("kv"), &ours.join("kv"))),
         }
+        // Without its seal, the data would be rebuilt before its cluster is read.
+        if engine == Engine::Sled {
+            fs::rename(theirs.join("KV_CLOSED"), ours.join("KV_CLOSED")).unwrap();
+        }
         let open = move |dir: &Path| d_engine::stores(dir, Some(engine));
         let salvaged = Survivor::salvage(&ours, SalvageOptions::default(), open).await.unwrap();
         assert!(salvaged.salvaged().unwrap().snapshot.is_some(), "a salvage starts from the node's own snapshot");

@@ -427,7 +427,11 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-lints",
         "clippy finds nothing in the code that uses RocksDB",
-        Cargo(concat!("clippy", rocksdb!(), "-p storage-bench --features=storage-bench/rocksdb --all-targets -- -D warnings")),
+        Cargo(concat!(
+            "clippy",
+            rocksdb!(),
+            "-p storage-bench --features=storage-bench/rocksdb --all-targets -- -D warnings"
+        )),
     )
     .with(CLIPPY),
     on_rocksdb(
