@@ -121,13 +121,16 @@ pub trait KvStore: Send + Sync + 'static {
     }
 
     /// Like [`replace_all_in_place`](KvStore::replace_all_in_place), but the new contents need not be durable before the next
-    /// [`flush`](KvStore::flush). A store that keeps its data in memory can then be loaded while its disk is full. The default calls
-    /// `replace_all_in_place`.
+    /// [`flush`](KvStore::flush). A store that keeps its data in memory can then be loaded while its disk is full.
+    ///
+    /// An empty store may get pairs that have not been verified, and must stay usable if the iterator fails. The default calls
+    /// `replace_all` for an empty store, and `replace_all_in_place` otherwise.
     fn replace_all_unflushed(
         &self,
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
     ) -> Result<(), Error> {
-        self.replace_all_in_place(sorted)
+        let is_empty = self.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty();
+        if is_empty { self.replace_all(sorted) } else { self.replace_all_in_place(sorted) }
     }
 
     /// Makes every completed write durable. This may cost O(state), because a state machine is flushed only at shutdown and by
