@@ -55,6 +55,12 @@ fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {
             "  - WRONG DATA: a consistency check has found that this state differs from the majority's.".to_owned(),
         );
     }
+    if salvaged.is_unverified {
+        lines.push(
+            "  - UNVERIFIED: the stored state was not closed cleanly or has changed since, and may lack writes."
+                .to_owned(),
+        );
+    }
     if *committed > 0 {
         let source = snapshot.as_ref().map_or("the stored state".to_owned(), |path| path.display().to_string());
         lines.push(format!("  - Entries up to {committed} come from {source}."));
@@ -88,6 +94,6 @@ pub(super) fn as_json(salvaged: Option<&Salvaged>) -> serde_json::Value {
     salvaged.map_or(serde_json::Value::Null, |salvaged| {
         let lost = salvaged.lost.as_ref().map(|lost| serde_json::json!({ "first": lost.start(), "last": lost.end() }));
         serde_json::json!({ "committed": salvaged.committed, "last": salvaged.last, "lost": lost,
- "log_lost": salvaged.is_log_lost, "diverged": salvaged.is_diverged })
+ "log_lost": salvaged.is_log_lost, "diverged": salvaged.is_diverged, "unverified": salvaged.is_unverified })
     })
 }

@@ -246,6 +246,27 @@ async fn without_an_intact_snapshot_the_start_fails_and_keeps_the_old_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_uses_unsealed_data_only_if_nothing_else_is_left() {
+    let place = tempfile::tempdir().unwrap();
+    let dir = &place.path().join("n1");
+    copy_dir(stopped::<Sled>().await.path(), dir).unwrap();
+    let salvage = async |is_unverified| {
+        let survivor = d_engine::Survivor::salvage(dir, Default::default(), |dir| on::<Sled>(dir).into_stores());
+        let survivor = survivor.await.unwrap();
+        assert_eq!(survivor.salvaged().unwrap().is_unverified, is_unverified);
+        survivor
+    };
+    unseal(dir);
+    salvage(false).await;
+    flip(&newest_snapshot(dir));
+    salvage(true).await;
+    // This moves the data to `kv.stale`.
+    on::<Sled>(dir).start().await.unwrap_err();
+    salvage(true).await.force_new_cluster().await.unwrap();
+    assert_eq!(keys_in::<Sled>(dir).await, KEYS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_its_log_unsealed_data_is_neither_discarded_nor_sealed() {
     let dir = stopped::<Sled>().await;
     unseal(dir.path());

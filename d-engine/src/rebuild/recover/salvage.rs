@@ -17,7 +17,7 @@ use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
-use crate::data_dir::stale::{KV, STALE};
+use crate::data_dir::stale::{self, KV, STALE};
 use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
@@ -55,6 +55,9 @@ pub struct Salvaged {
     pub is_log_lost: bool,
     /// The state differed from the majority's, and was salvaged only because of [`SalvageOptions::allow_diverged`].
     pub is_diverged: bool,
+    /// Nothing else was left, so the state starts from data that the node would have
+    /// [rebuilt](crate::Backend::REBUILDS_DATA_AFTER_CRASH). It is readable, but may lack writes.
+    pub is_unverified: bool,
 }
 
 impl Survivor {
@@ -116,14 +119,19 @@ impl Salvage {
         let mut log = self.log().map_err(failed)?;
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
-        let (stores, dir) = self.state(identity.map_or(0, |identity| identity.cluster)).map_err(failed)?;
-        let (machine, names) = (Arc::clone(&stores.machine), machine_name::of(&dir, &*stores.machine)?);
+        let cluster = identity.map_or(0, |identity| identity.cluster);
+        let (stores, dir) = self.state(cluster).map_err(failed)?;
+        let names = machine_name::of(&dir, &*stores.machine)?;
         // A name that is not text is damaged, and proves nothing.
         if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
             return Err(error.into());
         }
         let mut memberships = Vec::new();
         let snapshot = self.install_newest_snapshot(&stores, identity, &mut memberships).map_err(failed)?;
+        let is_lost = stores.machine.last_applied().index == 0 && log.entries(1, 1).map_err(failed)?.is_empty();
+        let unverified = if is_lost { self.unverified_state(cluster).map_err(failed)? } else { None };
+        let (is_unverified, stores) = (unverified.is_some(), unverified.unwrap_or(stores));
+        let machine = Arc::clone(&stores.machine);
         let base = machine.last_applied();
 
         // The entries that are needed come first, because some stores refuse every read once they have met damage.
@@ -158,7 +166,15 @@ impl Salvage {
         // The newest membership has the address that the node had last.
         membership = memberships.pop().map_or(membership, |(_, newest)| newest);
         let (is_log_lost, is_diverged) = (log.last_index() == 0, check_not_diverged(&self.dir).is_err());
-        let salvaged = Salvaged { snapshot, committed: base.index, last: last.index, lost, is_log_lost, is_diverged };
+        let salvaged = Salvaged {
+            snapshot,
+            committed: base.index,
+            last: last.index,
+            lost,
+            is_log_lost,
+            is_diverged,
+            is_unverified,
+        };
         drop(log);
         Ok(Survivor {
             dir: self.dir,
@@ -213,6 +229,26 @@ impl Salvage {
         let stores = (self.open)(&dir)?;
         stores.machine.start()?;
         Ok((stores, dir))
+    }
+
+    /// Opens a copy of the data of an unclean stop, if the backend seals its data and all of it is readable.
+    fn unverified_state(&self, cluster: u128) -> Result<Option<NodeStores>, Error> {
+        let to = self.scratch.subdirectory("unverified")?;
+        drop((self.open)(&to)?);
+        if !to.join(SEAL).exists() {
+            return Ok(None);
+        }
+        // Next to an empty log, unsealed data is opened as it is.
+        crate::data_dir::seal::remove(&to)?;
+        let from = stale::find(&self.dir).unwrap_or_else(|| self.dir.join(KV));
+        unless_damaged(&from, || {
+            copy(&from, &to.join(KV)).map_err(io_error("copying", &from))?;
+            let stores = (self.open)(&to)?;
+            stores.machine.start()?;
+            stores.machine.scrub(&mut ())?;
+            claim_state(&self.dir, &*stores.machine, cluster)?;
+            Ok(stores)
+        })
     }
 
     /// Opens new stores in which the files that `is_wanted` are copies. Returns `None` if they are too damaged for that.
