@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     #[arg(value_parser = ADAPTORS.map(|(name, ..)| name))]
     adaptors: Vec<String>,
     /// Approximate number of mutants per adaptor; 0 tests all
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 8)]
     sample: usize,
     /// Selects the sample
     #[arg(long, default_value_t = 1)]

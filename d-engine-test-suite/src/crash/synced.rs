@@ -9,6 +9,7 @@ use super::strace::syscalls::Call;
 use super::strace::{Images, Step, Traced};
 use super::{CrashLaw, Setup};
 use crate::crash::subject::{History, Style, Subject};
+use crate::model::is_quick;
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
 use crate::suite::show::Show;
@@ -162,6 +163,7 @@ async fn in_every_method<S: Subject>(
 ) -> Result<(), Early> {
     let (setup, mut previous) = (images.setup, [String::new(), String::new()]);
     let (mut replay, mut files, mut appearances) = (traced.replay(setup), BTreeSet::new(), BTreeMap::new());
+    let mut has_continued = false;
     while let Some(step) = replay.step()? {
         let call = match step {
             Step::Changed(call) => words(&call),
@@ -171,7 +173,8 @@ async fn in_every_method<S: Subject>(
         if previous.iter().all(|previous| *previous == call) {
             continue;
         }
-        for (what, mut survivors) in crashes(setup, random) {
+        for (what, mut survivors) in crashes(setup, random).into_iter().filter(|(what, _)| *what == KILL || !is_quick())
+        {
             let when = format!("after {what} immediately following {call}");
             let subject = images.make(&replay.disk, &mut *survivors)?;
             let mut has_new_file = false;
@@ -179,11 +182,13 @@ async fn in_every_method<S: Subject>(
                 let before = std::mem::replace(&mut files, images.kinds_of_files()?);
                 // A temporary file often appears first while the store is created, and then in a method.
                 for file in files.difference(&before) {
-                    has_new_file |= *appearances.entry(file.clone()).and_modify(|count| *count += 1).or_insert(1) <= 2;
+                    let count = *appearances.entry(file.clone()).and_modify(|count| *count += 1).or_insert(1);
+                    has_new_file |= if is_quick() { count == 2 && !has_continued } else { count <= 2 };
                 }
             }
             let state = setup.expect_state(&subject, &replay.possible, &when).await?;
             if has_new_file {
+                has_continued = true;
                 expect_every_method_to_work(setup, &subject, state, &when).await?;
             }
         }

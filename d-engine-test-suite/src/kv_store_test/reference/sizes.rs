@@ -1,5 +1,6 @@
 //! Takes a key-value store to its size limits, and to the ends of the key space.
 
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
         }
         longer_keys_do_not_exist(&place.open_empty(WHY).await?, key_max)?;
         memory_follows_the_contents(&place.open_empty(WHY).await?, values(vec![2_000; 2_000]))?;
+        a_small_store_outlasts_many_keys(&place.open_empty(WHY).await?)?;
         held()
     })
 }
@@ -95,6 +97,27 @@ fn longer_keys_do_not_exist(store: &Store, len_max: usize) -> Checked {
         expect_scan(why, "", store, map, (&span, 2, Direction::Forward))?;
     }
     Ok(())
+}
+
+/// Whatever a deleted key leaves behind, such as a tombstone or an error in a counter, adds up.
+fn a_small_store_outlasts_many_keys(store: &Store) -> Checked {
+    let why = Why("locks, leases and queues keep adding and deleting keys, for as long as the node runs");
+    let (map, random, mut keys) = (&mut Map::new(), &mut Rng::with_seed(3), VecDeque::new());
+    for _ in 0..if is_quick() { 50 } else { 2_000 } {
+        let mut batch = WriteBatch::new();
+        keys.drain(..keys.len().saturating_sub(40)).for_each(|key: Bytes| batch.delete(key));
+        for _ in 0..10 {
+            let key = noise(random, 8);
+            batch.put(key.clone(), noise(random, 100));
+            keys.push_back(key);
+        }
+        store.call(why, map, KvCall::Write(batch))?;
+        expect_scan(why, "", store, map, (&Span::inclusive(keys[0].clone(), keys[0].clone()), 1, Direction::Forward))?;
+    }
+    let (bytes, found) = (100 * keys.len() as u64, store.0.memory_bytes());
+    let expected = format!("after many puts and deletes, memory_bytes() still covers about {bytes} bytes of values");
+    why.holds(&expected, found.is_none_or(|found| found >= bytes / 4), found.show())?;
+    store.observe(why, map, random)
 }
 
 /// The bounds are wide, because the figure is an estimate.
