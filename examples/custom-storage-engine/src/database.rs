@@ -3,7 +3,7 @@
 //!
 //! * **A call is a transaction** in WAL mode with `synchronous = NORMAL`: a crash leaves whole transactions, in order,
 //!   and a commit does not fsync. SQLite finds the end of its WAL by checksums, so damage there looks like a crash. No
-//!   acknowledged write may therefore depend on the WAL.
+//!   acknowledged write may therefore depend on the WAL, except while the disk is too full for a checkpoint.
 //! * **A flush is a checkpoint**: SQLite syncs the WAL, copies it into the database, syncs that, and empties the WAL.
 //!   Flushed data is thus in the database itself, where every row has a checksum and the state row counts the rows.
 //!   Automatic checkpoints are off, because SQLite hides their errors.
@@ -159,6 +159,15 @@ impl Database {
         self.checkpoint(&mut guard)
     }
 
+    /// Ends a call that is durable on return. `NoSpace` would claim that its transaction has changed nothing, but the
+    /// transaction is in the WAL, which a checkpoint syncs before it needs any space.
+    pub(crate) fn flush_committed(&self) -> Result<()> {
+        match self.flush() {
+            Err(Error::NoSpace { .. }) => Ok(()),
+            flushed => flushed,
+        }
+    }
+
     fn checkpoint(&self, guard: &mut Guarded) -> Result<()> {
         let Err(failure) = checkpoint(&guard.connection).map_err(Failure::Sqlite) else { return Ok(()) };
         // On a full disk the write-ahead file is synced and keeps everything: a repetition goes on from there.
@@ -274,9 +283,10 @@ fn connect(path: &Path, content: Content, initial: Option<&[u8]>) -> rusqlite::R
         // Purged space goes back to the file system. Can be chosen only before there are tables.
         connection.execute_batch("PRAGMA auto_vacuum = FULL;")?;
     }
+    // The statement commits after it has returned its row. `execute_batch` would stop at the row, and miss an error.
+    connection.prepare("PRAGMA journal_mode = WAL")?.query_map([], |_| Ok(()))?.collect::<rusqlite::Result<()>>()?;
     connection.execute_batch(
-        "PRAGMA journal_mode = WAL;
-         PRAGMA synchronous = NORMAL;
+        "PRAGMA synchronous = NORMAL;
          PRAGMA wal_autocheckpoint = 0;
          PRAGMA fullfsync = ON;
          PRAGMA checkpoint_fullfsync = ON;",

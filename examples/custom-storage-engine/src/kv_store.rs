@@ -140,7 +140,7 @@ impl KvStore for SqliteKvStore {
             Ok(())
         };
         State::update(&self.database, "replacing the content", change, |_| {})?;
-        self.database.flush()
+        self.database.flush_committed()
     }
 
     fn flush(&self) -> Result<(), Error> {

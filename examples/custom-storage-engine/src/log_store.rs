@@ -168,7 +168,7 @@ impl LogStore for SqliteLogStore {
             state.purged = up_to;
             Ok(())
         })?;
-        self.database.flush()
+        self.database.flush_committed()
     }
 
     async fn truncate(&self, from_index: u64) -> Result<(), Error> {
@@ -191,7 +191,7 @@ impl LogStore for SqliteLogStore {
             state.purged = LogId::default();
             Ok(())
         })?;
-        self.database.flush()
+        self.database.flush_committed()
     }
 
     fn last_index(&self) -> u64 {

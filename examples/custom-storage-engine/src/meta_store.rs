@@ -27,7 +27,7 @@ impl MetaStore for SqliteMetaStore {
             Ok(())
         };
         State::update(&self.database, "saving the hard state", saved, |_| {})?;
-        self.database.flush()
+        self.database.flush_committed()
     }
 
     fn load_hard_state(&self) -> Result<Option<HardState>, Error> {
