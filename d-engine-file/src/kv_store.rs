@@ -22,14 +22,14 @@ use d_engine_core::sync::lock;
 use d_engine_core::{
     Direction, Error, KeyRange, KvStore, KvView, Result, SHORT_VALUE_MAX, Scrubber, Severity, WriteBatch, compact_pair,
 };
-use d_engine_mem::{OrderedMap, SharedMap};
+use d_engine_mem::{SharedMap, StateMap};
 
 use crate::vfs::{PinnedDisk, ReadOnlyDisk, Vfs, VfsDir, VfsFile, VfsLock};
 
 const LOCK: &str = "LOCK";
 const CHECKPOINT: &str = "checkpoint";
 const TEMPORARY: &str = "checkpoint.tmp";
-/// At least the number of pairs that [`OrderedMap::from_sorted`] holds before it copies the short ones.
+/// At least the number of pairs that [`StateMap::from_sorted`] holds before it copies the short ones.
 const PAIRS_HELD: usize = 256;
 /// A scrub reports its progress in steps of this size.
 const SCRUB_STEP_BYTES: usize = 1 << 20;
@@ -45,7 +45,7 @@ const SCRUB_STEP_BYTES: usize = 1 << 20;
 pub struct FileKvStore {
     /// After a panic within a write it may hold half a batch: every read then fails, and it is never written to the file. The
     /// Raft log has what the file lacks.
-    map: SharedMap,
+    map: SharedMap<StateMap>,
     /// How many writes have changed the map since it was opened; counted within them.
     writes: AtomicU64,
     checkpoint: Mutex<Checkpoint>,
@@ -108,7 +108,7 @@ impl FileKvStore {
             let path = dir.join(CHECKPOINT);
             load(&*disk.open(&path).map_err(|source| name_read(&path, source))?, &path)?
         } else {
-            OrderedMap::new()
+            StateMap::default()
         };
         // The file was synced before it got its name; a crash may have come before the name was durable.
         disk.sync_dir(&dir).map_err(|e| Error::io(format!("syncing the directory {}", dir.display()), e))?;
@@ -152,7 +152,7 @@ impl FileKvStore {
                 bytes += record.as_ref().map_or(0, |(key, value)| key.len() + value.len());
                 Some(record)
             });
-            needed += SharedMap::new(OrderedMap::from_sorted(step)?).memory_bytes();
+            needed += SharedMap::new(StateMap::from_sorted(step)?).memory_bytes();
         }
         Ok(needed)
     }
@@ -180,10 +180,10 @@ impl KvStore for FileKvStore {
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
-        let new = OrderedMap::from_sorted(sorted)?;
+        let new = StateMap::from_sorted(sorted)?;
         let mut checkpoint = self.checkpoint();
         self.map.read(|_| ())?;
-        checkpoint.write(new.slices(KeyRange::ALL).map(Ok))?;
+        checkpoint.write(new.pairs().map(Ok))?;
         // The file has the new content already: if a concurrent write has panicked meanwhile, its half batch goes with the old map.
         let old = self.map.replace(new, || checkpoint.holds = 1 + self.writes.fetch_add(1, Ordering::Relaxed));
         drop(checkpoint);
@@ -211,15 +211,15 @@ impl KvStore for FileKvStore {
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
     ) -> Result<(), Error> {
         // With nothing to free first, an error can leave the store unchanged.
-        if self.map.read(OrderedMap::is_empty)? {
-            self.map.replace(OrderedMap::from_sorted(sorted)?, || {
+        if self.map.read(StateMap::is_empty)? {
+            self.map.replace(StateMap::from_sorted(sorted)?, || {
                 self.writes.fetch_add(1, Ordering::Relaxed);
             });
             return Ok(());
         }
         self.map.reload(|| {
             self.writes.fetch_add(1, Ordering::Relaxed);
-            OrderedMap::from_sorted(sorted)
+            StateMap::from_sorted(sorted)
         })
     }
 
@@ -228,7 +228,7 @@ impl KvStore for FileKvStore {
         let mut checkpoint = self.checkpoint();
         let (view, writes) = self.map.read(|map| (map.clone(), self.writes.load(Ordering::Relaxed)))?;
         if checkpoint.holds != writes {
-            checkpoint.write(view.slices(KeyRange::ALL).map(Ok))?;
+            checkpoint.write(view.pairs().map(Ok))?;
             checkpoint.holds = writes;
         }
         Ok(())
@@ -256,7 +256,7 @@ impl KvStore for FileKvStore {
         // Otherwise it has been replaced meanwhile.
         if checkpoint.holds == holds {
             let (view, writes) = self.map.read(|map| (map.clone(), self.writes.load(Ordering::Relaxed)))?;
-            if let Err(error) = checkpoint.write(view.slices(KeyRange::ALL).map(Ok)) {
+            if let Err(error) = checkpoint.write(view.pairs().map(Ok)) {
                 return Err(Error::corrupt(format!("{}: {why}, and writing it again failed: {error}", path.display())));
             }
             checkpoint.holds = writes;
@@ -378,7 +378,7 @@ fn verify(file: &dyn VfsFile, scrubber: &mut dyn Scrubber) -> Result<()> {
     scrubber.pace(bytes)
 }
 
-fn load(file: &dyn VfsFile, path: &Path) -> Result<OrderedMap> {
+fn load(file: &dyn VfsFile, path: &Path) -> Result<StateMap> {
     let len = file.len().map_err(|source| name_read(path, source))?;
     let input = Input { len, input: Sequential { file, position: 0 } };
     let records = SnapshotReader::new(input).map_err(|error| name_damage(path, error))?;
@@ -389,7 +389,7 @@ fn load(file: &dyn VfsFile, path: &Path) -> Result<OrderedMap> {
         since_long = if value.len() > SHORT_VALUE_MAX { 0 } else { since_long + 1 };
         if since_long < PAIRS_HELD { compact_pair(&key, &value) } else { (key, value) }
     };
-    OrderedMap::from_sorted(records.map(|record| record.map(&mut own))).map_err(|error| name_damage(path, error))
+    StateMap::from_sorted(records.map(|record| record.map(&mut own))).map_err(|error| name_damage(path, error))
 }
 
 /// The old checkpoint is untouched until the new one takes its name, so a full disk is clean.
@@ -472,9 +472,9 @@ mod tests {
         store.write(batch).unwrap();
         store.flush().unwrap();
 
-        let half = |map: &mut OrderedMap| {
+        let half = |map: &mut StateMap| {
             store.writes.fetch_add(1, Ordering::Relaxed);
-            map.insert("a".into(), "half".into());
+            map.write(&WriteBatch { ops: vec![d_engine_core::WriteOp::Put("a".into(), "half".into())] });
             panic!("half of the batch is written");
         };
         catch_unwind(AssertUnwindSafe(|| store.map.write::<()>(half))).unwrap_err();

@@ -5,20 +5,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch};
 
-use crate::{OrderedMap, SharedMap};
+use crate::{SharedMap, StateMap};
 
 /// A volatile key-value store. Clones are handles of the same store.
 ///
 /// A read blocks writers while it looks up its keys; views hold no lock at all.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct MemKvStore {
-    map: Arc<SharedMap>,
+    map: Arc<SharedMap<StateMap>>,
 }
 
 impl MemKvStore {
     /// An empty store.
     pub fn new() -> Self {
         Self::default()
+    }
+}
+
+impl Default for MemKvStore {
+    fn default() -> Self {
+        Self { map: Arc::new(SharedMap::new(StateMap::default())) }
     }
 }
 
@@ -37,7 +43,7 @@ impl KvStore for MemKvStore {
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
         // The old map is freed after the locks are released: a large one takes a while.
-        drop(self.map.replace(OrderedMap::from_sorted(sorted)?, || ()));
+        drop(self.map.replace(StateMap::from_sorted(sorted)?, || ()));
         Ok(())
     }
 
@@ -45,7 +51,7 @@ impl KvStore for MemKvStore {
         &self,
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>,
     ) -> Result<(), Error> {
-        self.map.reload(|| OrderedMap::from_sorted(sorted))
+        self.map.reload(|| StateMap::from_sorted(sorted))
     }
 
     fn flush(&self) -> Result<(), Error> {

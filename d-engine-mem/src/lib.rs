@@ -13,6 +13,8 @@ mod kv_store;
 mod log_store;
 mod ordered_map;
 mod shared_map;
+mod state_map;
+mod undo;
 
 pub use backend::Memory;
 pub use engine::{MemMetaStore, MemStorageEngine};
@@ -20,3 +22,5 @@ pub use kv_store::MemKvStore;
 pub use log_store::MemLogStore;
 pub use ordered_map::{OrderedMap, Range};
 pub use shared_map::SharedMap;
+#[doc(hidden)]
+pub use state_map::StateMap;

@@ -15,6 +15,7 @@ mod arena;
 mod chunks;
 mod copies;
 mod leaf;
+mod numbers;
 mod pairs;
 mod places;
 mod range;
@@ -24,10 +25,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvView, Result, WriteBatch, WriteOp};
 
-use ahead::{GROUP, Likely};
+pub(crate) use ahead::GROUP;
+use ahead::Likely;
 use chunks::{Chunk, Chunks};
 use copies::Copies;
 use leaf::{Hashing, KeyHeads, Leaf};
+pub(crate) use numbers::{Numbers, number};
 use pairs::{Handle, Pair, handle_if_long, long_bytes};
 use range::Cursor;
 pub use range::Range;
@@ -38,6 +41,8 @@ const CHUNK_MAX: usize = if cfg!(test) { 8 } else { 256 };
 const CHUNK_FILL: usize = CHUNK_MAX * 3 / 4;
 /// A chunk smaller than this is merged into a neighbour if one has room.
 const CHUNK_MIN: usize = CHUNK_MAX / 4;
+/// Pairs left in a chunk that insertions have moved past, so that a few late keys still fit.
+const CHUNK_PACKED: usize = CHUNK_MAX * 15 / 16;
 /// Up to this many keys are looked up one by one.
 const FEW: usize = 2;
 
@@ -149,10 +154,13 @@ impl OrderedMap {
     }
 
     fn put(&mut self, key: &Bytes, value: &Bytes, likely: Likely) -> Option<Handle> {
-        let Likely { chunk: slot, head, hash } = likely;
         let handle = handle_if_long(key, value);
-        let pair = handle.as_ref().map_or(Pair::Short { key, value }, Pair::Long);
-        let mut added = long_bytes(handle.as_ref());
+        self.put_pair(handle.as_ref().map_or(Pair::Short { key, value }, Pair::Long), likely)
+    }
+
+    fn put_pair(&mut self, pair: Pair<'_>, likely: Likely) -> Option<Handle> {
+        let (key, Likely { chunk: slot, head, hash }) = (pair.key(), likely);
+        let mut added = if let Pair::Long(handle) = pair { long_bytes(Some(handle)) } else { 0 };
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
             chunks.push(Chunk::new(Leaf::new(&[pair], &self.hashing)));
@@ -160,7 +168,7 @@ impl OrderedMap {
             return None;
         }
         let heads = KeyHeads { asked: head, of_leaf: chunks.head(slot) };
-        let leaf = chunks.leaf_mut(slot);
+        let mut leaf = chunks.leaf_mut(slot);
         let removed = leaf.memory_bytes();
         if let Some(place) = leaf.find(key, hash) {
             let old = leaf.replace(place, pair);
@@ -168,8 +176,15 @@ impl OrderedMap {
             self.count_bytes(removed + long_bytes(old.as_ref()), added);
             return old;
         }
-        self.len += 1;
         let rank = leaf.rank_for(key, heads);
+        if leaf.len() == CHUNK_MAX {
+            if let Some((before, after)) = chunks.make_room(slot, rank, &self.hashing) {
+                self.count_bytes(before, after);
+                return self.put_pair(pair, self.likely(key));
+            }
+            leaf = chunks.leaf_mut(slot);
+        }
+        self.len += 1;
         let upper = leaf.insert(rank, pair, hash, &self.hashing);
         added += leaf.memory_bytes();
         if let Some(upper) = upper {
@@ -218,13 +233,17 @@ impl OrderedMap {
     /// can free them after it.
     pub fn write(&mut self, batch: &WriteBatch) -> impl Sized + use<> {
         let mut taken = Vec::new();
-        for ops in batch.ops.chunks(GROUP) {
+        self.write_ops(&batch.ops, &mut taken);
+        taken
+    }
+
+    pub(crate) fn write_ops(&mut self, ops: &[WriteOp], taken: &mut Vec<Handle>) {
+        for ops in ops.chunks(GROUP) {
             let likely = if ops.len() <= FEW { None } else { Some(self.look_ahead(ops.iter().map(key_of))) };
             for (at, op) in ops.iter().enumerate() {
                 taken.extend(self.write_one(op, likely.as_ref().map(|likely| likely[at])));
             }
         }
-        taken
     }
 
     /// A slower [`write`](OrderedMap::write) that leaves every pair that was taken out of the map in the batch, in place of its step.
@@ -241,10 +260,13 @@ impl OrderedMap {
         }
     }
 
-    /// Applies one step; `likely` is where its key belonged before the steps in front of it.
+    /// Returns where `key` belongs now. `likely` is where it belonged before the latest writes.
+    fn confirm(&self, key: &[u8], likely: Option<Likely>) -> Likely {
+        likely.filter(|likely| self.chunks.is_of(likely.chunk, likely.head, key)).unwrap_or_else(|| self.likely(key))
+    }
+
     fn write_one(&mut self, op: &WriteOp, likely: Option<Likely>) -> Option<Handle> {
-        let still_there = |likely: &Likely| self.chunks.is_of(likely.chunk, likely.head);
-        let likely = likely.filter(still_there).unwrap_or_else(|| self.likely(key_of(op)));
+        let likely = self.confirm(key_of(op), likely);
         match op {
             WriteOp::Put(key, value) => self.put(key, value, likely),
             WriteOp::Delete(key) => self.delete(key, likely),
@@ -288,7 +310,7 @@ fn chunk_of(sorted: &[(Bytes, Bytes)], hashing: &Hashing, bytes: &mut usize) -> 
     Chunk::new(leaf)
 }
 
-fn key_of(op: &WriteOp) -> &[u8] {
+pub(crate) fn key_of(op: &WriteOp) -> &[u8] {
     match op {
         WriteOp::Put(key, _) | WriteOp::Delete(key) => key,
     }

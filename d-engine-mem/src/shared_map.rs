@@ -25,10 +25,29 @@ const LOOKS: usize = 500;
 ///
 /// Reads see all of a write or nothing of it. After a panic within a write nothing is read any more: half of it may be there.
 #[derive(Debug)]
-pub struct SharedMap {
-    handles: Box<[Handle]>,
+pub struct SharedMap<M = OrderedMap> {
+    handles: Box<[Handle<M>]>,
     /// On the heap, because every write stores to it and every read loads `handles`.
     memory: Box<MemoryBytes>,
+}
+
+/// A map whose clones are cheap views. Other crates cannot name this trait.
+pub trait Contents: Clone {
+    /// The value of `key`.
+    fn value(&self, key: &[u8]) -> Option<Bytes>;
+
+    /// An estimate of the heap memory that the map occupies.
+    fn memory_bytes(&self) -> usize;
+}
+
+impl Contents for OrderedMap {
+    fn value(&self, key: &[u8]) -> Option<Bytes> {
+        Self::value(self, key)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        Self::memory_bytes(self)
+    }
 }
 
 #[derive(Debug)]
@@ -38,10 +57,10 @@ struct MemoryBytes(AtomicUsize);
 /// A lock with nothing else in its cache lines; without a map while that is being changed.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Handle(RwLock<Option<OrderedMap>>);
+struct Handle<M>(RwLock<Option<M>>);
 
-impl Handle {
-    fn read(&self) -> Result<RwLockReadGuard<'_, Option<OrderedMap>>> {
+impl<M> Handle<M> {
+    fn read(&self) -> Result<RwLockReadGuard<'_, Option<M>>> {
         for _ in 0..LOOKS {
             match self.0.try_read() {
                 Ok(map) => return Ok(map),
@@ -53,9 +72,9 @@ impl Handle {
     }
 }
 
-impl SharedMap {
+impl<M: Contents> SharedMap<M> {
     /// Shares `map`.
-    pub fn new(map: OrderedMap) -> Self {
+    pub fn new(map: M) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let locks = threads.next_power_of_two().clamp(LOCKS.0, LOCKS.1);
         let memory = Box::new(MemoryBytes(AtomicUsize::new(map.memory_bytes())));
@@ -71,7 +90,7 @@ impl SharedMap {
     ///
     /// # Errors
     /// `Poisoned` after a panic within a write.
-    pub fn read<T>(&self, f: impl FnOnce(&OrderedMap) -> T) -> Result<T> {
+    pub fn read<T>(&self, f: impl FnOnce(&M) -> T) -> Result<T> {
         let handle = self.handles[thread_number() & (self.handles.len() - 1)].read()?;
         handle.as_ref().map(f).ok_or_else(half_a_write)
     }
@@ -88,15 +107,15 @@ impl SharedMap {
     ///
     /// # Errors
     /// As [`read`](SharedMap::read).
-    pub fn view(&self) -> Result<OrderedMap> {
-        self.read(OrderedMap::clone)
+    pub fn view(&self) -> Result<M> {
+        self.read(M::clone)
     }
 
     /// Changes the map; readers wait meanwhile. What is slow to free should be returned by `f` and freed by the caller.
     ///
     /// # Errors
     /// As [`read`](SharedMap::read); nothing has changed.
-    pub fn write<T>(&self, f: impl FnOnce(&mut OrderedMap) -> T) -> Result<T> {
+    pub fn write<T>(&self, f: impl FnOnce(&mut M) -> T) -> Result<T> {
         // Always in the same order, and a reader never waits for a second one.
         let mut handles = Vec::with_capacity(self.handles.len());
         for handle in &self.handles {
@@ -112,7 +131,7 @@ impl SharedMap {
 
     /// Replaces the map, also after a panic; `then` runs before the new one can be read. Returns the old one, which may take a
     /// while to be freed.
-    pub fn replace(&self, new: OrderedMap, then: impl FnOnce()) -> Option<OrderedMap> {
+    pub fn replace(&self, new: M, then: impl FnOnce()) -> Option<M> {
         let mut handles = self.lock_to_replace();
         let old = handles.iter_mut().filter_map(|handle| handle.take()).last();
         self.publish(&mut handles, new);
@@ -124,7 +143,7 @@ impl SharedMap {
     ///
     /// # Errors
     /// `Poisoned` if `load` fails. Every read and write then fails until the map is replaced.
-    pub fn reload(&self, load: impl FnOnce() -> Result<OrderedMap>) -> Result<()> {
+    pub fn reload(&self, load: impl FnOnce() -> Result<M>) -> Result<()> {
         let mut handles = self.lock_to_replace();
         handles.iter_mut().for_each(|handle| **handle = None);
         // Another thread may have allocated the old map, and this thread could then not reuse its memory.
@@ -138,7 +157,7 @@ impl SharedMap {
         Ok(())
     }
 
-    fn lock_to_replace(&self) -> Vec<RwLockWriteGuard<'_, Option<OrderedMap>>> {
+    fn lock_to_replace(&self) -> Vec<RwLockWriteGuard<'_, Option<M>>> {
         let mut handles = Vec::with_capacity(self.handles.len());
         for handle in &self.handles {
             handles.push(write_lock(&handle.0));
@@ -147,7 +166,7 @@ impl SharedMap {
         handles
     }
 
-    fn publish(&self, handles: &mut [RwLockWriteGuard<'_, Option<OrderedMap>>], map: OrderedMap) {
+    fn publish(&self, handles: &mut [RwLockWriteGuard<'_, Option<M>>], map: M) {
         self.memory.0.store(map.memory_bytes(), Ordering::Relaxed);
         for handle in handles {
             **handle = Some(map.clone());

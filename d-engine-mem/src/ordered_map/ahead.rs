@@ -13,7 +13,7 @@ use super::pairs::Pair;
 
 /// Keys that are looked for together: more than lines that a processor waits for at a time, and few enough for what was
 /// brought to stay until it is used.
-pub(super) const GROUP: usize = 32;
+pub(crate) const GROUP: usize = 32;
 const CACHE_LINE: usize = 64;
 
 /// Where a key is, as far as that is known without a look at any pair: it may be elsewhere by the time it is used.

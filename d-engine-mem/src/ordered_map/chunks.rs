@@ -7,7 +7,7 @@ use bytes::Bytes;
 use d_engine_core::compact_bytes;
 
 use super::leaf::{Hashing, Leaf};
-use super::{CHUNK_FILL, CHUNK_MIN};
+use super::{CHUNK_FILL, CHUNK_MAX, CHUNK_MIN, CHUNK_PACKED};
 
 /// Never without pairs; `first` is the first pair's key, kept here so that a search need not visit the leaf.
 #[derive(Debug, Clone)]
@@ -68,10 +68,14 @@ impl Chunks {
         behind.saturating_sub(1)
     }
 
-    /// Whether a key with this head belongs to the chunk `at` for certain, without a look at other keys.
-    pub(super) fn is_of(&self, at: usize, head: u128) -> bool {
-        let begins = self.heads.get(at).is_some_and(|first| *first < head);
-        begins && self.heads.get(at + 1).is_none_or(|next| head < *next)
+    /// Whether `key`, which has this head, belongs to the chunk. Keys are compared only if their heads are equal.
+    pub(super) fn is_of(&self, at: usize, head: u128, key: &[u8]) -> bool {
+        let begins_by_key = |at: usize| {
+            self.heads
+                .get(at)
+                .is_some_and(|first| first.cmp(&head).then_with(|| self.list[at].first[..].cmp(key)).is_le())
+        };
+        begins_by_key(at) && !begins_by_key(at + 1)
     }
 
     /// The head of the first key of a chunk.
@@ -103,6 +107,29 @@ impl Chunks {
         let chunk = &mut self.list[at];
         chunk.first = compact_bytes(&[chunk.leaf.nth(0).key()]);
         self.heads[at] = head(&chunk.first);
+    }
+
+    /// Makes room for a key of this rank in a full chunk, if a neighbour is about half empty. Returns the memory of both leaves before
+    /// and after.
+    ///
+    /// Keys that arrive in nearly ascending or descending order never return to the halves that a split leaves behind. So the leaf on
+    /// the far side of the key is packed, and the free space goes to where the keys arrive.
+    pub(super) fn make_room(&mut self, at: usize, rank: usize, hashing: &Hashing) -> Option<(usize, usize)> {
+        let is_ascending = rank >= CHUNK_MAX / 2;
+        let (behind, ahead) =
+            if is_ascending { (at.checked_sub(1), Some(at + 1)) } else { (Some(at + 1), at.checked_sub(1)) };
+        let len = |at: &usize| self.list.get(*at).map_or(CHUNK_MAX, |chunk| chunk.leaf.len());
+        // Only a few pairs move ahead. The stricter limit excludes the halves of a split, so random keys do not pay for that.
+        let other = behind.filter(|at| len(at) <= CHUNK_MAX * 5 / 8).or(ahead.filter(|at| len(at) < CHUNK_MAX / 2))?;
+        let left = at.min(other);
+        let memory = |list: &[Chunk]| list[left].leaf.memory_bytes() + list[left + 1].leaf.memory_bytes();
+        let before = memory(&self.list);
+        let sorted: Vec<_> = self.list[left].leaf.sorted().chain(self.list[left + 1].leaf.sorted()).collect();
+        let (lower, upper) = sorted.split_at(if is_ascending { CHUNK_PACKED } else { sorted.len() - CHUNK_PACKED });
+        [self.list[left].leaf, self.list[left + 1].leaf] =
+            [lower, upper].map(|pairs| Arc::new(Leaf::new(pairs, hashing)));
+        self.renew_first(left + 1);
+        Some((before, memory(&self.list)))
     }
 
     /// Moves the pairs of a small chunk into a neighbour with room, so that removals do not leave crumbs behind. Returns the

@@ -127,7 +127,7 @@ impl Leaf {
     }
 
     /// The pairs in ascending order.
-    fn sorted(&self) -> impl Iterator<Item = Pair<'_>> {
+    pub(super) fn sorted(&self) -> impl Iterator<Item = Pair<'_>> {
         self.ranked().iter().map(|place| self.at(usize::from(*place)))
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use d_engine_core::{Direction, KeyRange, WriteBatch};
-use d_engine_mem::OrderedMap;
+use d_engine_mem::{OrderedMap, SharedMap};
 
 #[test]
 fn views_stand_still_while_pairs_change_their_length_and_leaves_split_and_merge() {
@@ -43,4 +43,27 @@ fn views_stand_still_while_pairs_change_their_length_and_leaves_split_and_merge(
             assert!(view.scan(KeyRange::ALL, usize::MAX, Direction::Forward).into_iter().eq(then), "round {round}");
         }
     }
+}
+
+#[test]
+fn leaves_stay_full_when_keys_arrive_nearly_in_order() {
+    const KEYS: u64 = 40_000;
+    let memory = |key_of: fn(u64) -> u64| {
+        let mut map = OrderedMap::new();
+        for number in 0..KEYS {
+            map.insert(format!("key-{:09}", key_of(number)).into(), Bytes::from_static(&[0; 100]));
+        }
+        assert_eq!(map.len() as u64, KEYS);
+        SharedMap::new(map).memory_bytes() / KEYS
+    };
+    let ascending = memory(|n| n);
+    let others = [
+        memory(|n| n / 10 * 10 + n * 7 % 10),
+        memory(|n| n / 100 * 100 + n * 37 % 100),
+        memory(|n| if n == 0 { KEYS } else { n }),
+        memory(|n| n % 4 * KEYS + n),
+        memory(|n| KEYS - n),
+        memory(|n| if n < 256 { n } else { 2 * KEYS - n }),
+    ];
+    assert!(others.iter().all(|bytes| *bytes <= ascending * 108 / 100), "{others:?} against {ascending}");
 }
