@@ -70,7 +70,7 @@ pub(crate) fn evaluate(
         Some(last) if fresh => {
             book.last_applied = last.id();
             if tables.settings.history.is_some() {
-                past::keep(&changes, &mut batch);
+                past::keep(&changes, store, &mut batch);
             }
             deferred::keep(&mut deferred, &changes, tables.settings.history.is_some(), &mut batch);
             tables.write(&mut batch);

@@ -24,6 +24,9 @@
 //! `0x02` and `0x04` hold the history, if it is enabled. In an escaped key, `0x00` becomes `0x00 0xff`, so that keys
 //! sort correctly whatever follows them. Numbers in keys are big-endian for the same reason. Everything is in the same
 //! store, so that one batch updates records and bookkeeping atomically.
+//!
+//! The in-memory stores recognize the history by these keys, and keep it in an undo log. That requires a batch to write or delete a
+//! revision's `0x02` keys in the order of its list, directly followed by its `0x04` key. Any other order is correct, but slower.
 
 use std::ops::Bound;
 
@@ -340,10 +343,26 @@ fn put_escaped(out: &mut Vec<u8>, user_key: &[u8]) {
 /// What the keys of all earlier records of a user's key begin with.
 pub(crate) fn version_stem(user_key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + user_key.len() + KEY_END.len() + REVISION_LEN);
-    out.push(VERSION_PREFIX);
-    put_escaped(&mut out, user_key);
-    out.extend_from_slice(&KEY_END);
+    put_stem(&mut out, user_key);
     out
+}
+
+fn put_stem(out: &mut Vec<u8>, user_key: &[u8]) {
+    out.push(VERSION_PREFIX);
+    put_escaped(out, user_key);
+    out.extend_from_slice(&KEY_END);
+}
+
+/// Appends the result of [`version_key`].
+pub(crate) fn put_version_key(out: &mut Vec<u8>, user_key: &[u8], revision: u64) {
+    put_stem(out, user_key);
+    out.extend_from_slice(&revision.to_be_bytes());
+}
+
+/// Appends the result of [`revision_key`].
+pub(crate) fn put_revision_key(out: &mut Vec<u8>, revision: u64) {
+    out.push(REVISION_PREFIX);
+    out.extend_from_slice(&revision.to_be_bytes());
 }
 
 /// The key of the record that `revision` has replaced.
@@ -354,10 +373,9 @@ pub(crate) fn version_key(mut stem: Vec<u8>, revision: u64) -> Bytes {
 
 /// The key of what a revision has changed.
 pub(crate) fn revision_key(revision: u64) -> Bytes {
-    let mut out = BytesMut::with_capacity(1 + REVISION_LEN);
-    out.put_u8(REVISION_PREFIX);
-    out.put_u64(revision);
-    out.freeze()
+    let mut out = Vec::with_capacity(1 + REVISION_LEN);
+    put_revision_key(&mut out, revision);
+    out.into()
 }
 
 /// The key of a lease.

@@ -24,6 +24,8 @@ const GAP_MAX: Duration = Duration::from_millis(500);
 /// How many leases one expiry names, at first and at least: it is halved while proposals are lost, because one may be larger
 /// than the node takes.
 const EXPIRY_LEN: (usize, usize) = (16_384, 1_024);
+/// An expiry names no further leases once they have this many keys, because other writes wait while those are deleted.
+const EXPIRY_KEYS_MAX: u64 = 16_384;
 /// How many leases one note names.
 const NOTE_LEN: usize = 2_048;
 
@@ -123,8 +125,8 @@ impl LeaseClock {
         Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The commands to propose at `now`.
-    pub(crate) fn due(&mut self, now: Duration) -> Vec<KvCommand> {
+    /// The commands to propose at `now`. `keys_of` returns the number of keys that a lease has.
+    pub(crate) fn due(&mut self, now: Duration, keys_of: &dyn Fn(u64) -> u64) -> Vec<KvCommand> {
         if !self.leads {
             return Vec::new();
         }
@@ -134,7 +136,7 @@ impl LeaseClock {
         let mut commands = Vec::new();
         self.has_listened = gap > GAP_MAX && !self.has_listened;
         if !self.has_listened
-            && let Some(expire) = self.expire()
+            && let Some(expire) = self.expire(keys_of)
         {
             commands.push(expire);
         }
@@ -160,16 +162,18 @@ impl LeaseClock {
         }
     }
 
-    fn expire(&mut self) -> Option<KvCommand> {
+    fn expire(&mut self, keys_of: &dyn Fn(u64) -> u64) -> Option<KvCommand> {
         let mut leases = Vec::new();
-        let mut lost = false;
+        let (mut lost, mut keys) = (false, 0);
         while let Some((due, id)) = self.ends.first().copied()
             && due <= self.now
             && leases.len() < self.expiry_len
+            && keys < EXPIRY_KEYS_MAX
         {
             self.ends.pop_first();
             let Some(count) = self.counts.get_mut(&id) else { continue };
             leases.push(LeaseMark { id, began: count.began });
+            keys += keys_of(id);
             lost |= std::mem::replace(&mut count.proposed, true);
             count.due = self.now + RETRY_AFTER;
             self.ends.insert((count.due, id));

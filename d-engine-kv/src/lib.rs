@@ -19,6 +19,7 @@ mod digest;
 mod evaluate;
 mod fault;
 mod history_clock;
+mod history_ops;
 mod history_size;
 mod holds;
 mod inspect;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -39,8 +39,11 @@ use crate::watch::{Watches, snapshot_history};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The shorter interval under heavy writes, so that a watcher that reconnects resumes near the end of the history.
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of deferred-deletion steps per tick. Each step blocks writes for about a millisecond.
+/// The maximum number of deferred-deletion steps per tick.
 const SWEEPS_PER_TICK: usize = 16;
+/// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state. Ticks are
+/// 100 ms apart, and a smaller budget would keep a node over its quota for minutes after a large deletion.
+const TICK_BUDGET: Duration = Duration::from_millis(8);
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
@@ -75,6 +78,7 @@ pub struct KvStateMachine {
     /// Whether the revision bump that follows a restore is still pending. Readable while a chunk is being applied.
     awaits_jump: AtomicBool,
     compression: SnapshotCompression,
+    tick_budget: Duration,
     running: AtomicBool,
 }
 
@@ -154,6 +158,7 @@ impl KvStateMachine {
             store,
             access,
             compression: SnapshotCompression::None,
+            tick_budget: TICK_BUDGET,
             running: AtomicBool::new(false),
         })
     }
@@ -191,6 +196,14 @@ impl KvStateMachine {
     #[must_use]
     pub fn with_direct_deletions_max(self, keys: usize) -> Self {
         self.store.set_direct_keys_max(keys);
+        self
+    }
+
+    /// Sets the time for a tick's background work, so that tests do not depend on the speed of the machine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tick_budget(mut self, budget: Duration) -> Self {
+        self.tick_budget = budget;
         self
     }
 
@@ -263,7 +276,7 @@ impl KvStateMachine {
 
     /// Removes some compacted history, or measures some. After an error, the next tick tries again; the next chunk repeats a failed
     /// removal and reports its error.
-    fn maintain_history(&self) {
+    fn maintain_history(&self, has_time: &dyn Fn() -> bool) {
         // Checked first, because the exclusive lock waits for the readers of a store without views.
         if !read_lock(&self.applying).retention.has_work(&self.paging.holds) {
             return;
@@ -271,7 +284,7 @@ impl KvStateMachine {
         let mut live = write_lock(&self.applying);
         // After a failed write or snapshot installation, the store's history is unknown.
         if !live.stale {
-            let _ = live.retention.maintain(&*self.store, &self.paging.holds);
+            let _ = live.retention.maintain(&*self.store, &self.paging.holds, has_time);
             self.show_counts(&live);
         }
     }
@@ -600,9 +613,11 @@ impl StateMachine for KvStateMachine {
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
+        let started = Instant::now();
+        let has_time = || started.elapsed() < self.tick_budget;
         // After an error, the next tick tries again. If the store has failed, the next chunk reports that.
-        let _ = (0..SWEEPS_PER_TICK).all(|_| matches!(self.sweep(), Ok(true)));
-        self.maintain_history();
+        let _ = (0..SWEEPS_PER_TICK).all(|_| matches!(self.sweep(), Ok(true)) && has_time());
+        self.maintain_history(&has_time);
         let live = read_lock(&self.applying);
         let mut clock = self.clock();
         match (leads, clock.leases.leads()) {
@@ -625,9 +640,11 @@ impl StateMachine for KvStateMachine {
     }
 
     fn due(&self, now: Duration) -> Vec<Bytes> {
+        let live = read_lock(&self.applying);
+        let keys_of = |id: u64| live.tables.leases.get(id).map_or(0, |lease| lease.keys);
         let mut clock = self.clock();
         let history = clock.history.due(now);
-        clock.leases.due(now).iter().chain(&history).map(KvCommand::encode).collect()
+        clock.leases.due(now, &keys_of).iter().chain(&history).map(KvCommand::encode).collect()
     }
 
     fn limit_history(&self, bytes: u64) {

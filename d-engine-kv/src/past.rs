@@ -5,10 +5,11 @@
 //! no such change. Reads of the current revision never use this data.
 
 use bytes::Bytes;
-use d_engine_core::{Direction, Error, KvReject, KvView, Reader, Result, WriteBatch};
+use d_engine_core::{Direction, Error, KvReject, KvStore, KvView, Reader, Result, WriteBatch};
 
 use crate::change::Change;
-use crate::layout::{Bookkeeping, Place, StoreRange, VersionKey, revision_key, version_key, version_stem};
+use crate::history_ops::HistoryOps;
+use crate::layout::{Bookkeeping, Place, StoreRange, VersionKey, version_stem, with_store_key};
 use crate::record::Record;
 use crate::scan::Scan;
 use crate::tables::Settings;
@@ -17,18 +18,14 @@ const SUBJECT: &str = "key-value history";
 
 /// Adds the history of a chunk's changes to its batch. That includes changes that the same chunk compacts, because a paginated read
 /// may hold an earlier revision.
-pub(crate) fn keep(changes: &[Change], batch: &mut WriteBatch) {
+pub(crate) fn keep(changes: &[Change], store: &dyn KvStore, batch: &mut WriteBatch) {
+    let mut ops = HistoryOps::for_changes(changes.len());
     for group in changes.chunk_by(|left, right| left.revision == right.revision) {
         let revision = group[0].revision;
-        let mut keys = Vec::with_capacity(group.iter().map(|change| 4 + change.key.len()).sum());
-        for change in group {
-            let key = &change.key[1..];
-            batch.put(version_key(version_stem(key), revision), change.prev.clone().unwrap_or_default());
-            keys.extend_from_slice(&(key.len() as u32).to_le_bytes());
-            keys.extend_from_slice(key);
-        }
-        batch.put(revision_key(revision), keys);
+        group.iter().for_each(|change| ops.put_version(&change.key[1..], revision, change.prev.as_ref()));
+        ops.put_list(revision, group.iter().map(|change| &change.key[1..]));
     }
+    ops.add_to(batch, store.copies_short_values());
 }
 
 /// Checks that a revision other than the current one can be read.
@@ -38,6 +35,14 @@ pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> R
     }
     let first_revision = settings.history.ok_or(KvReject::NoHistory)?.first_revision();
     if revision < first_revision { Err(KvReject::Compacted { revision, first_revision }) } else { Ok(()) }
+}
+
+/// Returns the record that a user's key had at `revision`.
+pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Record>> {
+    match replaced_after(view, &version_stem(key), revision)? {
+        Some(replaced) => decode(replaced),
+        None => with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose(),
+    }
 }
 
 /// The stored record that the first change of a key after `revision` has replaced; `None`: there was no such change.

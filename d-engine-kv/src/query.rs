@@ -109,7 +109,11 @@ fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &P
             Err(reject) => return Ok(KvAnswer::Rejected(reject)),
         }
         let past = Past { view, revision, current: book.revision, waiting: &paging.waiting };
-        if !page.count_only {
+        if let Some(key) = range.span.single_key().filter(|_| range.after.is_none() && !page.count_only) {
+            if let Some(record) = past::record_at(view, key, revision)? {
+                page.take(key.clone(), record);
+            }
+        } else if !page.count_only {
             past.each(&keys, direction, page.limit, &mut |key, record| page.take(key, record) && !page.more)?;
         }
         if page.count_only || page.with_count && page.more {

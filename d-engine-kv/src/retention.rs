@@ -9,23 +9,23 @@ use d_engine_core::{Direction, KvStore, Result, WriteBatch};
 
 use crate::change::Change;
 use crate::deferred::Deferred;
+use crate::history_ops::HistoryOps;
 use crate::history_size::{self, HistorySize};
 use crate::holds::Holds;
-use crate::layout::{StoreRange, revision_key, version_key, version_stem};
+use crate::layout::StoreRange;
 use crate::past::{KeysOf, revision_of};
 use crate::scan::{Present, Scan};
 use crate::tables::Kept;
 
 /// Changes that one background step removes. Readers of an in-memory store wait for one step at most.
-const REMOVED_PER_STEP: usize = 4_096;
-/// With a tick every 100 ms, an idle replica removes about 250,000 changes per second.
-const STEPS_PER_TICK: usize = 6;
+const REMOVED_PER_STEP: usize = 1_024;
+/// With a tick every 100 ms, an idle replica removes up to 250,000 changes per second.
+const STEPS_PER_TICK: usize = 24;
 /// Changes that a chunk removes at most.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
-/// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one short step: all of its steps
-/// would stall the writes for tens of milliseconds. Other changes do not count, so a node that is over its quota frees memory quickly.
+/// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one step.
+/// Other changes do not count, so a node that is over its quota frees memory quickly.
 const BUSY_PUTS: Range<usize> = 100..REMOVED_PER_CHUNK_MAX / 2;
-const REMOVED_PER_BUSY_TICK: usize = 1_024;
 /// Holds may always keep this many bytes of compacted history, however low the limit on history is.
 const HELD_BYTES_MIN: u64 = 32 << 20;
 
@@ -117,15 +117,12 @@ impl Retention {
         self.removable_through(holds).is_some() || self.size.is_surveying()
     }
 
-    /// Does the background work of one tick.
-    pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds) -> Result<()> {
-        let (steps, removed_per_step) = match BUSY_PUTS.contains(&std::mem::take(&mut self.puts)) {
-            true => (1, REMOVED_PER_BUSY_TICK),
-            false => (STEPS_PER_TICK, REMOVED_PER_STEP),
-        };
-        for _ in 0..steps {
+    /// Does the background work of one tick: one step, and more while there is time.
+    pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds, has_time: &dyn Fn() -> bool) -> Result<()> {
+        let steps = if BUSY_PUTS.contains(&std::mem::take(&mut self.puts)) { 1 } else { STEPS_PER_TICK };
+        for _ in (0..steps).take_while(|step| *step == 0 || has_time()) {
             let mut batch = WriteBatch::new();
-            match self.plan(store, holds, removed_per_step, &mut batch)? {
+            match self.plan(store, holds, REMOVED_PER_STEP, &mut batch)? {
                 Some(removal) => {
                     if !batch.ops.is_empty() {
                         store.write(batch)?;
@@ -169,28 +166,33 @@ impl Retention {
         let first = partial.as_ref().map_or(through, |(revision, _)| *revision) + 1;
         let view = Present(store);
         let mut scan = Scan::new(&view, StoreRange::revisions(first, last + 1), Direction::Forward, left);
+        let (mut ops, mut is_complete) = (HistoryOps::for_changes(left), false);
         while left > 0 {
             let (revision, keys) = match partial.take() {
                 Some(partial) => partial,
                 None => match scan.next_pair()? {
                     Some((stored, keys)) => (revision_of(&stored)?, keys),
-                    None => return Ok(Some(Removal { through: last, partial, is_complete: self.kept.is_none() })),
+                    None => {
+                        (through, is_complete) = (last, self.kept.is_none());
+                        break;
+                    }
                 },
             };
             let (mut rest, before) = (KeysOf::new(&keys), left);
             for key in rest.by_ref().take(before) {
-                batch.delete(version_key(version_stem(key?), revision));
+                ops.delete_version(key?, revision);
                 left -= 1;
             }
             if rest.unread().is_empty() {
                 // Deleted last, because it is the only way to find the versions after a restart.
-                batch.delete(revision_key(revision));
+                ops.delete_list(revision);
                 (through, left) = (revision, left.min(before - 1));
             } else {
                 partial = Some((revision, keys.slice_ref(rest.unread())));
             }
         }
-        Ok(Some(Removal { through, partial, is_complete: false }))
+        ops.add_to(batch, store.copies_short_values());
+        Ok(Some(Removal { through, partial, is_complete }))
     }
 
     /// The last revision whose history may be removed, unless that has been done.

@@ -1,4 +1,4 @@
-//! Benchmarks of the state machine on the memory and file stores: applying, reads, watchers, leases, memory and snapshots.
+//! Benchmarks of the state machine on the memory and file stores: applying, reads, watchers, history, leases, memory and snapshots.
 //!
 //! `cargo bench -p d-engine-kv --bench machine [-- FILTER]` takes less than five minutes. Criterion measures `apply`.
 //! The other benchmarks measure ratios, peaks and maximum times, which Criterion cannot express, so each prints a line
@@ -10,6 +10,7 @@
 
 mod allocations;
 mod figures;
+mod history;
 mod leases;
 mod memory;
 mod reads;
@@ -44,6 +45,7 @@ fn main() {
     for (name, part) in [
         ("gets", reads::measure as fn()),
         ("watchers", watchers::measure),
+        ("history", history::measure),
         ("leases", leases::measure),
         ("memory", memory::measure),
         ("snapshots", snapshot::measure),

@@ -1,12 +1,19 @@
 //! The memory overhead per key-value pair.
 
+use d_engine_core::StateMachine;
+
 use crate::allocations;
 use crate::figures::{Target, report};
-use crate::replica::{CHUNK, LARGE, Replica, SMALL, Store, key};
+use crate::replica::{CHUNK, LARGE, Replica, SMALL, Store, key, put};
 
 const KEYS: u64 = 1_000_000;
 
 pub(crate) fn measure() {
+    by_insertion_order("ascending", |n| n);
+    by_insertion_order("nearly ascending", |n| n / 100 * 100 + n * 37 % 100);
+    by_insertion_order("ascending below another key", |n| if n == 0 { KEYS } else { n });
+    by_insertion_order("descending", |n| KEYS - n);
+    by_insertion_order("random", |n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32).pow(2) % 999_999_937);
     for value in [SMALL, LARGE] {
         allocations::count();
         let mut replica = Replica::with_keys(Store::Mem, KEYS, value);
@@ -24,4 +31,17 @@ pub(crate) fn measure() {
         tell("after twice as many random puts");
         allocations::stop();
     }
+}
+
+fn by_insertion_order(name: &str, key_of: fn(u64) -> u64) {
+    let mut replica = Replica::new(Store::Mem);
+    replica.machine = replica.machine.with_watch_history(0);
+    allocations::count();
+    for first in (0..KEYS).step_by(CHUNK) {
+        let chunk = (first..first + CHUNK as u64).map(|n| replica.entry(&put(key_of(n), &[b'v'; 100]))).collect();
+        replica.apply(chunk);
+    }
+    let bytes = allocations::live() as f64 / replica.machine.len() as f64;
+    allocations::stop();
+    report(&format!("memory per key, 100-byte values, {name}"), bytes, "bytes", Target::Below(175.0));
 }

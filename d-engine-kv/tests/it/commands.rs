@@ -48,7 +48,7 @@ fn put() -> impl Strategy<Value = KvPut> {
     })
 }
 
-fn range() -> impl Strategy<Value = KvRange> {
+pub(crate) fn range() -> impl Strategy<Value = KvRange> {
     (span(), option::of(key()), 0u32..5, any::<[bool; 4]>()).prop_map(
         |(span, after, limit, [reverse, keys_only, count_only, with_count])| {
             let mut range = KvRange::new(span);
@@ -120,12 +120,12 @@ fn command() -> impl Strategy<Value = KvCommand> {
 /// Where a request stands in a session: which of those opened before it, and its numbers.
 type Place = Option<(usize, u64, u64)>;
 
-fn requests() -> impl Strategy<Value = Vec<KvRequest>> {
+pub(crate) fn requests() -> impl Strategy<Value = Vec<KvRequest>> {
     requests_of(command())
 }
 
 /// Starts with history and leases, and has more keys and more deletions than [`requests`].
-fn deletions() -> impl Strategy<Value = Vec<KvRequest>> {
+pub(crate) fn deletions() -> impl Strategy<Value = Vec<KvRequest>> {
     let grant = |id| KvCommand::LeaseGrant { id, ttl_ms: 5 };
     let attach = |(key, id): (Bytes, u64)| {
         let mut put = KvPut::new(key, "x");
@@ -185,7 +185,7 @@ fn request(index: u64, command: KvCommand, place: Place, opened: &mut Vec<u64>) 
     KvRequest::new(command, header)
 }
 
-fn entries(requests: &[KvRequest]) -> Vec<Entry> {
+pub(crate) fn entries(requests: &[KvRequest]) -> Vec<Entry> {
     (1..).zip(requests).map(|(index, request)| Entry::new(index, 1, EntryKind::Command, request.encode())).collect()
 }
 

@@ -9,12 +9,12 @@ use d_engine_core::{
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
 
-use crate::support::{apply, check_digest, machine, machine_without_views, outcomes, put};
+use crate::support::{apply, check_digest, machine, machine_on, machine_without_views, outcomes, put};
 
 /// A state with a lease, a session that has one result, and history of which a part is compacted but still stored.
 fn filled() -> (KvStateMachine, MemKvStore) {
     let store = MemKvStore::new();
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     let lease = KvCommand::LeaseGrant { id: 7, ttl_ms: 1_000 };
     let history = KvCommand::HistoryLimit { keep_ms: Some(0) };
     outcomes(&machine, 1, &[KvCommand::SessionOpen, lease, history, put("a", "1"), put("a", "2")]);

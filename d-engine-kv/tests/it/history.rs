@@ -9,7 +9,7 @@ use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
 
 use crate::support::mailbox::{from, watch, watch_with};
-use crate::support::{self, TestStore, ask, delete, digest, install, machine, outcomes, put, snapshot};
+use crate::support::{self, TestStore, ask, delete, digest, install, machine, machine_on, outcomes, put, snapshot};
 
 const ON: KvCommand = KvCommand::HistoryLimit { keep_ms: Some(0) };
 
@@ -89,7 +89,7 @@ fn earlier_revisions_can_be_read_until_they_are_compacted() {
 #[test]
 fn what_is_not_kept_any_more_leaves_the_store() {
     let store = MemKvStore::new();
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
     outcomes(&machine, 1, &[ON]);
     for n in 0..1_000 {
@@ -108,14 +108,14 @@ fn what_is_not_kept_any_more_leaves_the_store() {
 fn a_large_revision_is_removed_in_steps_without_writes_and_after_a_restart() {
     let store = MemKvStore::new();
     let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     run(&machine, &(0..30_000).map(|n| put(&n.to_string(), "x")).collect::<Vec<_>>());
     run(&machine, &[ON, KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, false))]);
     run(&machine, &[KvCommand::Compact { revision: 30_001 }]);
     machine.leadership(false, Duration::ZERO);
     assert!((1..10_000).contains(&len()), "{}", len());
     drop(machine);
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     tick(&machine, false, 0);
     assert_eq!((len(), history_bytes(&machine)), (0, 0));
 }
@@ -124,7 +124,7 @@ fn a_large_revision_is_removed_in_steps_without_writes_and_after_a_restart() {
 fn a_tick_removes_little_while_many_puts_arrive_but_not_while_only_deletes_do() {
     let store = MemKvStore::new();
     let len = || store.scan(KeyRange::from(&[2]), usize::MAX, Direction::Forward).unwrap().len();
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     let puts = |count: u32| (0..count).map(|n| put(&n.to_string(), "x")).collect::<Vec<_>>();
     let changes_removed_by_tick_after = |commands: &[KvCommand]| {
         run(&machine, commands);
@@ -154,14 +154,14 @@ fn chunks_remove_history_faster_than_they_add_it() {
 fn the_leader_compacts_history_that_exceeds_its_limit_also_after_a_restart() {
     const LIMIT: u64 = 100_000;
     let store = MemKvStore::new();
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     run(&machine, &[KvCommand::HistoryLimit { keep_ms: Some(600_000) }]);
     run(&machine, &vec![put("k", &"x".repeat(1_000)); 500]);
     let before = history_bytes(&machine);
     assert!((500_000..600_000).contains(&before), "{before}");
     drop(machine);
 
-    let machine = KvStateMachine::new(store).unwrap();
+    let machine = machine_on(store);
     tick(&machine, false, 0);
     assert_eq!(history_bytes(&machine), before);
     machine.limit_history(LIMIT);
@@ -178,7 +178,7 @@ fn the_leader_compacts_history_that_exceeds_its_limit_also_after_a_restart() {
 fn ages_survive_leader_changes_and_restarts() {
     let start = || {
         let store = MemKvStore::new();
-        let machine = KvStateMachine::new(store.clone()).unwrap();
+        let machine = machine_on(store.clone());
         run(&machine, &[KvCommand::HistoryLimit { keep_ms: Some(100_000) }, put("k", "old"), put("k", "new")]);
         (store, machine)
     };
@@ -191,7 +191,7 @@ fn ages_survive_leader_changes_and_restarts() {
 
     let (store, _) = start();
     let is_kept_after_25_s = |_| {
-        let machine = KvStateMachine::new(store.clone()).unwrap();
+        let machine = machine_on(store.clone());
         (0..=25).for_each(|second| tick(&machine, true, second));
         at(&machine, 1).is_ok()
     };
@@ -279,7 +279,7 @@ fn watches_begin_in_the_past_also_after_a_restart_and_on_a_snapshot() {
     for has_views in [true, false] {
         let store = MemKvStore::new();
         let open = || match has_views {
-            true => KvStateMachine::new(store.clone()).unwrap().with_watch_history(1_000),
+            true => machine_on(store.clone()).with_watch_history(1_000),
             false => KvStateMachine::new(TestStore::without_views(store.clone())).unwrap().with_watch_history(1_000),
         };
         let machine = open();

@@ -10,7 +10,7 @@ use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery
 use d_engine_kv::KvStateMachine;
 
 use crate::support::mailbox::{Mailbox, from, watch, watch_with};
-use crate::support::{TestStore, apply, ask, digest, entries, outcomes, put, value};
+use crate::support::{TestStore, apply, ask, digest, entries, machine_on, outcomes, put, value};
 
 const KEYS: usize = 6_000;
 
@@ -20,7 +20,7 @@ fn key(number: usize) -> String {
 
 /// Applies `first`, grants lease 1, and attaches the keys to it.
 fn filled(store: &TestStore, first: KvCommand, value: &'static [u8]) -> KvStateMachine {
-    let machine = KvStateMachine::new(store.clone()).unwrap();
+    let machine = machine_on(store.clone());
     let leased = |number| {
         let mut put = KvPut::new(key(number), value);
         put.lease = LeaseChoice::Attach(1);
@@ -75,7 +75,7 @@ fn a_large_deletion_writes_small_batches_and_ends_in_the_same_bytes() {
         assert_eq!(run(&machine, put(&key(500), "again")), run(&direct, put(&key(500), "again")));
 
         // As after a crash in the middle of the sweep.
-        let machine = KvStateMachine::new(store.clone()).unwrap();
+        let machine = machine_on(store.clone());
         assert_eq!((value(&machine, &key(KEYS - 1)), digest(&machine)), (None, digest(&direct)));
         machine.leadership(false, Duration::ZERO);
         assert!(store.batches()[2..].iter().all(|batch| batch.ops.len() <= 3 * 1_024 + 1));
@@ -173,4 +173,30 @@ fn without_history_a_deletion_beyond_the_buffer_ends_only_the_watchers_of_its_ke
     run(&machine, put("quiet", ""));
     assert_eq!(hit.end(), WatchEnd::Slow { next_revision: revision });
     assert_eq!(quiet.changes(1)[0].0, revision + 1);
+}
+
+#[test]
+fn a_tick_that_is_out_of_time_takes_one_step_of_each_kind() {
+    let store = TestStore::with_views();
+    let machine = filled(&store, history(), b"v").with_tick_budget(Duration::ZERO);
+    run(&machine, KvCommand::DeleteRange(delete_all()));
+    run(&machine, KvCommand::Compact { revision: KEYS as u64 });
+    let before = store.batches().len();
+    machine.leadership(false, Duration::ZERO);
+    assert_eq!(store.batches().len() - before, 2);
+}
+
+#[test]
+fn leases_with_many_keys_expire_over_several_ticks() {
+    let machine = crate::support::machine();
+    let grants = (1..=100).map(|id| KvCommand::LeaseGrant { id, ttl_ms: 1_000 });
+    let leased = |number| KvPut::new(key(number), "").lease(LeaseChoice::Attach(1 + number as u64 % 100));
+    outcomes(&machine, 1, &grants.chain((0..20_000).map(leased).map(KvCommand::PutWith)).collect::<Vec<_>>());
+    machine.leadership(true, Duration::ZERO);
+    let expiries = (0..15).flat_map(|tick| machine.due(Duration::from_millis(100 * tick)));
+    let keys_left = expiries.map(|expiry| {
+        run(&machine, KvCommand::decode(&expiry).unwrap());
+        machine.len()
+    });
+    assert_eq!(keys_left.collect::<Vec<_>>(), [3_600, 0]);
 }

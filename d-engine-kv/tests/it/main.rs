@@ -15,5 +15,6 @@ mod past_pages;
 mod sessions;
 mod snapshot;
 mod support;
+mod undo_log;
 mod watch;
 mod watch_history;

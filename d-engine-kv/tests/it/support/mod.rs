@@ -59,7 +59,12 @@ pub(crate) fn entries(first: u64, commands: &[KvCommand]) -> Vec<Entry> {
 }
 
 pub(crate) fn machine() -> KvStateMachine {
-    KvStateMachine::new(MemKvStore::new()).unwrap()
+    machine_on(MemKvStore::new())
+}
+
+/// Its ticks never run out of time.
+pub(crate) fn machine_on(store: impl KvStore) -> KvStateMachine {
+    KvStateMachine::new(store).unwrap().with_tick_budget(std::time::Duration::MAX)
 }
 
 pub(crate) fn machine_without_views() -> KvStateMachine {
