@@ -1,6 +1,7 @@
-//! The etcd API of d-engine: its rates beside etcd's, and the cost of watchers, leases and history.
+//! The etcd API of d-engine: its throughput and CPU time compared with etcd's, and the cost of watchers, leases and history.
 
 pub(crate) mod calls;
+mod cpu;
 mod history;
 mod leases;
 mod rates;
@@ -25,6 +26,8 @@ const CLIENTS: usize = 100;
 enum Part {
     /// Puts and linearizable gets of 100 callers, on d-engine and on etcd
     Rates,
+    /// The servers' CPU time per request, at full load and at 200 requests/s
+    Cpu,
     /// One put reaches many watchers
     Watchers,
     /// Many leases are kept alive
@@ -44,10 +47,10 @@ pub(crate) struct Etcd {
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Rates, Part::Watchers, Part::Leases, Part::History])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Rates, Part::Cpu, Part::Watchers, Part::Leases, Part::History])]
     only: Vec<Part>,
     /// Seconds of each round of load
-    #[arg(long, default_value_t = 1.5, value_parser = crate::seconds)]
+    #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
     seconds: f64,
     /// Rounds of each side of a comparison, after a warm-up round
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
@@ -74,6 +77,7 @@ impl Etcd {
             let dir = tempfile::tempdir_in(&self.dir)?;
             let rows = match part {
                 Part::Rates => rates::measure(self, &program, dir.path()).await,
+                Part::Cpu => cpu::measure(self, &program, dir.path()).await,
                 Part::Watchers => watchers::measure(self, &program, dir.path()).await,
                 Part::Leases => leases::measure(self, &program, dir.path()).await,
                 Part::History => history::measure(self, &program, dir.path()).await,
@@ -89,12 +93,11 @@ impl Etcd {
         sides: [S; 2],
         round: impl AsyncFn(&S, &Load) -> Result<Round>,
     ) -> Result<([Figures; 2], f64)> {
-        let load = Load {
-            clients: CLIENTS,
-            rate: None,
-            round: Duration::from_secs_f64(self.seconds),
-            rounds: self.rounds as usize,
-        };
+        let load = self.load(None);
         alternate(&load, async |side, _| round(&sides[side], &load).await).await
+    }
+
+    fn load(&self, rate: Option<u64>) -> Load {
+        Load { clients: CLIENTS, rate, round: Duration::from_secs_f64(self.seconds), rounds: self.rounds as usize }
     }
 }

@@ -83,6 +83,11 @@ impl Round {
         self.cost += used;
     }
 
+    /// Counts only the cost of other processes.
+    pub fn set_cost(&mut self, used: Cost) {
+        self.cost = used;
+    }
+
     /// The whole round as JSON, for [`Round::from_json`].
     #[must_use]
     pub fn json(&self) -> Value {

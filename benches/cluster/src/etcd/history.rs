@@ -32,7 +32,7 @@ pub(super) async fn measure(options: &Etcd, program: &Path, dir: &Path) -> Resul
     Ok(vec![
         stated(&format!("native puts per second, {CLIENTS} callers: history on"), with.median()),
         stated(&format!("native puts per second, {CLIENTS} callers: history off"), without.median()),
-        at_least("native puts: history on ÷ off", ratio, 0.85),
+        at_least("native puts: history on ÷ off", ratio, 0.9),
         stated(
             &format!("history: bytes of a node's memory for each change of a value of {HOT_VALUE_BYTES} bytes"),
             (resident[0] - resident[1]) / options.changes as f64,
