@@ -1,8 +1,11 @@
 //! Tracks members whose addresses change, and updates the cluster.
 //!
-//! An address that a member is configured to advertise is accepted immediately. A mere listen address may not be
-//! reachable by others, so it is accepted only when another member reaches the node there and its address in the
-//! membership does not respond.
+//! A member moves to the address that it is configured to advertise. A mere listen address may not be reachable by
+//! others, so it is accepted only when another member reaches the node there and its address in the membership does
+//! not respond.
+//!
+//! Either way, the process must have every entry that the member has acknowledged. An older copy of the data directory
+//! would otherwise take the address while the member is down, and automatic repair would then replace the member with it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,7 +66,9 @@ impl NodeCore {
                 self.config.node.advertise.clone().map(|address| (status.node, (status.identity.incarnation, address)));
             for (node, (incarnation, address)) in said.into_iter().chain(own) {
                 let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
-                if member.is_some_and(|member| member.address != address) {
+                if let Some(member) = member.filter(|member| member.address != address)
+                    && (node == status.node || self.has_the_members_log(member, &address, status).await)
+                {
                     self.move_member(node, address, leads).await;
                 }
             }
@@ -83,7 +88,9 @@ impl NodeCore {
                     continue;
                 }
             };
-            if self.in_cluster(|cluster| cluster.addresses.is_settled(member.node, &found)) {
+            if self.in_cluster(|cluster| cluster.addresses.is_settled(member.node, &found))
+                && self.has_the_members_log(member, &found, status).await
+            {
                 self.move_member(member.node, found, leads).await;
             }
         }
@@ -92,6 +99,16 @@ impl NodeCore {
     async fn answers_at_its_address(&self, member: &Member) -> bool {
         let answer = self.transport.ask_status(member.node, &member.address).await;
         answer.is_ok_and(|theirs| (theirs.node, theirs.incarnation) == (member.node, member.incarnation))
+    }
+
+    /// Asks the process that is connected as `member`, or else the one at `address`. `status` must predate the call.
+    async fn has_the_members_log(&self, member: &Member, address: &str, status: &Status) -> bool {
+        let acknowledged = status.peers.iter().find(|peer| peer.node == member.node).map_or(0, |peer| peer.matched);
+        let reached = self.transport.reached_at(member.node);
+        let response = self.transport.ask_status(member.node, reached.as_deref().unwrap_or(address)).await;
+        response.is_ok_and(|theirs| {
+            theirs.incarnation == member.incarnation && !theirs.has_failed() && theirs.last >= acknowledged
+        })
     }
 
     async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {

@@ -18,6 +18,7 @@ const SAMPLE: &[&str] = &[
     "late-network@all",
     "over-quota@all",
     "flipped-state@leader+emptied@follower",
+    "cloned@leader+killed@leader",
     "repair@leader+emptied@leader",
     "damaged-state@leader+full@leader",
     "grown:emptied@leader+late-network@leader",
