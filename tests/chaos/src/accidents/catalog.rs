@@ -28,6 +28,10 @@ pub(super) struct Accident {
     /// Whether the accident needs more than 1 MiB of data, and slow snapshot transfers.
     pub(super) needs_ballast: bool,
     pub(super) needs_tmpfs: bool,
+    /// Whether a victim falls behind, and receives the leader's snapshot.
+    pub(super) needs_snapshot: bool,
+    /// Whether a new node joins.
+    pub(super) adds_node: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -66,6 +70,8 @@ const PLAIN: Accident = Accident {
     hits_all: false,
     needs_ballast: false,
     needs_tmpfs: false,
+    needs_snapshot: false,
+    adds_node: false,
 };
 
 /// The accidents of a pair begin in this order, and end in it too. Those that need a working cluster come first, and a node's return
@@ -80,10 +86,22 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     },
     // Operations
     Accident { name: "download", begin: All(scripts::remove_user_during_download), needs_ballast: true, ..PLAIN },
-    Accident { name: "rolling-restart", begin: All(scripts::restart_in_turn), needs_ballast: true, ..PLAIN },
+    Accident {
+        name: "rolling-restart",
+        begin: All(scripts::restart_in_turn),
+        needs_snapshot: true,
+        needs_ballast: true,
+        ..PLAIN
+    },
     Accident { name: "removed-address", begin: All(scripts::write_past_removed_node), ..PLAIN },
-    Accident { name: "join", begin: All(scripts::begin_join), needs_ballast: true, ..PLAIN },
-    Accident { name: "transfer", begin: All(scripts::begin_transfer), needs_ballast: true, ..PLAIN },
+    Accident { name: "join", begin: All(scripts::begin_join), adds_node: true, needs_ballast: true, ..PLAIN },
+    Accident {
+        name: "transfer",
+        begin: All(scripts::begin_transfer),
+        needs_snapshot: true,
+        needs_ballast: true,
+        ..PLAIN
+    },
     Accident { name: "repair", begin: All(scripts::begin_rejoin), harm: Harm::Emptied, needs_ballast: true, ..PLAIN },
     Accident { name: "restarts", begin: All(scripts::restart_often), ..PLAIN },
     // Volumes and files

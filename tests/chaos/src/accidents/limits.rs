@@ -2,6 +2,7 @@
 
 use super::catalog::Harm;
 use super::plan::Trial;
+use super::site::NODES;
 use crate::network::Id;
 
 pub(super) struct Limit {
@@ -52,7 +53,11 @@ pub(super) const LIMITS: &[Limit] = &[
         name: "a bit flips in one node, and another differs or loses data",
         reason: "no majority can tell which of the remaining states is correct",
         outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
-        applies: |trial, _| losses(trial) > 1 && !trial.harmed(Harm::Diverged).is_empty(),
+        applies: |trial, _| {
+            // The snapshot of a diverged leader makes its receiver differ too.
+            let differing = trial.victims(|accident| accident.harm.is_loss() || accident.needs_snapshot);
+            differing.len() > 1 && !trial.harmed(Harm::Diverged).is_empty()
+        },
         allows: &[Operator],
     },
     Limit {
@@ -109,9 +114,10 @@ impl Limits {
         self.0.iter().any(|limit| limit.allows.contains(&allowance))
     }
 
-    /// The nodes that may serve the flipped value. Any victim may have received it in a snapshot.
+    /// The nodes that may serve the flipped value. Any victim, and a node that joins, may have received it in a snapshot.
     pub(super) fn may_diverge(&self, trial: &Trial) -> Vec<Id> {
-        trial.victims(|_| self.allow(WrongValue)).into_iter().collect()
+        let joined = trial.any(|accident| accident.adds_node).then_some(NODES.len() as Id + 1);
+        trial.victims(|_| true).into_iter().chain(joined).filter(|_| self.allow(WrongValue)).collect()
     }
 
     pub(super) fn names(&self) -> Vec<&'static str> {
