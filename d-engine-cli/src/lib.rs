@@ -58,8 +58,8 @@ Start a three-node cluster manually (in production, run each node on its own mac
 
 Exit codes:
   0  success
-  1  the command failed and had no effect; for `demo`: a check failed; for `status`: the cluster cannot accept writes, or the nodes
-     belong to different clusters; for `doctor`: a problem was found; for `log check`: the log is corrupt; for `serve`: the node
+  1  the command failed and had no effect; for `demo`: a check failed; for `status`: the cluster cannot accept writes, or a member
+     needs an operator; for `doctor`: a problem was found; for `log check`: the log is corrupt; for `serve`: the node
      could not start, or has failed
   2  invalid flags, configuration or input
   3  the key or lease does not exist, or does not have the expected value; for `txn`: the `else` branch ran
