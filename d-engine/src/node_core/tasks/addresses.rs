@@ -4,8 +4,9 @@
 //! others, so it is accepted only when another member reaches the node there and its address in the membership does
 //! not respond.
 //!
-//! Either way, the process must have every entry that the member has acknowledged. An older copy of the data directory
-//! would otherwise take the address while the member is down, and automatic repair would then replace the member with it.
+//! Either way, the process must have every entry that the member has acknowledged to this leader. An older copy of the data
+//! directory would otherwise take the address while the member is down, and automatic repair would then replace the member with it.
+//! A leader that was elected later has no such evidence, and cannot distinguish the copy from a member that has moved.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
