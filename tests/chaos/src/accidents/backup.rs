@@ -62,7 +62,9 @@ pub(super) fn configure(site: &mut Site, directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory.join("store"))?;
     set_reachable(directory, true)?;
     let url = format!("url=file://{}/share/backup", directory.display());
-    let flags = [&url, "interval_s=1", "base_interval_s=10"].map(|setting| format!("--set=backup.{setting}"));
+    // During an outage of the store, the backlog must stay within the bound on the log that the trial checks.
+    let flags = [&url, "interval_s=1", "base_interval_s=10", "backlog_bytes=1048576"]
+        .map(|setting| format!("--set=backup.{setting}"));
     site.machines.values_mut().for_each(|machine| machine.flags.extend(flags.clone()));
     site.circumstances.flags.extend(flags);
     Ok(())
