@@ -56,7 +56,8 @@ pub(super) const LIMITS: &[Limit] = &[
         applies: |trial, _| {
             // The snapshot of a diverged leader makes its receiver differ too.
             let differing = trial.victims(|accident| accident.harm.is_loss() || accident.needs_snapshot);
-            differing.len() > 1 && !trial.harmed(Harm::Diverged).is_empty()
+            (differing.len() > 1 || trial.any(|accident| accident.adds_node))
+                && !trial.harmed(Harm::Diverged).is_empty()
         },
         allows: &[Operator],
     },
