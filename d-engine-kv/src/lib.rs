@@ -29,6 +29,7 @@ mod lease_clock;
 mod leases;
 mod machine;
 mod outcome_buffer;
+mod overflow;
 mod overlay;
 mod past;
 mod past_range;

@@ -26,6 +26,7 @@ use crate::evaluate::evaluate;
 use crate::history_clock::{AGES_NODE, HistoryClock};
 use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
 use crate::lease_clock::LeaseClock;
+use crate::overflow::OverflowStore;
 use crate::overlay::Deferral;
 use crate::query::{Paging, answer};
 use crate::record::Record;
@@ -128,7 +129,7 @@ impl KvStateMachine {
     /// # Errors
     /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
-        let store = Arc::new(SweptStore::open(store)?);
+        let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
         let book = Bookkeeping::open(&Present(&*store))?;
         let tables = Tables::load(&Present(&*store))?;
         let has_views = store.with_view(&mut |_| Ok(()))?;

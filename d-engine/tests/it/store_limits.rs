@@ -1,26 +1,39 @@
-//! A write that one member's store cannot hold never enters the log.
+//! A write that one member's store cannot hold never enters the log, and no accepted write stops that member.
 
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine::file::FileKvStore;
 use d_engine::key_value::AppError;
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::app::{Context, Failure, View};
 use d_engine::storage::{
-    Backend, BackendOptions, Bytes, Direction, KeyRange, KvStorageEngine, KvStore, Result, StoreLimits, WriteBatch,
-    WriteOp,
+    Backend, BackendOptions, Bytes, Direction, KeyRange, KvStorageEngine, KvStore, KvView, Result, StoreLimits,
+    WriteBatch, WriteOp,
 };
-use d_engine::{ClientError, Handler, KvCommand, KvStateMachine, NodeConfig, Put, Reason, Txn};
+use d_engine::{ClientError, Delete, Handler, KvCommand, KvStateMachine, NodeConfig, Put, Range, Reason, Txn};
+use d_engine_core::command::{AccessRights, KeySpan};
 
 use crate::support::{
-    OverTcp, builder, client_of, digests_are_equal, eventually, make_leader, ready, shut_down, until,
+    OverTcp, builder, client_of, digests_are_equal, eventually, make_leader, purge_beyond, ready, shut_down, until,
+    until_voter,
 };
 
 const LIMITS: StoreLimits = StoreLimits::LOWEST;
 
 /// Panics on a pair that exceeds its limits, as some databases do.
-#[derive(Default)]
-struct Small(MemKvStore);
+struct Small(Box<dyn KvStore>);
+
+impl Default for Small {
+    fn default() -> Self {
+        Self(Box::new(MemKvStore::new()))
+    }
+}
+
+fn assert_fits(key: &[u8], value: &[u8]) {
+    let (key, value) = (key.len(), value.len());
+    assert!(key <= LIMITS.key_bytes() && value <= LIMITS.value_bytes(), "a key of {key} bytes, and a value of {value}");
+}
 
 impl KvStore for Small {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -34,18 +47,22 @@ impl KvStore for Small {
     fn write(&self, batch: WriteBatch) -> Result<()> {
         for op in &batch.ops {
             if let WriteOp::Put(key, value) = op {
-                assert!(key.len() <= LIMITS.key_bytes() && value.len() <= LIMITS.value_bytes());
+                assert_fits(key, value);
             }
         }
         self.0.write(batch)
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
+        self.0.replace_all(&mut sorted.inspect(|pair| pair.iter().for_each(|(key, value)| assert_fits(key, value))))
     }
 
     fn flush(&self) -> Result<()> {
-        Ok(())
+        self.0.flush()
+    }
+
+    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        self.0.with_view(f)
     }
 
     fn store_limits(&self) -> StoreLimits {
@@ -121,7 +138,9 @@ async fn values_and_entries_are_limited_whatever_the_configuration_allows() {
 }
 
 /// Writes a row whose key is as long as the command says, so that the command itself is short.
-struct Padding;
+struct Padding {
+    runs_on_leader: bool,
+}
 
 impl Handler for Padding {
     fn name(&self) -> &str {
@@ -133,7 +152,7 @@ impl Handler for Padding {
     }
 
     fn runs_on_leader(&self) -> bool {
-        true
+        self.runs_on_leader
     }
 
     fn since(&self, _: &[u8]) -> Result<u32, String> {
@@ -153,7 +172,7 @@ impl Handler for Padding {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_key_limit_of_a_follower_applies_to_the_rows_of_an_application() {
     let cluster = OverTcp::new(2);
-    let with_app = |machine: KvStateMachine| machine.with_handler(Arc::new(Padding));
+    let with_app = |machine: KvStateMachine| machine.with_handler(Arc::new(Padding { runs_on_leader: true }));
     let one = builder(cluster.founder(1)).extend_machine(move |machine| Ok(with_app(machine)));
     let small =
         builder(cluster.founder(2)).open_state_machine(move |_| KvStateMachine::new(Small::default()).map(with_app));
@@ -165,4 +184,65 @@ async fn the_key_limit_of_a_follower_applies_to_the_rows_of_an_application() {
     eventually(|| one.app_call("padding", "200")).await;
     digests_are_equal([&one, &small]).await;
     shut_down([one, small]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_keeps_pairs_that_the_leader_cannot_reject_through_snapshots_and_restarts() {
+    let cluster = OverTcp::new(3);
+    let with_app = |machine: KvStateMachine| machine.with_handler(Arc::new(Padding { runs_on_leader: false }));
+    let data = |id| cluster.directory(id).join("kv");
+    let start_small = async |id| {
+        let data = data(id);
+        let open = move || KvStateMachine::new(Small(Box::new(FileKvStore::open(&data)?))).map(with_app);
+        builder(cluster.config(id).join(cluster.address(1))).open_state_machine(move |_| open()).start().await.unwrap()
+    };
+    let mut config = cluster.config(1);
+    config.snapshot.max_entries_behind = 0;
+    let one = ready(builder(config).extend_machine(move |machine| Ok(with_app(machine)))).await;
+    one.propose(KvCommand::HistoryLimit { keep_ms: Some(0) }.encode()).await.unwrap();
+    eventually(|| one.app_call("padding", "1")).await;
+
+    // These keys predate the limits, and together exceed the limit on a value.
+    let long = |prefix: u8, n: u8| [vec![prefix; 60_000], vec![n]].concat();
+    for n in 0..71 {
+        one.put(long(b'd', n), "v").await.unwrap();
+    }
+    let two = start_small(2).await;
+    digests_are_equal([&one, &two]).await;
+
+    let session = eventually(|| one.session()).await;
+    eventually(|| one.app_call("padding", "600")).await;
+    // The history lists the deleted keys in one value.
+    assert_eq!(session.delete_range(Delete::prefix("d")).await.unwrap().deleted, 71);
+    // A user's grants are one value.
+    for first in (0..36).step_by(6) {
+        let rights =
+            (first..first + 6).map(|n| KeySpan::key(long(b'g', n))).fold(AccessRights::none(), AccessRights::read);
+        eventually(|| one.access_grant("reader", rights.clone())).await;
+    }
+    // The session stores this response as one value.
+    session.put("large", vec![1; 900_000]).await.unwrap();
+    session.txn((0..5).fold(Txn::new(), |txn, _| txn.then(Range::key("large")))).await.unwrap();
+    digests_are_equal([&one, &two]).await;
+
+    purge_beyond(&one, 1).await;
+    let three = start_small(3).await;
+    digests_are_equal([&one, &three]).await;
+    shut_down([two, three]).await;
+    // Each kind was too large: after 35 bytes, the record of a split pair repeats the start of its key.
+    let split =
+        FileKvStore::open(data(2)).unwrap().scan(KeyRange::from(b"\xff"), usize::MAX, Direction::Forward).unwrap();
+    for (kind, prefix) in [("response", "\0R"), ("grants", "\0Ureader"), ("row", "\x01"), ("list", "\x04")] {
+        let start = [&b"\xff\x01K"[..], &[0; 32], prefix.as_bytes()].concat();
+        assert!(split.iter().any(|(key, _)| key.starts_with(&start)), "no split {kind}");
+    }
+    // One member opens its split pairs, and the other one rebuilds them.
+    std::fs::remove_dir_all(data(3)).unwrap();
+    let (two, three) = tokio::join!(start_small(2), start_small(3));
+    until_voter(&one, 2).await;
+    make_leader(&one, 2).await;
+    eventually(|| two.app_call("padding", "700")).await;
+    digests_are_equal([&one, &two, &three]).await;
+    drop(session);
+    shut_down([one, two, three]).await;
 }

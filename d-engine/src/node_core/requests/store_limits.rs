@@ -1,6 +1,7 @@
-//! Rejects a write that some member's store cannot hold. In the log, it would stop that member at every restart.
+//! Rejects a write that some member's store cannot hold.
 //!
-//! Only the leader checks, so replicas need not agree on the limits.
+//! Only the leader checks, so replicas need not agree on the limits. A member splits any oversized pair that still reaches
+//! its key-value store, which makes that store slower. It cannot split a log entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
