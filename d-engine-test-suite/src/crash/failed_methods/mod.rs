@@ -84,7 +84,11 @@ fn failures(trace: &str, dir: &Path, reopening: u64) -> (Vec<Failure>, Vec<Failu
     }
     let (mut ends, mut others) = (Vec::new(), Vec::new());
     for ((call, syscall, file), counts) in groups {
-        let errnos: &[_] = if WRITES.contains(syscall) { &["EIO", "ENOSPC"] } else { &["EIO"] };
+        let errnos: &[_] = match syscall {
+            "read" | "pread64" => &["EIO", "ENOMEM"],
+            _ if WRITES.contains(syscall) => &["EIO", "ENOSPC"],
+            _ => &["EIO"],
+        };
         for (at, &count) in counts.iter().enumerate() {
             let failure = |errno| Failure { call, syscall: syscall.into(), file: file.into(), count, errno };
             let list = if at == 0 || at + 1 == counts.len() { &mut ends } else { &mut others };
@@ -147,6 +151,13 @@ impl<S: Subject> Trial<'_, S> {
             return Ok(());
         }
         self.judge(&run).await?;
+        // EIO may be a bad sector, but ENOMEM says nothing about the data.
+        if *errno == "ENOMEM"
+            && let Some(error) = run.lines.iter().find_map(|line| line.strip_prefix("corrupt")?.strip_prefix(FIELD))
+        {
+            let expected = "the error is not Corrupt, which makes the node set the intact store aside";
+            return Err(self.setup.why.violation(expected, error));
+        }
         let is_reported = run.lines.iter().any(|line| line == "failed");
         if syscall.ends_with("sync") && !is_reported && *call <= S::TOUR && self.setup.survives_power_loss {
             let options = [format!("--trace={}", syscalls::CALLS), format!("-s{}", syscalls::BYTES_SHOWN), inject];

@@ -49,12 +49,21 @@ pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64) {
     }
     drop(store);
     say_to_parent(&["call", &(S::TOUR + 1).to_string()]);
-    let Ok(store) = open_patiently(|| subject.open()).await else { return say_to_parent(&["failed"]) };
+    let reopened = open_patiently(|| subject.open()).await.inspect_err(report_if_corrupt);
+    let Ok(store) = reopened else { return say_to_parent(&["failed"]) };
     let expected = "the store returns an error or its whole contents";
     match subject.read(&store).await {
         Ok(state) if state != history.state => broken(expected, &subject.describe(&state)),
         Err(Unreadable::Inconsistent(found)) => broken(expected, &found),
-        _ => exit(),
+        Err(Unreadable::Refused(error)) => report_if_corrupt(&error),
+        Ok(_) => {}
+    }
+    exit()
+}
+
+fn report_if_corrupt(error: &Error) {
+    if let Error::Corrupt { .. } = error {
+        say_to_parent(&["corrupt", &error.to_string()]);
     }
 }
 

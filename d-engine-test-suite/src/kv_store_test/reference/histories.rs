@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use d_engine_core::{Error, KvView, WriteBatch};
 use fastrand::Rng;
 
-use super::{Store, expect_value, observe, some_key, some_span};
+use super::{Store, expect_value, observe, revisions, some_key, some_span};
 use crate::kv_store_test::call::{KvCall, Map, Replace};
 use crate::model::data::{neighbour, one_of, payload};
 use crate::model::histories::{self, Model, Step};
@@ -16,7 +16,10 @@ use crate::suite::show::Show;
 const WHY: Why = Why("a state machine can call the store's methods in any order");
 
 pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
-    Box::pin(async move { histories::check(&Histories(place)).await })
+    Box::pin(async move {
+        let outcome = histories::check(&Histories(place)).await?;
+        revisions::check(&place.open_empty(WHY).await?).map(|()| outcome)
+    })
 }
 
 struct Histories<'a>(&'a dyn Place<Store>);

@@ -2,6 +2,7 @@
 
 pub(super) mod histories;
 pub(super) mod races;
+mod revisions;
 pub(super) mod sizes;
 
 use std::ops::Bound;

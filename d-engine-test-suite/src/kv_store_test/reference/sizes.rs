@@ -10,6 +10,7 @@ use fastrand::Rng;
 use super::{Store, expect_scan, expect_value};
 use crate::kv_store_test::call::{KvCall, Map, Replace, Span};
 use crate::model::data::{MANY, lengths, noise};
+use crate::model::scrubs::Probe;
 use crate::model::{Checked, Checking, Place, is_quick};
 use crate::suite::law::{Why, held, unwinding};
 use crate::suite::show::Show;
@@ -40,6 +41,12 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
         }
         longer_keys_do_not_exist(&place.open_empty(WHY).await?, key_max)?;
         memory_follows_the_contents(&place.open_empty(WHY).await?, values(vec![2_000; 2_000]))?;
+        if !is_quick() {
+            // Stores tend to pack short values, and to count them separately.
+            memory_follows_the_contents(&place.open_empty(WHY).await?, values(vec![400; 4_000]))?;
+            runs_of_keys_grow_between_others(&place.open_empty(WHY).await?)?;
+            a_store_that_shrinks_stays_intact(&place.open_empty(WHY).await?, values(vec![20_000; 200]))?;
+        }
         a_small_store_outlasts_many_keys(&place.open_empty(WHY).await?)?;
         held()
     })
@@ -99,6 +106,41 @@ fn longer_keys_do_not_exist(store: &Store, len_max: usize) -> Checked {
     Ok(())
 }
 
+/// Trees split and rebalance their nodes differently for ascending, descending and random keys.
+fn runs_of_keys_grow_between_others(store: &Store) -> Checked {
+    let why = Why("logs, queues and counters add keys in order, each under its own prefix");
+    let (map, random) = (&mut Map::new(), &mut Rng::with_seed(6));
+    for first in (0..2_000_u16).step_by(50) {
+        let mut batch = WriteBatch::new();
+        for n in first..first + 50 {
+            for (prefix, number) in (0_u16..).zip([n, n + random.u16(..40), !n, random.u16(..)]) {
+                batch.put([prefix, number].map(u16::to_be_bytes).concat(), noise(random, 100));
+            }
+        }
+        store.call(why, map, KvCall::Write(batch))?;
+        let (bytes, found) = (100 * map.len() as u64, store.0.memory_bytes());
+        let expected = format!("memory_bytes() covers about {bytes} bytes of values");
+        why.holds(&expected, found.is_none_or(|found| found >= bytes / 4), found.show())?;
+    }
+    store.expect_many(why, map, &Vec::from_iter(map.keys().cloned()))?;
+    store.observe(why, map, random)
+}
+
+/// A database may truncate its file only several flushes after the space became free.
+fn a_store_that_shrinks_stays_intact(store: &Store, pairs: Map) -> Checked {
+    let (why, map) = (Why("a store keeps running after most of its data has been deleted"), &mut Map::new());
+    let deletes = KvCall::Write(WriteBatch { ops: pairs.keys().cloned().map(WriteOp::Delete).collect() });
+    let small = (0..8).map(|n| KvCall::puts([("k".into(), vec![n].into())]));
+    for call in [KvCall::puts(pairs), deletes].into_iter().chain(small) {
+        store.call(why, map, call)?;
+        store.call(why, map, KvCall::Flush)?;
+        let mut probe = Probe::default();
+        let scrubbed = store.0.scrub(&mut probe);
+        probe.judge("scrub() while the store grows and shrinks", scrubbed)?;
+    }
+    expect_scan(why, "", store, map, (&Span::ALL, usize::MAX, Direction::Forward))
+}
+
 /// Whatever a deleted key leaves behind, such as a tombstone or an error in a counter, adds up.
 fn a_small_store_outlasts_many_keys(store: &Store) -> Checked {
     let why = Why("locks, leases and queues keep adding and deleting keys, for as long as the node runs");
@@ -124,7 +166,9 @@ fn a_small_store_outlasts_many_keys(store: &Store) -> Checked {
 fn memory_follows_the_contents(store: &Store, pairs: Map) -> Checked {
     let why = Why("the node enforces its memory quota with this figure, and accepts writes again once it falls");
     let Some(empty) = store.0.memory_bytes() else { return Ok(()) };
-    let (fill, map) = (KvCall::puts(pairs.clone()), &mut Map::new());
+    let mut shuffled = Vec::from_iter(pairs.clone());
+    Rng::with_seed(5).shuffle(&mut shuffled);
+    let (fill, map) = (KvCall::puts(shuffled), &mut Map::new());
     let mut calls = vec![fill.clone(); 6];
     calls.push(KvCall::Write(WriteBatch { ops: pairs.keys().cloned().map(WriteOp::Delete).collect() }));
     calls.extend([fill, KvCall::DeleteRange(Span::ALL)]);
