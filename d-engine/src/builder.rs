@@ -15,10 +15,9 @@ use crate::disk::delay::DiskDelay;
 use crate::lifecycle::start::{Setup, start};
 use crate::node::Node;
 use crate::open::Parts;
-use crate::repair;
 use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
-use crate::{NodeConfig, StartupError};
+use crate::{NodeConfig, StartupError, discovery, repair};
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
@@ -268,6 +267,7 @@ impl Assembled {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, notice, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
             parts.expected.clone_from(&expected);
+            config.clear_implicit_id();
             let declared = config.cluster.clone();
             config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();
@@ -282,21 +282,25 @@ impl Assembled {
                 parts.hold_dir(&config)?;
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
-                #[cfg(feature = "server")]
-                notice.hide().await;
-                let started = start(Setup {
-                    config: config.clone(),
-                    dir: closed.dir.clone(),
-                    store_dirs,
-                    expected: expected.clone(),
-                    shutdown: shutdown.clone(),
-                    storage,
-                    machine,
-                    is_machine_given: closed.is_machine_given(),
-                    router: router.clone(),
-                    clock: Arc::clone(&clock),
-                    disk_delay: disk_delay.clone(),
-                });
+                let started = async {
+                    let config = discovery::resolve(&config, &storage, router.as_ref(), &notice).await?;
+                    #[cfg(feature = "server")]
+                    notice.hide().await;
+                    start(Setup {
+                        config,
+                        dir: closed.dir.clone(),
+                        store_dirs,
+                        expected: expected.clone(),
+                        shutdown: shutdown.clone(),
+                        storage,
+                        machine,
+                        is_machine_given: closed.is_machine_given(),
+                        router: router.clone(),
+                        clock: Arc::clone(&clock),
+                        disk_delay: disk_delay.clone(),
+                    })
+                    .await
+                };
                 let error = match started.await {
                     Ok((core, shutdown)) => return Ok(Node::new(core, shutdown, declared)),
                     Err(error) => error,

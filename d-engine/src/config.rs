@@ -24,6 +24,7 @@ mod memory;
 mod nearest;
 mod problem;
 mod sections;
+mod seeds;
 mod shared;
 mod syntax_hints;
 mod template;
@@ -49,6 +50,7 @@ pub use keys::{
 };
 pub use load::{Explained, Origin};
 pub use problem::{ConfigErrors, ConfigProblem, Place};
+pub(crate) use seeds::IdOrigin;
 pub use tls::TlsMode;
 
 use keys::CLOCK_DRIFT_PPM;
@@ -59,9 +61,9 @@ use keys::CLOCK_DRIFT_PPM;
 /// [`NodeConfig::load`].
 ///
 /// ```
-/// let config = d_engine::NodeConfig::new(1, "./n1")
+/// let config = d_engine::NodeConfig::for_dir("./data")
 ///     .listen("10.0.0.1:9081")
-///     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
+///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"]);
 /// config.check()?;
 /// # Ok::<(), d_engine::ConfigErrors>(())
 /// ```
@@ -91,7 +93,23 @@ pub struct NodeConfig {
     pub http: HttpSection,
     /// The etcd v3 API.
     pub etcd: EtcdSection,
+    #[serde(skip)]
+    pub(crate) unlisted: Unlisted,
 }
+
+/// The part of a configuration that has no keys. It is neither serialised nor compared.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Unlisted {
+    pub(crate) id_origin: IdOrigin,
+}
+
+impl PartialEq for Unlisted {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Unlisted {}
 
 /// Constructors and setters.
 impl NodeConfig {
@@ -101,14 +119,16 @@ impl NodeConfig {
     }
 
     /// Returns the configuration of an embedded single-node cluster: node 1, with its data in `data_dir` and no network.
+    ///
+    /// With [`seeds`](NodeConfig::seeds), the node chooses its ID instead.
     pub fn for_dir(data_dir: impl Into<PathBuf>) -> Self {
-        Self::new(1, data_dir)
+        Self::default().data_dir(data_dir)
     }
 
     /// Sets `node.id`.
     #[must_use]
     pub fn id(mut self, id: NodeId) -> Self {
-        self.node.id = id;
+        (self.node.id, self.unlisted.id_origin) = (id, IdOrigin::Set);
         self
     }
 
@@ -130,6 +150,17 @@ impl NodeConfig {
     #[must_use]
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.node.advertise = Some(address.into());
+        self
+    }
+
+    /// Sets `cluster.seeds`, the addresses of the initial members, as `host:port` or `id=host:port`.
+    ///
+    /// Every node can have the same list, including nodes that join later. Unless an ID was set, `node.id` becomes 0, and the node
+    /// chooses its [ID](crate::Node::id) when it starts.
+    #[must_use]
+    pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.cluster.seeds = seeds.into_iter().map(Into::into).collect();
+        self.clear_implicit_id();
         self
     }
 
@@ -290,9 +321,10 @@ impl NodeConfig {
     /// What consensus needs to know.
     pub(crate) fn raft_config(&self) -> d_engine_raft::Config {
         let raft = &self.raft;
-        let mut config = d_engine_raft::Config::new(self.node.id, self.advertised());
+        let mut config = d_engine_raft::Config::new(self.presumed_id(), self.advertised());
         config.founders.clone_from(&self.cluster.peers);
-        config.join = self.cluster.join.is_some();
+        // A node with seeds founds a cluster only if its start has made them the initial members.
+        config.join = self.cluster.join.is_some() || self.has_seeds() && self.cluster.peers.is_empty();
         config.election_timeout_min = Duration::from_millis(raft.election_timeout_min_ms);
         config.election_timeout_max = Duration::from_millis(raft.election_timeout_max_ms);
         config.heartbeat_interval = Duration::from_millis(raft.heartbeat_interval_ms);

@@ -127,6 +127,7 @@ pub mod config;
 mod consensus;
 mod damage;
 mod data_dir;
+mod discovery;
 mod disk;
 mod error;
 mod event_loop;
@@ -187,16 +188,16 @@ pub mod access {
 
 /// Cluster membership changes, status reports and in-process clusters.
 ///
-/// To form a cluster, run the same program on three machines, changing only the node id and the listen address:
+/// To form a cluster, run the same program on three machines, changing only the listen address:
 ///
 /// ```no_run
 /// # #[cfg(feature = "embedded")]
 /// # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
 /// use d_engine::{Node, NodeConfig};
 ///
-/// let config = NodeConfig::new(1, "./n1")
+/// let config = NodeConfig::for_dir("./data")
 ///     .listen("10.0.0.1:9081")
-///     .peers([(1, "10.0.0.1:9081"), (2, "10.0.0.2:9081"), (3, "10.0.0.3:9081")]);
+///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"]);
 /// let node = Node::builder(config).start().await?;
 /// node.wait_ready(std::time::Duration::from_secs(30)).await?;
 /// # Ok(())

@@ -66,6 +66,12 @@ impl Node {
         self.core().id()
     }
 
+    /// Whether the node has failed because its cluster knows it under another ID, which the next start will use.
+    #[doc(hidden)]
+    pub fn has_wrong_id(&self) -> bool {
+        self.core().in_cluster(|cluster| cluster.has_wrong_id)
+    }
+
     /// Returns the listen address, or `None` if the node has no network.
     ///
     /// If port 0 was configured, the address contains the port that the operating system assigned.

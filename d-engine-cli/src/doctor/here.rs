@@ -100,7 +100,7 @@ async fn port(config: &NodeConfig, client: &Client) -> (Finding, bool) {
     let port = listen.rsplit_once(':').map_or("", |(_, port)| port);
     let problem = match error.kind() {
         ErrorKind::AddrInUse => match client.status_of(&listen).await {
-            Ok(status) if status.node == config.node.id => {
+            Ok(status) if config.given_id().is_none_or(|id| id == status.node) => {
                 return (Finding::ok(CHECK, format!("node {} is already running at {listen}", status.node)), true);
             }
             found => {
@@ -128,7 +128,8 @@ async fn port(config: &NodeConfig, client: &Client) -> (Finding, bool) {
 async fn names(config: &NodeConfig) -> Vec<Finding> {
     const CHECK: &str = "names";
     let peers = config.cluster.peers.iter().map(|(_, address)| address);
-    let addresses = peers.chain(&config.cluster.join).chain(&config.node.advertise);
+    let seeds = config.other_seeds();
+    let addresses = peers.chain(&seeds).chain(&config.cluster.join).chain(&config.node.advertise);
     let hosts = addresses.filter(|address| address.parse::<SocketAddr>().is_err()).cloned();
     let hosts: std::collections::BTreeSet<String> = hosts.collect();
     let count = hosts.len();

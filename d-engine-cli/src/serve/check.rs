@@ -7,7 +7,7 @@ use d_engine::{NodeConfig, engine_of};
 use d_engine_net::ListenerStatus;
 
 use super::log::warn;
-use super::{exposure, start_failure};
+use super::{exposure, name, start_failure};
 use crate::common::engine::is_volatile;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::print;
@@ -23,14 +23,14 @@ pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
     let mut failures: Vec<_> = errors.iter().map(|error| start_failure(error, config)).collect();
     failures.extend(super::etcd::check(config).err());
     let Some(first) = failures.first() else {
-        print(format_args!("node {} can start: {}", config.node.id, plan(config)));
+        print(format_args!("{} can start: {}", name(config), plan(config)));
         return Ok(());
     };
     let why = match failures.len() {
         1 => first.why.clone(),
         count => {
             let each: Vec<String> = failures.iter().map(|failure| format!("\n- {}", failure.why)).collect();
-            format!("{count} problems prevent node {} from starting:{}", config.node.id, each.concat())
+            format!("{count} problems prevent {} from starting:{}", name(config), each.concat())
         }
     };
     let is_usage = failures.iter().any(|failure| failure.exit == Exit::Usage);

@@ -49,6 +49,7 @@ pub(crate) const FLAGS: &[(&str, &str)] = &[
     ("id", "node.id"),
     ("listen", "node.listen"),
     ("advertise", "node.advertise"),
+    ("seeds", "cluster.seeds"),
     ("peers", "cluster.peers"),
     ("join", "cluster.join"),
     ("tls-cert", "tls.cert"),
@@ -87,6 +88,8 @@ pub(crate) struct Serve {
     listen: Option<String>,
     #[arg(long, value_name = "HOST:PORT", help = about("advertise"))]
     advertise: Option<String>,
+    #[arg(long, value_name = "HOST:PORT,…", conflicts_with_all = ["peers", "join"], help = about("seeds"))]
+    seeds: Option<String>,
     #[arg(long, value_name = "1=HOST:PORT,…", help = about("peers"))]
     peers: Option<String>,
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "peers", help = about("join"))]
@@ -153,7 +156,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     d_engine::metrics::install().unwrap_or_else(warn);
     let (mut config, is_id_given) = arguments.load()?;
     ipv6::fall_back_if_unsupported(&mut config);
-    let id = config.node.id;
+    let name = name(&config);
     let is_default = arguments.data.is_none() && config.node.data_dir == NodeConfig::default().node.data_dir;
     if is_default && arguments.config.is_none() && !config.storage.engine.is_some_and(is_volatile) {
         warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
@@ -161,7 +164,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     exposure::warn_if_unencrypted(&config);
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);
     let backup = crate::backup::Uploader::new(&config)?;
-    backup.url().into_iter().for_each(|url| info(format_args!("node {id} backs up to {url}")));
+    backup.url().into_iter().for_each(|url| info(format_args!("{name} backs up to {url}")));
     if arguments.check {
         return check::check(&config).await;
     }
@@ -177,7 +180,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         let node = tokio::select! {
             biased;
             () = &mut interrupted => {
-                info(format_args!("node {id} received a signal while it was starting and has stopped"));
+                info(format_args!("{name} received a signal while it was starting and has stopped"));
                 return Ok(());
             }
             started = async {
@@ -189,9 +192,13 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         config.node.listen = node.listen_address().map(str::to_owned).or(config.node.listen);
         config.http.listen = node.http_address().map(str::to_owned).or(config.http.listen);
         let listen = config.node.listen.as_deref().unwrap_or_default();
-        let warnings = Warnings::new(&config, is_id_given);
+        let id = node.id();
+        let warnings = Warnings::new(&config.clone().id(id), is_id_given || !config.cluster.seeds.is_empty());
         let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
         info(format_args!("node {id} listens on {listen}, process {process}, version {version}"));
+        if let Some(reason) = node.config().id_reason() {
+            info(format_args!("this is node {id}, because {reason}"));
+        }
         let etcd_port = match etcd_port {
             Some(port) => port,
             None => etcd::bind(&config).await?,
@@ -239,6 +246,8 @@ impl Serve {
         flags.extend(text("node.id", self.id.clone()));
         flags.extend(text("node.listen", self.listen.clone()));
         flags.extend(text("node.advertise", self.advertise.clone()));
+        // A list of unset shell variables counts as empty.
+        flags.extend(text("cluster.seeds", self.seeds.as_ref().map(|seeds| seeds.trim_matches([',', ' ']).to_owned())));
         flags.extend(text("cluster.peers", self.peers.clone()));
         flags.extend(text("cluster.join", self.join.clone()));
         flags.extend(text("tls.cert", path_text(&self.tls_cert)));
@@ -277,6 +286,11 @@ impl Serve {
         let unset = config.node.listen.is_none();
         Ok((if unset { config.listen(DEFAULT_LISTEN) } else { config }, is_id_given))
     }
+}
+
+/// Names a node that has not started, and may not know its ID yet.
+fn name(config: &NodeConfig) -> String {
+    config.given_id().map_or("this node".to_owned(), |id| format!("node {id}"))
 }
 
 fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {

@@ -33,7 +33,7 @@ pub(super) async fn start(
             let Some(why) = notice.show(config, error).await else { return started };
             on_wait();
             if why != logged {
-                warn(format_args!("node {}: {why}", config.node.id));
+                warn(format_args!("{}: {why}", super::name(config)));
                 supervisor::report_waiting(&why);
                 logged = why;
             }
@@ -58,6 +58,10 @@ pub(super) fn follow_mount(working_dir: Option<&Path>) {
 /// Completes when the node has failed in a way that a restart will cure. Returns the directory to repair, if any.
 pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
     let failure = node.failed().await;
+    if node.has_wrong_id() {
+        warn(format_args!("node {} restarts, because its cluster knows it under another id", node.id()));
+        return None;
+    }
     // Such a node has stored nothing and never founds a cluster, so it can safely move to the volume that it was waiting for.
     let config = node.config();
     let expects_cluster = config.cluster.id.is_some() || config.node.identity_file.as_deref().is_some_and(Path::exists);

@@ -19,6 +19,8 @@ const FIRST_TERM_LED: u64 = 2;
 pub(super) struct Warnings {
     node: u64,
     peers: Vec<(u64, String)>,
+    /// The other seeds, if there is a list.
+    seeds: Option<Vec<String>>,
     listen: Option<String>,
     advertise: Option<String>,
     join: Option<String>,
@@ -30,6 +32,7 @@ impl Warnings {
         Self {
             node: config.node.id,
             peers: config.cluster.peers.clone(),
+            seeds: (!config.cluster.seeds.is_empty()).then(|| config.other_seeds()),
             listen: config.node.listen.clone(),
             advertise: config.node.advertise.clone(),
             join: config.cluster.join.clone(),
@@ -66,7 +69,8 @@ impl Warnings {
     /// The remedy for a node that its cluster knows with another data directory.
     pub(super) fn way_back(&self) -> String {
         let others = self.peers.iter().filter(|(node, _)| *node != self.node).map(|(_, address)| address.as_str());
-        let endpoints: Vec<&str> = self.join.as_deref().into_iter().chain(others).collect();
+        let endpoints: Vec<&str> =
+            self.join.iter().chain(self.seeds.iter().flatten()).map(String::as_str).chain(others).collect();
         let node = self.node;
         let own_id = match self.is_id_given {
             true => "",
@@ -106,7 +110,7 @@ impl Warnings {
 
     /// A warning if this start has founded a cluster, perhaps by mistake; a leader has been elected in `term`.
     pub(super) fn new_cluster(&self, status: &NodeStatus, term: u64) -> Option<String> {
-        let alone = self.peers.is_empty() && status.members.len() == 1;
+        let alone = self.peers.is_empty() && self.seeds.is_none() && status.members.len() == 1;
         (alone && term <= FIRST_TERM_LED).then(|| {
             format!(
                 "note: node {} is bootstrapping a NEW cluster ({:032x}) with itself as the only member, because its \

@@ -30,7 +30,9 @@ impl NodeConfig {
     /// Every value that cannot be, as key and reason. Where the value of a key is wrong by itself, or could not be read and thus
     /// is in `unread`, what would follow from it for other keys is left out.
     pub(super) fn problems(&self, unread: &BTreeSet<&str>) -> Vec<(String, String)> {
-        let out_of_bounds = keys().iter().filter_map(|key| Some((key.name.to_owned(), key.out_of_bounds(self)?)));
+        // With seeds, the ID 0 lets the node choose.
+        let bounded = keys().iter().filter(|key| key.name != "node.id" || !self.has_seeds());
+        let out_of_bounds = bounded.filter_map(|key| Some((key.name.to_owned(), key.out_of_bounds(self)?)));
         let mut problems: Vec<_> = out_of_bounds.filter(|(key, _)| !unread.contains(key.as_str())).collect();
         let wrong: BTreeSet<&str> =
             problems.iter().map(|(key, _)| key.as_str()).chain(unread.iter().copied()).collect();
@@ -51,6 +53,7 @@ impl NodeConfig {
         let mut problems: Vec<_> = of_raft.map(|error| (error.key, error.why)).collect();
         self.check_addresses(&mut problems);
         self.check_peers(&mut problems);
+        self.check_seeds(&mut problems);
         self.check_identity(&mut problems);
         self.tls.check(&mut problems);
         self.check_quota(&mut problems);
@@ -214,7 +217,7 @@ impl NodeConfig {
 }
 
 /// Whether `address` is a `host:port` that others can dial.
-fn check_host_port(address: &str) -> Result<(), String> {
+pub(super) fn check_host_port(address: &str) -> Result<(), String> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() {
             Err(format!(

@@ -26,6 +26,8 @@ sections! {
     /// The node's ID, data directory and addresses.
     node: NodeSection {
         /// Id of this node, which must be unique within the cluster.
+        ///
+        /// With `cluster.seeds`, leave it unset: the node then chooses its id.
         id: NodeId = 1, PLAIN.from(1);
         /// Directory in which the node stores its data.
         ///
@@ -55,6 +57,11 @@ sections! {
         /// With this key, the node never bootstraps a cluster, and refuses the data directory and the members of any other cluster.
         /// It takes precedence over `node.identity_file`.
         id: Option<String> = None, PLAIN.like("6f1c2a9e1a2b3c4d5e6f708192a3b4c5");
+        /// Addresses of the initial members, through which every node bootstraps, joins or rejoins the cluster.
+        ///
+        /// Each entry is the advertised address of one node, as host:port or id=host:port. The seeds bootstrap a cluster only if all
+        /// of them are running and empty; until then, the list must be the same on every node. Replaces `peers` and `join`.
+        seeds: Vec<String> = Vec::new(), PLAIN.like("10.0.0.1:9081,10.0.0.2:9081,10.0.0.3:9081");
         /// Initial members of a new cluster, including this node.
         ///
         /// Each entry has the form id=host:port, and the list must be the same on every node. An empty list bootstraps a single-node

@@ -8,7 +8,7 @@ use super::key::{Key, key, keys, section_about};
 use super::nearest::nearest;
 use super::problem::Place;
 use super::value::Value;
-use super::{ConfigErrors, ConfigProblem, NodeConfig};
+use super::{ConfigErrors, ConfigProblem, IdOrigin, NodeConfig};
 use crate::util::text::decode;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
@@ -149,6 +149,10 @@ impl Loader {
     }
 
     fn finish(mut self) -> Result<(NodeConfig, Vec<Explained>), ConfigErrors> {
+        if self.places.contains_key("node.id") {
+            self.config.unlisted.id_origin = IdOrigin::Set;
+        }
+        self.config.clear_implicit_id();
         for (name, why) in self.config.problems(&self.unread) {
             let related = key(&name).map(Key::related).unwrap_or_default();
             // One that is not set contradicts one that is.

@@ -153,6 +153,8 @@ async fn run(setup: Setup) -> Started {
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
     let others = may_rejoin.then(|| Others::new(&config, router.clone())).transpose()?;
+    let asks_seeds = config.has_seeds() && view.status().identity.cluster == 0;
+    let seeds = asks_seeds.then(|| Others::new(&config, router.clone())).transpose()?;
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(node_core::Parts {
             transport: connect(node, &events, &view, router, &config, names.clone(), listener),
@@ -237,7 +239,7 @@ async fn run(setup: Setup) -> Started {
     let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
     threads.extend(tasks::start(
         &node,
-        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, log_sizes },
+        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, seeds, log_sizes },
     ));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
@@ -265,7 +267,7 @@ pub(crate) fn hello(config: &NodeConfig) -> Hello {
         feature_level: node_core::FEATURE_LEVEL,
         election_timeout_min_ms: config.raft.election_timeout_min_ms,
         clock_drift_ppm: config.announced_clock_drift_ppm(),
-        ..Hello::new(config.node.id, 0)
+        ..Hello::new(config.presumed_id(), 0)
     }
 }
 
@@ -315,6 +317,7 @@ pub(crate) fn needs_network(config: &NodeConfig) -> Option<&'static str> {
     let (node, cluster) = (&config.node, &config.cluster);
     match () {
         () if node.listen.is_some() => Some("node.listen is set"),
+        () if !config.other_seeds().is_empty() => Some("cluster.seeds lists other nodes"),
         () if cluster.join.is_some() => Some("cluster.join is set"),
         // One of them is this node.
         () if cluster.peers.len() > 1 => Some("cluster.peers lists other nodes"),
@@ -339,7 +342,7 @@ fn connect(
     if let Some((listener, tls)) = listener {
         let (events, node) = (Arc::clone(events), node.clone());
         let sink = Arc::new(move |event| node_core::take_peer_event(&events, &node, event));
-        return Arc::new(Tcp::new(listener, view, config.cluster.peers.clone(), names, tls, sink));
+        return Arc::new(Tcp::new(listener, view, config, names, tls, sink));
     }
     let _ = (node, events, view, listener);
     Arc::new(Alone)
@@ -436,6 +439,7 @@ mod tests {
         assert_eq!(needs_network(&alone().peers([(1, "a:1")])), None);
         for (config, setting) in [
             (alone().listen("127.0.0.1:0"), "node.listen"),
+            (alone().seeds(["a:1"]), "cluster.seeds"),
             (alone().join("a:1"), "cluster.join"),
             (alone().peers([(1, "a:1"), (2, "b:1")]), "cluster.peers"),
         ] {

@@ -64,8 +64,10 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         return Err(opening(found.damage.remove(0)));
     }
     match found.hard_state.and_then(|state| state.identity) {
-        Some(identity) if identity.node != config.node.id => {
-            Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into())
+        // With seeds, a directory can change its ID until it belongs to a cluster.
+        Some(identity) if identity.cluster == 0 && config.has_seeds() => Ok(()),
+        Some(identity) if config.given_id().is_some_and(|id| id != identity.node) => {
+            Err(StartError::OtherNode { found: identity.node, expected: config.presumed_id() }.into())
         }
         Some(identity) => check_cluster(dir, identity.cluster, expected.as_ref()),
         None => Ok(()),

@@ -131,6 +131,7 @@ impl Parts {
 
     /// Refuses parts and settings that contradict each other.
     pub(crate) fn check_consistent(&self, config: &NodeConfig) -> Result<(), StartupError> {
+        let address = config.advertised();
         let why = match (self.backend, config.storage.engine) {
             (Some(AnyBackend { name, .. }), Some(engine)) if name != engine.name() => format!(
                 "storage.engine is \"{engine}\", but NodeBuilder::backend selects \"{name}\"; remove one of the two"
@@ -147,6 +148,12 @@ impl Parts {
                  either the application or the state machine"
                     .to_owned()
             }
+            _ if config.has_seeds()
+                && (address.is_empty() || address.ends_with(":0") && config.given_id().is_none()) =>
+            {
+                "cluster.seeds identifies a node by its address; set node.advertise, or node.listen with a fixed port"
+                    .to_owned()
+            }
             _ => return Ok(()),
         };
         Err(StartupError::Conflict { why })
@@ -157,7 +164,7 @@ impl Parts {
         let (is_volatile, survives_power_loss) = self.guarantees(config);
         // A node that joins votes with at least one other.
         let joined = if config.cluster.join.is_some() { 2 } else { 0 };
-        let members = config.cluster.peers.len().max(joined);
+        let members = config.cluster.peers.len().max(joined).max(config.other_seeds().len() + 1);
         let what = match () {
             () if is_volatile => "loses all data when the process exits",
             () if !survives_power_loss => "can lose data in a power failure",

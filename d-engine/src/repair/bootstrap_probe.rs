@@ -31,7 +31,7 @@ pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result
     };
     let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
     let starting =
-        || Starting { node: config.node.id, failure: Arc::new(Mutex::new((FailureKind::Other, WHY.into()))) };
+        || Starting { node: config.presumed_id(), failure: Arc::new(Mutex::new((FailureKind::Other, WHY.into()))) };
     let service = Arc::new(notice.service(config).unwrap_or_else(starting));
     notice.hide().await;
     let (listener, _) = bind(address).await?;

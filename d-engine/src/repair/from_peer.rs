@@ -58,8 +58,8 @@ impl Intact {
             let Some((hard_state, identity)) = hard_state.and_then(|state| Some((state, state.identity?))) else {
                 return Ok(None);
             };
-            if identity.node != config.node.id {
-                return Err(StartError::OtherNode { found: identity.node, expected: config.node.id }.into());
+            if let Some(expected) = config.given_id().filter(|id| *id != identity.node) {
+                return Err(StartError::OtherNode { found: identity.node, expected }.into());
             }
             check_cluster(dir, identity.cluster, parts.expected.as_ref())?;
             let summary = unless_panic(dir, || runtime.block_on(storage.log.summary()));

@@ -222,8 +222,8 @@ pub(crate) async fn check_founder(
     router: Option<&LocalRouter>,
     notice: &RepairNotice,
 ) -> Result<Option<String>, StartupError> {
-    // Only the lowest initial member founds a cluster.
-    let may_found = config.cluster.join.is_none() && config.cluster.id.is_none();
+    // Only the lowest initial member founds a cluster. With seeds, `discovery.rs` makes this check.
+    let may_found = config.cluster.join.is_none() && !config.has_seeds() && config.cluster.id.is_none();
     let founds = may_found && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
     let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(None) };
     // Consensus itself stops a founder if another listed member has data.
@@ -481,7 +481,7 @@ async fn on_disk<T: Send + 'static>(
 }
 
 /// Adds the members that connect to this node to `others`, and returns whether there are any.
-async fn listen_for_members(
+pub(crate) async fn listen_for_members(
     others: &mut Others,
     config: &NodeConfig,
     notice: &RepairNotice,

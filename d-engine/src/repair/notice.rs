@@ -71,6 +71,6 @@ impl RepairNotice {
     }
 
     pub(super) fn service(&self, config: &NodeConfig) -> Option<Starting> {
-        self.0.failure.get().map(|failure| Starting { node: config.node.id, failure: Arc::clone(failure) })
+        self.0.failure.get().map(|failure| Starting { node: config.presumed_id(), failure: Arc::clone(failure) })
     }
 }

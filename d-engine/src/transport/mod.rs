@@ -1,6 +1,7 @@
 //! The transport to other nodes: messages, requests forwarded to the leader, and snapshots.
 
 mod deposed;
+pub(crate) mod finding;
 pub(crate) mod in_process;
 pub(crate) mod others;
 pub(crate) mod snapshots;

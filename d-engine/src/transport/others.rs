@@ -30,9 +30,10 @@ pub(crate) struct Others {
     addresses: BTreeSet<String>,
 }
 
-/// A node that belongs to a cluster and has responded.
+/// A node that has responded.
 pub(crate) struct Other {
     pub(crate) report: NodeReport,
+    pub(crate) address: String,
     link: Link,
 }
 
@@ -52,7 +53,12 @@ impl Others {
         Ok(Self {
             #[cfg(feature = "server")]
             tls: config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?,
-            addresses: founders.map(|(_, address)| address).chain(&config.cluster.join).cloned().collect(),
+            addresses: founders
+                .map(|(_, address)| address)
+                .chain(&config.cluster.join)
+                .cloned()
+                .chain(config.other_seeds())
+                .collect(),
             config: config.clone(),
             router,
         })
@@ -70,18 +76,40 @@ impl Others {
         self.router.is_some()
     }
 
-    /// Asks every known node for its report, and then the members that those reports add.
+    /// Asks every known node for its report, and then the members that those reports add. Returns the other members.
     pub(crate) async fn survey(&mut self) -> Vec<Other> {
-        let (id, mut asked, mut found) = (self.config.node.id, BTreeSet::new(), Vec::<Other>::new());
+        let id = self.id();
+        self.survey_where(|status| status.cluster != 0 && Some(status.node) != id).await
+    }
+
+    /// Like [`survey`](Self::survey), but includes empty nodes and those with this node's ID.
+    pub(crate) async fn responses(&mut self) -> Vec<Other> {
+        self.survey_where(|_| true).await
+    }
+
+    /// A node with seeds may not know its ID before its stores are open, as during a repair.
+    fn id(&self) -> Option<u64> {
+        self.config.given_id().or(self.config.id_reason().map(|_| self.config.node.id))
+    }
+
+    fn is_this_node(&self, member: &MemberStatus) -> bool {
+        self.id().map_or_else(|| self.config.advertises(&member.address), |id| id == member.node)
+    }
+
+    async fn survey_where(&mut self, counts: impl Fn(&NodeStatus) -> bool) -> Vec<Other> {
+        let (mut asked, mut found) = (BTreeSet::new(), Vec::<Other>::new());
         if let Some(router) = &self.router {
-            let local = |node: Arc<dyn NodeService>| Other { report: node.report(), link: Link::Local(node) };
-            found.extend(router.reach_all(id).into_iter().map(local));
+            let local = |node: Arc<dyn NodeService>| {
+                let report = node.report();
+                Other { address: format!("node {}", report.status.node), report, link: Link::Local(node) }
+            };
+            found.extend(router.reach_all(self.config.presumed_id()).into_iter().map(local));
         }
         loop {
-            found.retain(|other| other.status().cluster != 0 && other.status().node != id);
+            found.retain(|other| counts(other.status()));
             found.retain(|other| self.config.cluster_id().is_none_or(|cluster| cluster == other.status().cluster));
-            let members = found.iter().flat_map(|other| &other.status().members).filter(|member| member.node != id);
-            self.add(members.map(|member| member.address.clone()));
+            let members = found.iter().flat_map(|other| &other.status().members).filter(|it| !self.is_this_node(it));
+            self.add(members.map(|member| member.address.clone()).collect::<Vec<_>>());
             let new: Vec<String> = self.addresses.difference(&asked).cloned().collect();
             if new.is_empty() || self.router.is_some() {
                 return found;
@@ -106,7 +134,8 @@ impl Others {
         let ask = |connection: Connection| async move {
             let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
             let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;
-            Some(Other { report, link: Link::Remote { connection, timeout: self.config.request_timeout() } })
+            let link = Link::Remote { connection, timeout: self.config.request_timeout() };
+            Some(Other { report, address: address.to_owned(), link })
         };
         join_all(connection.per_address().await.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
@@ -123,7 +152,9 @@ impl Others {
         let leader = found.iter().find(|other| other.status().is_leader())?;
         let now_ms = d_engine_core::command::unix_time_ms();
         // A difference may have been that of this node's former state.
-        let check = leader.report.check.as_ref().filter(|check| !check.differing.contains(&self.config.node.id));
+        let own = leader.status().members.iter().find(|member| self.is_this_node(member));
+        let id = own.map_or(self.config.node.id, |own| own.node);
+        let check = leader.report.check.as_ref().filter(|check| !check.differing.contains(&id));
         let is_recent = check.is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
         let working = found.iter().filter(|other| !other.status().has_failed()).count();
         if self.config.repair.check_interval_ms == 0 || is_recent || working < 2 {
@@ -147,7 +178,7 @@ impl Others {
 
     /// Returns the leader among `found` and its entry for this node's id, or explains why this node cannot rejoin now.
     pub(crate) fn leader<'a>(&self, found: &'a [Other]) -> Result<(&'a Other, &'a MemberStatus), String> {
-        let id = self.config.node.id;
+        let id = self.config.presumed_id();
         let leaders = found.iter().filter(|other| other.status().is_leader());
         let Some(leader) = leaders.max_by_key(|other| other.status().term) else {
             return Err(format!(
@@ -158,7 +189,11 @@ impl Others {
             ));
         };
         let (node, cluster) = (leader.status().node, leader.status().cluster);
-        match leader.status().members.iter().find(|member| member.node == id) {
+        match leader.status().members.iter().find(|member| self.is_this_node(member)) {
+            None if self.id().is_none() => Err(format!(
+                "cluster {cluster:032x}, which node {node} leads, has no member at {}; check node.advertise and cluster.seeds",
+                self.config.advertised()
+            )),
             None => Err(format!(
                 "node {id} is not a member of cluster {cluster:032x}, which node {node} leads; check node.id and \
                  cluster.peers, or add this node with `d-engine member add`"
@@ -183,7 +218,7 @@ pub(crate) fn is_own_address(config: &NodeConfig, address: &str) -> bool {
         let is_name = address.parse::<std::net::SocketAddr>().is_err();
         address.ends_with(&format!(":{}", listen.port())) && (is_name || listen.ip().is_unspecified())
     });
-    address == config.advertised() || is_listed || may_lead_here
+    config.advertises(address) || is_listed || may_lead_here
 }
 
 impl Other {

@@ -40,6 +40,9 @@ pub(crate) struct Tcp {
     /// Where the configuration has the founders at this start: members may be there too, all of them if every machine got another
     /// address.
     founders: Vec<(NodeId, String)>,
+    /// The other seeds. Any member may have moved to any of them.
+    seeds: Vec<String>,
+    advertised: String,
     /// Each connection, with the only address of its host name that it dials.
     leaders: Mutex<BTreeMap<NodeId, (Connection, Option<SocketAddr>)>>,
     /// Until the server runs.
@@ -63,7 +66,7 @@ impl Tcp {
     pub(crate) fn new(
         listeners: Listeners,
         view: &Arc<View>,
-        founders: Vec<(NodeId, String)>,
+        config: &NodeConfig,
         names: PartNames,
         tls: Option<NodeTls>,
         sink: PeerSink,
@@ -88,7 +91,9 @@ impl Tcp {
             view: Arc::clone(view),
             peers: Arc::new(peers),
             tls,
-            founders,
+            founders: config.cluster.peers.clone(),
+            seeds: config.other_seeds(),
+            advertised: config.advertised(),
             leaders: Mutex::default(),
             listeners: Mutex::new(Some(listeners)),
             stop: watch::Sender::new(false),
@@ -168,10 +173,15 @@ impl Transport for Tcp {
         // by now, and must be answered where it says that it is.
         let is_named = membership.member(self.node).is_some_and(|own| own.incarnation == identity.incarnation);
         let others = members.iter().filter(|(node, _)| *node != self.node);
+        // Members may have swapped addresses. Only a node that has moved tries them all, or every outage would cause refused calls.
+        let has_moved =
+            membership.member(self.node).is_some_and(|own| !own.address.eq_ignore_ascii_case(&self.advertised));
+        let is_spare = |seed: &&String| has_moved || !members.iter().any(|(_, taken)| taken.eq_ignore_ascii_case(seed));
         let peer = |(node, address): &(NodeId, String)| {
             let mut peer = PeerAddress::new(*node, address);
             let elsewhere = self.founders.iter().filter(|(founder, other)| founder == node && other != address);
             peer.addresses.extend(elsewhere.map(|(_, other)| other.clone()));
+            peer.addresses.extend(self.seeds.iter().filter(is_spare).filter(|seed| *seed != address).cloned());
             peer.incarnation = membership.member(*node).filter(|_| is_named).map_or(0, |member| member.incarnation);
             peer
         };

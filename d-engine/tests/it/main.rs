@@ -42,6 +42,8 @@ mod released_data;
 mod repair;
 mod replay;
 mod scrub;
+mod seed_schedules;
+mod seeds;
 mod single_node_file;
 mod slow_disks;
 mod slow_links;

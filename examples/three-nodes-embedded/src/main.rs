@@ -8,15 +8,15 @@ use std::time::Duration;
 use d_engine::cluster::LocalRouter;
 use d_engine::{Node, NodeConfig};
 
-const PEERS: [(u64, &str); 3] = [(1, "one:1"), (2, "two:1"), (3, "three:1")];
+const SEEDS: [&str; 3] = ["one:1", "two:1", "three:1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let router = LocalRouter::new();
     let mut nodes = Vec::new();
-    for (id, _) in PEERS {
-        let config = NodeConfig::new(id, dir.path().join(format!("n{id}"))).peers(PEERS);
+    for address in SEEDS {
+        let config = NodeConfig::for_dir(dir.path().join(address.replace(':', "-"))).advertise(address).seeds(SEEDS);
         nodes.push(Node::builder(config).in_process(&router).start().await?);
     }
     for node in &nodes {

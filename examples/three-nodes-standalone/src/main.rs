@@ -9,18 +9,18 @@ use d_engine::mem::Memory;
 #[cfg(feature = "rocksdb")]
 use d_engine::rocksdb::RocksDb;
 use d_engine::sled::Sled;
-use d_engine::{Client, Node};
-use three_nodes::{Result, free_peers, member};
+use d_engine::{Client, Node, NodeConfig};
+use three_nodes::{Result, free_peers};
 
 /// Addresses of the three nodes when each runs in its own process.
-const PEERS: [(u64, &str); 3] = [(1, "127.0.0.1:9081"), (2, "127.0.0.1:9082"), (3, "127.0.0.1:9083")];
+const SEEDS: [&str; 3] = ["127.0.0.1:9081", "127.0.0.1:9082", "127.0.0.1:9083"];
 
 /// One node of three, or all of them with a check
 #[derive(Parser)]
 struct Arguments {
-    /// Runs this node, 1 to 3, until it is interrupted
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3), required_unless_present = "check")]
-    node: Option<u64>,
+    /// Runs a node on this local port until it is interrupted; 9081 to 9083 bootstrap the cluster, and any other joins it
+    #[arg(long, required_unless_present = "check")]
+    port: Option<u16>,
     /// Data directory; each node has its own directory in it
     #[arg(long, default_value = "three-nodes-data")]
     data: PathBuf,
@@ -28,7 +28,7 @@ struct Arguments {
     #[arg(long, value_enum, default_value = "file")]
     engine: Engine,
     /// Runs all three on free ports, writes and reads through each, and ends
-    #[arg(long, conflicts_with_all = ["node", "data"])]
+    #[arg(long, conflicts_with_all = ["port", "data"])]
     check: bool,
 }
 
@@ -51,10 +51,9 @@ async fn main() -> Result<()> {
     if arguments.check {
         return check(arguments.engine).await;
     }
-    let id = arguments.node.ok_or("--node is missing")?;
-    let peers = PEERS.map(|(id, address)| (id, address.to_owned()));
-    let node = start(id, &peers, arguments.engine, &arguments.data).await?;
-    println!("node {id} listens on {}; it is interrupted by Ctrl-C", peers[usize::try_from(id)? - 1].1);
+    let address = format!("127.0.0.1:{}", arguments.port.ok_or("--port is missing")?);
+    let node = start(&address, &SEEDS.map(str::to_owned), arguments.engine, &arguments.data).await?;
+    println!("node {} listens on {address}; press Ctrl-C to stop it", node.id());
     tokio::select! {
         signal = tokio::signal::ctrl_c() => signal?,
         error = node.failed() => return Err(error.into()),
@@ -63,8 +62,8 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn start(id: u64, peers: &[(u64, String)], engine: Engine, data: &Path) -> Result<Node> {
-    let config = member(id, peers, data)?;
+async fn start(address: &str, seeds: &[String], engine: Engine, data: &Path) -> Result<Node> {
+    let config = NodeConfig::for_dir(data.join(address.replace(':', "-"))).listen(address).seeds(seeds);
     let builder = match engine {
         Engine::File => Node::builder(config),
         Engine::Mem => Node::builder(config.allow_unsafe_voters(true)).backend::<Memory>(),
@@ -77,20 +76,20 @@ async fn start(id: u64, peers: &[(u64, String)], engine: Engine, data: &Path) ->
 
 async fn check(engine: Engine) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let peers = free_peers()?;
+    let seeds: Vec<_> = free_peers()?.into_iter().map(|(_, address)| address).collect();
     let mut nodes = Vec::new();
-    for (id, _) in &peers {
-        nodes.push(start(*id, &peers, engine, dir.path()).await?);
+    for address in &seeds {
+        nodes.push(start(address, &seeds, engine, dir.path()).await?);
     }
     for node in &nodes {
         node.wait_ready(Duration::from_secs(30)).await?;
     }
-    for (id, address) in &peers {
+    for address in &seeds {
         // A client that knows one node finds the others.
         let client = Client::new([address.clone()])?;
-        client.put("written by", format!("a client of node {id}")).await?;
+        client.put("written by", format!("a client of {address}")).await?;
         let got = client.get("written by").await?;
-        assert_eq!(got.value.as_deref(), Some(format!("a client of node {id}").as_bytes()));
+        assert_eq!(got.value.as_deref(), Some(format!("a client of {address}").as_bytes()));
     }
     println!("three nodes over gRPC: written and read through each");
     for node in &nodes {

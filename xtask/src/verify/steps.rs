@@ -327,6 +327,12 @@ pub(super) const STEPS: &[Step] = &[
     ),
     step(
         Soak,
+        "seed-schedules",
+        "1,000 schedules of starts, kills and partitions with cluster.seeds never form a second cluster",
+        Tests("--locked --config=env.SEED_SCHEDULES='0..1000' -p unify-features -p d-engine --test=it seed_schedules"),
+    ),
+    step(
+        Soak,
         "laws-in-one-call",
         "the laws on files and sled again, through `run_all_tests`",
         Tests("--locked -p unify-features -p d-engine-file -p d-engine-sled --test=laws -- --ignored in_one_call::"),

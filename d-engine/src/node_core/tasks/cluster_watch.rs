@@ -25,6 +25,8 @@ pub(crate) struct ClusterState {
     superseded: Option<String>,
     /// Why this node is not added yet.
     pub(super) not_added: Option<(FailureKind, String)>,
+    /// This node has stopped because the cluster lists its address under another ID.
+    pub(crate) has_wrong_id: bool,
     /// Why this node has not replaced its former incarnation yet.
     pub(crate) not_rejoined: Option<String>,
     /// Why this node, which expects a cluster, has an empty directory and founds none.

@@ -26,6 +26,7 @@ mod repair_stop;
 pub(super) mod revision_bump;
 mod sampling;
 mod scrub;
+mod seeds;
 mod silence;
 mod space;
 mod space_quorum;
@@ -64,13 +65,15 @@ pub(crate) struct Startup {
     pub(crate) has_restarted: bool,
     /// Set if the node may have to replace an earlier incarnation. The marker is present if it certainly has to.
     pub(crate) rejoin: Option<(Others, Option<Marker>)>,
+    /// Set if the node has seeds, and no cluster yet.
+    pub(crate) seeds: Option<Others>,
     /// The sizes of the applied entries, and the last entry that an earlier run has applied.
     pub(crate) log_sizes: (Arc<LogSizes>, u64),
 }
 
 /// Starts every background task. Returns the scrub's thread, which the caller must join.
 pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
-    let Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, log_sizes } = startup;
+    let Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, seeds, log_sizes } = startup;
     let (weak, config) = (|| Arc::downgrade(node), &node.config);
     let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
     node.in_cluster(|cluster| cluster.is_replacing = matches!(rejoin, Some((_, Some(_)))));
@@ -95,10 +98,13 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     #[cfg(feature = "server")]
     node.spawn(sampling::watch_space(weak()));
     #[cfg(feature = "server")]
-    if let Some(address) = config.cluster.join.as_ref().filter(|_| is_networked)
+    if let Some(address) = config.cluster.join.as_ref().filter(|_| is_networked && !config.has_seeds())
         && node.view.status().identity.cluster == 0
     {
         node.spawn(join::join(weak(), address.clone(), election_timeout));
+    }
+    if let Some(seeds) = seeds {
+        node.spawn(seeds::ask(weak(), seeds));
     }
     if is_networked {
         node.spawn(member_levels::remember(node, dir.clone()));

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::Operation;
+use d_engine_api::{FailureKind, Operation};
 use d_engine_core::Error;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::silence::Silence;
 use crate::damage::{Journal, Marker, Method, reached};
 use crate::node_core::NodeCore;
+use crate::transport::finding::Finding;
 use crate::transport::others::Others;
 
 struct Rejoin {
@@ -32,9 +33,10 @@ pub(super) async fn rejoin(node: Weak<NodeCore>, mut others: Others, marker: Opt
 }
 
 impl NodeCore {
-    /// Whether the cluster has only refused this directory, which a rejoin will change.
+    /// Whether the cluster has only refused this directory, which a rejoin or a join will change.
     pub(crate) fn will_rejoin(&self) -> bool {
-        self.config.repair.automatic && self.view.status().role == d_engine_raft::Role::Unformed
+        let may_join = self.config.has_seeds() && !matches!(self.trouble(), Some((FailureKind::NotAdmitted, _)));
+        (self.config.repair.automatic || may_join) && self.view.status().role == d_engine_raft::Role::Unformed
     }
 
     async fn with_journal(
@@ -83,12 +85,15 @@ impl Rejoin {
             }
             _ => {}
         }
-        if node.config.cluster.id.is_some() {
-            // Only that cluster's members pass the handshake, and the configuration may list none of them.
-            let callers: Vec<_> = node.in_cluster(|cluster| cluster.versions.keys().copied().collect());
-            self.others.add(callers.into_iter().filter_map(|caller| node.transport.reached_at(caller)));
+        if node.config.cluster.id.is_some() || node.config.has_seeds() {
+            // With `cluster.id`, only that cluster's members pass the handshake.
+            self.others.add(node.caller_addresses());
         }
         let found = self.others.survey().await;
+        if node.config.has_seeds() && !is_named && Finding::among(&found).is_err() {
+            // The task that asks the seeds reports both clusters.
+            return Ok(false);
+        }
         if self.marker.is_none() {
             let mut members = found.iter().flat_map(|other| &other.status().members);
             if !members.any(|member| member.node == id && member.incarnation != incarnation) {

@@ -119,6 +119,9 @@ async fn find_leader(node: &NodeCore, own: &Status) -> Option<(String, NodeStatu
     let members = own.membership.members.iter().map(|member| (member.node, member.address.clone()));
     let mut others: Vec<_> = members.chain(node.config.cluster.peers.iter().cloned()).collect();
     others.retain(|(id, _)| *id != own.node);
+    let seeds = node.config.other_seeds().into_iter();
+    others
+        .extend(seeds.filter(|seed| own.membership.members.iter().all(|it| it.address != *seed)).map(|seed| (0, seed)));
     others.sort();
     others.dedup();
     let found = join_all(others.into_iter().map(ask)).await;

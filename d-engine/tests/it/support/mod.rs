@@ -145,6 +145,15 @@ pub async fn until_voter(at: &Node, id: u64) {
     until("the node votes", is_voter).await;
 }
 
+/// Waits until `node` knows its own data directory as a voter.
+pub async fn until_it_votes(node: &Node) {
+    let votes = || {
+        let status = node.status();
+        status.members.iter().any(|member| member.incarnation == status.incarnation && member.is_voter())
+    };
+    until("the node's data directory votes", votes).await;
+}
+
 /// Repeats a call until it is answered. During an election it may be `Unknown` or `Unavailable`.
 pub async fn eventually<T, F: Future<Output = Result<T, ClientError>>>(mut call: impl FnMut() -> F) -> T {
     let answered = async {

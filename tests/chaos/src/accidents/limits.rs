@@ -1,7 +1,7 @@
 //! The table of limits: trials that cannot satisfy a rule, and the outcome that they must have instead.
 
 use super::catalog::Harm;
-use super::plan::Trial;
+use super::plan::{Layout, Trial};
 use super::site::NODES;
 use crate::network::Id;
 
@@ -79,7 +79,7 @@ pub(super) const LIMITS: &[Limit] = &[
         name: "a founder that lists no peers is reinstalled",
         reason: "until a member reaches it, nothing distinguishes this from its first start",
         outcome: "its new cluster stops serving once a member reaches it, and status and doctor name the cause",
-        applies: |trial, _| trial.is_grown && trial.harmed(Harm::Reinstalled).contains(&1),
+        applies: |trial, _| trial.layout == Layout::Grown && trial.harmed(Harm::Reinstalled).contains(&1),
         allows: &[SecondCluster, Operator],
     },
     Limit {

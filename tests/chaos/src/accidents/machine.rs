@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use d_engine_harness::processes::{self, Lifetime, Process};
+use d_engine_harness::processes::{Lifetime, Process};
 
 use super::rig::Rig;
 use super::shim::{Switch, Switches};
@@ -90,7 +90,11 @@ impl Machine {
     }
 
     fn command(&self, rig: &Rig) -> Command {
-        let mut command = processes::serve(&rig.program, self.node, &self.data(), &self.listen);
+        let mut command = Command::new(&rig.program);
+        command.args(["serve", "--listen", &self.listen, "--data"]).arg(self.data());
+        if !self.flags.iter().any(|flag| flag.starts_with("--seeds=")) {
+            command.arg(format!("--id={}", self.node));
+        }
         command.args(["--advertise", &self.advertised, "--exit-with-parent", "--log", "info"]).args(&self.flags);
         command.args(self.odd_settings.iter().flat_map(|setting| ["--set", setting]));
         if rig.has_identity_file {

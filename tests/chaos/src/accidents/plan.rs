@@ -22,15 +22,35 @@ const SAMPLE: &[&str] = &[
     "repair@leader+emptied@leader",
     "damaged-state@leader+full@leader",
     "grown:emptied@leader+late-network@leader",
+    "seeded:reinstalled@leader+late-network@leader",
 ];
-const GROWN: &str = "grown:";
 
 #[derive(Clone)]
 pub(super) struct Trial {
     pub(super) strikes: Vec<(&'static Accident, Place)>,
-    /// Whether node 1 has founded the cluster alone and the others have joined. Otherwise each node lists all three as peers.
-    pub(super) is_grown: bool,
+    pub(super) layout: Layout,
     pub(super) engine: Option<String>,
+}
+
+/// How the nodes find each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Each node lists all three as peers.
+    Listed,
+    /// Node 1 has founded the cluster alone, and the others have joined.
+    Grown,
+    /// Each node lists all three as seeds, and has no `--id`.
+    Seeded,
+}
+
+impl Layout {
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Listed => "",
+            Self::Grown => "grown:",
+            Self::Seeded => "seeded:",
+        }
+    }
 }
 
 /// Node 1 leads when a trial begins.
@@ -86,14 +106,17 @@ pub(super) fn pairs() -> Vec<Trial> {
 }
 
 /// How the cluster was formed matters only to a node that starts on an empty directory. A pair then takes the harder layout, in
-/// which the founder knows no peers.
+/// which the founder knows no peers. Seeds also matter to a damaged or cloned node, which must find its ID.
 fn layouts(strikes: Vec<(&'static Accident, Place)>) -> Vec<Trial> {
-    let listed = Trial { strikes, is_grown: false, engine: None };
-    let grown = Trial { is_grown: true, ..listed.clone() };
+    let listed = Trial { strikes, layout: Layout::Listed, engine: None };
+    let [grown, seeded] = [Layout::Grown, Layout::Seeded].map(|layout| Trial { layout, ..listed.clone() });
     let starts_empty = listed.any(|accident| matches!(accident.harm, Harm::Hidden | Harm::Emptied | Harm::Reinstalled));
     match (starts_empty, listed.strikes.len()) {
+        (false, 1) if listed.any(|accident| matches!(accident.harm, Harm::Damaged | Harm::Cloned)) => {
+            vec![listed, seeded]
+        }
         (false, _) => vec![listed],
-        (true, 1) => vec![listed, grown],
+        (true, 1) => vec![listed, grown, seeded],
         (true, _) => vec![grown],
     }
 }
@@ -127,7 +150,7 @@ impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let strikes: Vec<_> =
             self.strikes.iter().map(|(accident, place)| format!("{}@{}", accident.name, place.name())).collect();
-        write!(f, "{}{}", if self.is_grown { GROWN } else { "" }, strikes.join("+"))
+        write!(f, "{}{}", self.layout.prefix(), strikes.join("+"))
     }
 }
 
@@ -140,9 +163,11 @@ impl FromStr for Trial {
             let accident = ACCIDENTS.iter().find(|known| known.name == accident)?;
             Some((accident, Place::ALL.into_iter().find(|known| known.name() == place)?))
         };
-        let strikes = name.strip_prefix(GROWN).unwrap_or(name).split('+').map(strike).collect::<Option<_>>();
+        let layout = [Layout::Grown, Layout::Seeded].into_iter().find(|layout| name.starts_with(layout.prefix()));
+        let layout = layout.unwrap_or(Layout::Listed);
+        let strikes = name[layout.prefix().len()..].split('+').map(strike).collect::<Option<_>>();
         let strikes = strikes.ok_or_else(|| format!("{name} is not a trial; --list shows the names"))?;
-        Ok(Self { strikes, is_grown: name.starts_with(GROWN), engine: None })
+        Ok(Self { strikes, layout, engine: None })
     }
 }
 

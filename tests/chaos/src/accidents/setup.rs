@@ -10,7 +10,7 @@ use d_engine_net::{AccessRights, AccessToken, ClientError, KeySpan, Operation, P
 
 use super::clients::{self, Clients, Knowledge};
 use super::ledger::{ACCOUNT, value_of};
-use super::plan::Trial;
+use super::plan::{Layout, Trial};
 use super::site::{BULK_LEN, NODES, Site};
 
 /// The value of `snapshot.bytes`.
@@ -48,7 +48,7 @@ pub(super) fn set_up(site: &mut Site, trial: &Trial, allows_second_cluster: bool
     for node in trial.victims(|accident| accident.needs_tmpfs) {
         site.machine(node).mount_tmpfs()?;
     }
-    form(site, trial.is_grown)?;
+    form(site, trial)?;
     let removed = fill(site, trial.any(|accident| accident.needs_ballast))?;
     site.require("node 1 to lead", |site| {
         site.call(async |client| client.operate(Operation::Transfer { to: 1 }).await);
@@ -71,16 +71,29 @@ pub(super) fn set_up(site: &mut Site, trial: &Trial, allows_second_cluster: bool
     Ok(cluster.unwrap_or_default())
 }
 
-fn form(site: &mut Site, is_grown: bool) -> io::Result<()> {
+fn form(site: &mut Site, trial: &Trial) -> io::Result<()> {
+    let is_grown = trial.layout == Layout::Grown;
     let founders = peers(NODES.map(|node| (node, site.machine(node).advertised.clone())));
     let founder = site.machine(1).advertised.clone();
     for node in NODES {
-        let flag = if is_grown { format!("--join={founder}") } else { format!("--peers={founders}") };
+        let flag = match trial.layout {
+            Layout::Listed => format!("--peers={founders}"),
+            Layout::Grown => format!("--join={founder}"),
+            Layout::Seeded => format!("--seeds={founders}"),
+        };
         site.machine(node).flags.extend((!is_grown || node != 1).then_some(flag));
         site.machine(node).power_on()?;
         site.members.insert(node);
         if is_grown || node == 3 {
             site.require("the cluster to form", |site| site.ailment().is_none())?;
+        }
+    }
+    // From its next start on, a node must find its ID. The checks need the same IDs after all three have started over.
+    if trial.layout == Layout::Seeded && trial.victims(|_| true).len() < NODES.len() {
+        let seeds = NODES.map(|node| site.machine(node).advertised.clone()).join(",");
+        for node in NODES {
+            site.machine(node).flags.pop();
+            site.machine(node).flags.push(format!("--seeds={seeds}"));
         }
     }
     Ok(())

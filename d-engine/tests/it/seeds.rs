@@ -1,0 +1,173 @@
+//! Nodes that start from one list of addresses, on files and real sockets.
+
+use std::fs;
+
+use d_engine::cluster::FailureKind;
+use d_engine::config::Engine;
+use d_engine::{Node, NodeConfig, Operation, StartError, StartupError};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::support::{OverTcp, WITHIN, builder, eventually, on_files, ready, shut_down, until, until_it_votes};
+
+/// The node at place `own`, whose seeds are at the places `seeds`.
+fn config(places: &OverTcp, own: u64, seeds: &[u64]) -> NodeConfig {
+    let config = NodeConfig::for_dir(places.directory(own)).listen(places.address(own));
+    config.seeds(seeds.iter().map(|seed| places.address(*seed))).heartbeat_interval_ms(30).election_timeout_ms(200, 400)
+}
+
+async fn start(config: NodeConfig) -> Node {
+    let attempts = async {
+        loop {
+            match builder(config.clone()).start().await {
+                Err(StartupError::RepairPending { .. }) => {}
+                started => return started.unwrap(),
+            }
+        }
+    };
+    timeout(WITHIN, attempts).await.expect("the node starts in time")
+}
+
+/// Three nodes that were bootstrapped with `peers`, so that no derived ID is right.
+async fn numbered(places: &OverTcp) -> Vec<Node> {
+    let peers = [1, 2, 3].map(|id| (id, places.address(id)));
+    let nodes = join_all([1, 2, 3].map(|id| start(config(places, id, &[]).id(id).peers(peers)))).await;
+    eventually(|| nodes[0].put("k", "v")).await;
+    join_all(nodes.iter().map(votes_with_the_data)).await;
+    nodes
+}
+
+async fn votes_with_the_data(node: &Node) {
+    until_it_votes(node).await;
+    assert_eq!(eventually(|| node.get("k")).await.value.unwrap(), "v");
+}
+
+async fn reports(node: &Node, text: &str) {
+    until(text, || node.status().failure.is_some_and(|why| why.contains(text))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_bootstrap_and_two_more_join_at_once_while_a_seed_is_down() {
+    let places = OverTcp::new(5);
+    let lists = [(1, [1, 2, 3]), (2, [3, 2, 1]), (3, [2, 3, 1])];
+    let mut nodes = join_all(lists.map(|(own, seeds)| ready(builder(config(&places, own, &seeds))))).await;
+    eventually(|| nodes[0].put("k", "v")).await;
+    shut_down(nodes.pop()).await;
+    let (unlisted, listed) = (config(&places, 4, &[1, 2, 3]), config(&places, 5, &[1, 2, 3, 4, 5]));
+    nodes.extend(join_all([builder(unlisted), on_files(listed).await].map(ready)).await);
+    join_all(nodes.iter().map(votes_with_the_data)).await;
+    assert!(nodes.iter().all(|node| (100_000..1_000_000).contains(&node.id())));
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_keep_their_ids_when_they_switch_to_seeds_and_all_addresses_change() {
+    let places = OverTcp::new(6);
+    shut_down(numbered(&places).await).await;
+    let error = builder(config(&places, 1, &[1, 2, 3]).id(2)).start().await.unwrap_err();
+    assert!(matches!(error, StartupError::Directory(StartError::OtherNode { found: 1, expected: 2 })), "{error}");
+    for seeds in [[2, 3, 1], [4, 5, 6]] {
+        let moved = (1..).zip(seeds).map(|(id, at)| start(config(&places, at, &seeds).data_dir(places.directory(id))));
+        let nodes = join_all(moved).await;
+        assert_eq!(nodes.iter().map(Node::id).collect::<Vec<_>>(), [1, 2, 3]);
+        join_all(nodes.iter().map(votes_with_the_data)).await;
+        shut_down(nodes).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_seed_and_a_later_member_with_a_damaged_log_rejoin_under_their_ids() {
+    let places = OverTcp::new(3);
+    let mut nodes = numbered(&places).await;
+    for id in [1, 2] {
+        shut_down([nodes.remove(0)]).await;
+        match id {
+            1 => fs::remove_dir_all(places.directory(id)).unwrap(),
+            _ => {
+                let files = fs::read_dir(places.directory(id).join("log")).unwrap().map(|file| file.unwrap().path());
+                files.filter(|path| path.is_file()).for_each(|path| fs::write(path, [0x55; 8192]).unwrap());
+            }
+        }
+        nodes.push(start(config(&places, id, &[1, 3]).automatic_repair(true)).await);
+        assert_eq!(nodes[2].id(), id);
+        votes_with_the_data(&nodes[2]).await;
+    }
+    assert!(places.directory(2).join("damaged").exists());
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_that_has_waited_under_the_wrong_id_stops_and_then_finds_the_right_one() {
+    let places = OverTcp::new(3);
+    shut_down(numbered(&places).await).await;
+    fs::remove_dir_all(places.directory(1)).unwrap();
+    let early = start(config(&places, 1, &[1, 2, 3])).await;
+    let nodes = join_all([2, 3].map(|own| start(config(&places, own, &[1, 2, 3])))).await;
+    let why = timeout(WITHIN, early.failed()).await.unwrap().to_string();
+    assert!(why.contains("as node 1; start it again") && early.has_wrong_id(), "{why}");
+    let same = early.config().clone();
+    let _ = early.shutdown().await;
+    drop(early);
+
+    let again = start(same).await;
+    assert_eq!(again.id(), 1);
+    until("it needs an operator", || again.report().failure_kind == Some(FailureKind::NotAdmitted)).await;
+    let replace = Operation::Replace { old: 1, node: 1, address: places.address(1).into(), promote: true };
+    // A busy machine can make a voter seem silent.
+    eventually(|| async { nodes[0].operate(replace.clone()).await.map_err(|_| d_engine::ClientError::Busy) }).await;
+    votes_with_the_data(&again).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_seed_founds_nothing_while_a_later_member_calls_it() {
+    let places = OverTcp::new(2);
+    let (seed, later) = tokio::join!(start(config(&places, 1, &[1])), start(config(&places, 2, &[1])));
+    until_it_votes(&later).await;
+    shut_down([seed]).await;
+    fs::remove_dir_all(places.directory(1)).unwrap();
+    let emptied = start(config(&places, 1, &[1])).await;
+    until("it is refused", || emptied.report().failure_kind == Some(FailureKind::NotAdmitted)).await;
+    assert_eq!(emptied.status().cluster, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_derived_id_is_taken_stops_until_it_is_given_another() {
+    let places = OverTcp::new(2);
+    let joining = config(&places, 2, &[1]).automatic_repair(true);
+    let waiting = start(joining.clone()).await;
+    reports(&waiting, "is not a seed").await;
+    let member = ready(builder(config(&places, 1, &[1]).id(waiting.id()))).await;
+    assert!(timeout(WITHIN, waiting.failed()).await.unwrap().to_string().contains("to an unused id"));
+    let _ = waiting.shutdown().await;
+    drop(waiting);
+    assert!(builder(joining.clone()).start().await.unwrap_err().to_string().contains("to an unused id"));
+    assert_eq!(member.status().members.len(), 1);
+    until_it_votes(&start(joining.id(7)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_joins_neither_of_two_clusters_until_one_is_named() {
+    let places = OverTcp::new(3);
+    let clusters = join_all([1, 2].map(|own| ready(builder(config(&places, own, &[own]))))).await;
+    let mut both = config(&places, 3, &[1, 2, 3]);
+    let node = start(both.clone()).await;
+    for cluster in &clusters {
+        reports(&node, &format!("{:032x}", cluster.status().cluster)).await;
+        assert_eq!(cluster.status().members.len(), 1);
+    }
+    shut_down([node]).await;
+    both.cluster.id = Some(format!("{:032x}", clusters[1].status().cluster));
+    assert_eq!(ready(builder(both)).await.status().cluster, clusters[1].status().cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_configuration_that_cannot_bootstrap_is_explained() {
+    let places = OverTcp::new(3);
+    let misspelt = config(&places, 1, &[1, 3]).advertise(places.address(1).replace("127.0.0.1", "localhost"));
+    reports(&start(misspelt).await, "leads to this node, which advertises localhost").await;
+    reports(&start(config(&places, 2, &[2, 3]).id(5)).await, "write this seed as 5=").await;
+    let volatile = builder(config(&places, 3, &[1]).engine(Engine::Mem)).start().await;
+    assert!(matches!(volatile, Err(StartupError::UnsafeVoter { members: 2, .. })));
+    let nameless = builder(config(&places, 3, &[1]).listen("127.0.0.1:0")).start().await;
+    assert!(nameless.unwrap_err().to_string().contains("set node.advertise"));
+}
