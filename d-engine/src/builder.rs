@@ -283,7 +283,8 @@ impl Assembled {
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
                 let started = async {
-                    let config = discovery::resolve(&config, &storage, router.as_ref(), &notice).await?;
+                    let config =
+                        discovery::resolve(&config, &storage, closed.dir.as_ref(), router.as_ref(), &notice).await?;
                     #[cfg(feature = "server")]
                     notice.hide().await;
                     start(Setup {

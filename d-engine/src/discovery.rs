@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{HardState, Identity};
 use d_engine_raft::NodeId;
 
@@ -14,7 +15,7 @@ use crate::damage::unless_panic;
 use crate::data_dir::repair_marker::read_marker;
 use crate::error::{StartupStep, blocking};
 use crate::lifecycle::recovery::boot;
-use crate::repair::{RepairNotice, listen_for_members};
+use crate::repair::{RepairNotice, listen_for_members, mark_emptied};
 use crate::transport::finding::Finding;
 use crate::transport::in_process::LocalRouter;
 use crate::transport::others::{Other, Others};
@@ -24,20 +25,24 @@ use crate::{NodeConfig, StartupError};
 pub(crate) async fn resolve(
     config: &NodeConfig,
     storage: &Storage,
+    dir: Option<&OpenDirectory>,
     router: Option<&LocalRouter>,
     notice: &RepairNotice,
 ) -> Result<NodeConfig, StartupError> {
     if !config.has_seeds() {
         return Ok(config.clone());
     }
-    let (meta, dir, step) = (Arc::clone(&storage.meta), config.node.data_dir.clone(), StartupStep::ReadingHardState);
+    let (meta, path, step) = (Arc::clone(&storage.meta), config.node.data_dir.clone(), StartupStep::ReadingHardState);
     let state =
-        blocking(step.phrase(), move || unless_panic(&dir, || meta.load_hard_state()).map_err(step.failed())).await?;
+        blocking(step.phrase(), move || unless_panic(&path, || meta.load_hard_state()).map_err(step.failed())).await?;
     let stored = state.and_then(|state| state.identity);
     if storage.log.last_index() > 0 || stored.is_some_and(|stored| stored.cluster != 0) {
         // The start refuses a log without an identity, and an identity that contradicts a given ID.
         let id = stored.map_or(config.presumed_id(), |stored| stored.node);
-        return Ok(with_id(config, id, "its data directory records that id"));
+        let mut resolved = with_id(config, id, "its data directory records that id");
+        // A node that was added, but has no entries yet, is still joining.
+        resolved.cluster.join = config.other_seeds().pop().filter(|_| storage.log.last_index() == 0);
+        return Ok(resolved);
     }
 
     let mut others = Others::new(config, router.cloned())?;
@@ -45,11 +50,20 @@ pub(crate) async fn resolve(
     let may_found = marker.is_none() && config.cluster.id.is_none();
     others.add(marker.into_iter().flat_map(|marker| marker.peers));
     let incarnation = stored.map(|stored| stored.incarnation);
-    let mut resolved = decide(config, incarnation, &others.responses().await, may_found)?;
+    let mut responses = others.responses().await;
+    let mut resolved = decide(config, incarnation, &responses, may_found)?;
     // Members that joined later may have outlived the disks of all seeds. Only the lowest initial member founds a cluster.
     let founds = resolved.cluster.peers.iter().map(|(id, _)| *id).min() == Some(resolved.node.id);
     if founds && listen_for_members(&mut others, &resolved, notice).await? {
-        resolved = decide(config, incarnation, &others.responses().await, false)?;
+        responses = others.responses().await;
+        resolved = decide(config, incarnation, &responses, false)?;
+    }
+    let entry = Finding::among(&responses).ok().flatten().and_then(|finding| finding.own_entry(config, incarnation));
+    let is_emptied =
+        entry.is_some_and(|entry| entry.node == resolved.node.id && Some(entry.incarnation) != incarnation);
+    if let Some(dir) = dir.filter(|_| is_emptied && may_found && config.repair.automatic && config.own_seed().is_some())
+    {
+        mark_emptied(dir.clone(), config, &others).await?;
     }
     if stored.is_some_and(|stored| stored.node != resolved.node.id) {
         // The directory has never voted or stored an entry, so it may become a new one under another ID.
@@ -106,6 +120,6 @@ fn with_id(config: &NodeConfig, id: NodeId, reason: &'static str) -> NodeConfig 
         return config.id(given);
     }
     tracing::info!(node = id, reason, "this node has chosen its id");
-    (config.node.id, config.unlisted.id_origin) = (id, IdOrigin::Chosen(reason));
+    (config.node.id, config.unlisted.id_origin) = (id, IdOrigin::Chosen(id, reason));
     config
 }

@@ -20,8 +20,8 @@ pub(crate) enum IdOrigin {
     Unknown,
     /// Any value other than 0 was set on purpose.
     Set,
-    /// A start has chosen the value for this reason, and the next start chooses again.
-    Chosen(&'static str),
+    /// A start has chosen this value for this reason, and the next start chooses again.
+    Chosen(NodeId, &'static str),
 }
 
 impl<'a> Seed<'a> {
@@ -48,7 +48,10 @@ impl NodeConfig {
     /// Explains the ID of a running node, if the node has chosen it.
     #[doc(hidden)]
     pub fn id_reason(&self) -> Option<&'static str> {
-        if let IdOrigin::Chosen(reason) = self.unlisted.id_origin { Some(reason) } else { None }
+        match self.unlisted.id_origin {
+            IdOrigin::Chosen(id, reason) if id == self.node.id => Some(reason),
+            _ => None,
+        }
     }
 
     /// Returns the addresses of the seeds other than this node.
@@ -87,10 +90,8 @@ impl NodeConfig {
     }
 
     fn explicit_id(&self) -> Option<NodeId> {
-        let is_implicit = matches!(
-            (self.node.id, self.unlisted.id_origin),
-            (0, _) | (1, IdOrigin::Unknown) | (_, IdOrigin::Chosen(_))
-        );
+        let is_implicit = self.id_reason().is_some()
+            || matches!((self.node.id, self.unlisted.id_origin), (0, _) | (1, IdOrigin::Unknown));
         (!is_implicit || !self.has_seeds()).then_some(self.node.id)
     }
 

@@ -209,6 +209,10 @@ impl Consensus {
             self.stalls.responded(from);
         } else if matches!(message.body, Body::ResultsRequest { .. } | Body::Results { .. }) {
             self.relay_results(from, message);
+        } else if matches!(message.body, Body::FormationProbe | Body::FormationEmpty)
+            && self.parts.view.refuses_to_found()
+        {
+            tracing::debug!(from, "ignored an attempt to bootstrap, because a cluster exists");
         } else {
             return Some(Input::Message { from, message }.into());
         }

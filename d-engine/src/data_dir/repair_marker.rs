@@ -8,7 +8,8 @@ use crate::{NodeConfig, StartupError};
 pub(crate) fn check_allowed(config: &NodeConfig) -> Result<(), StartupError> {
     match read_marker(config)? {
         Some(Marker { stage: Stage::Found(Damage::Diverged | Damage::Lost), why, .. }) if !config.repair.automatic => {
-            let (dir, id) = (config.node.data_dir.display(), config.presumed_id());
+            let (dir, id) =
+                (config.node.data_dir.display(), config.given_id().map_or("ID".to_owned(), |id| id.to_string()));
             let why = format!(
                 "{dir} is marked for repair: {why}. Start the node with repair.automatic = true, or start it with an \
                  empty data directory and run `d-engine member replace {id} {id} ADDRESS`"

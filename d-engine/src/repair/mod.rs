@@ -248,14 +248,19 @@ pub(crate) async fn check_founder(
         is_member = listen_for_members(&mut others, config, notice).await?;
     }
     if is_member {
-        let marker = Marker::emptied(others.addresses());
         let dir = parts.dir.clone().unwrap_or_else(|| OpenDirectory::at(&config.node.data_dir));
-        let written = marker.clone();
-        let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
-        let marked = on_disk(move || dir.within(mark)).await;
-        marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &marker))?;
+        mark_emptied(dir, config, &others).await?;
     }
     Ok(None)
+}
+
+/// Records that a cluster exists, so that no later start on this directory founds another.
+pub(crate) async fn mark_emptied(dir: OpenDirectory, config: &NodeConfig, others: &Others) -> Result<(), StartupError> {
+    let marker = Marker::emptied(others.addresses());
+    let written = marker.clone();
+    let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
+    let marked = on_disk(move || dir.within(mark)).await;
+    marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &marker))
 }
 
 /// Whether a step remains that needs the stores to be closed.

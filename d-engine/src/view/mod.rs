@@ -12,7 +12,7 @@ mod space;
 mod stall;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -50,6 +50,7 @@ pub(crate) struct View {
     unreadable_state: watch::Sender<Option<(u64, String)>>,
     leadership: watch::Sender<Leadership>,
     has_failed: watch::Sender<bool>,
+    has_seen_cluster: AtomicBool,
     /// The leader's id, 0 if none is known: read by every call.
     leader: AtomicU64,
     /// Commit index and end of the lease, for reads by lease.
@@ -77,6 +78,7 @@ impl View {
             leadership: watch::Sender::new(leadership(&status)),
             has_failed: watch::Sender::new(status.role == Role::Failed),
             leader: AtomicU64::new(status.leader.unwrap_or(0)),
+            has_seen_cluster: AtomicBool::new(false),
             lease: LeaseWord::default(),
             log: SharedLog::new(&status),
             holds: Holds::new(&status),
@@ -92,6 +94,15 @@ impl View {
             leader_changes: Total::default(),
             transfers: Mutex::default(),
         }
+    }
+
+    pub(crate) fn note_existing_cluster(&self) {
+        self.has_seen_cluster.store(true, Ordering::Release);
+    }
+
+    /// Whether this empty node has found a cluster since its start, and must not help to found another.
+    pub(crate) fn refuses_to_found(&self) -> bool {
+        self.has_seen_cluster.load(Ordering::Acquire) && self.status().identity.cluster == 0
     }
 
     /// Shows a new status. Returns the members to connect to if they have changed.

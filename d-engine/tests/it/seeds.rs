@@ -128,6 +128,43 @@ async fn the_only_seed_founds_nothing_while_a_later_member_calls_it() {
     let emptied = start(config(&places, 1, &[1])).await;
     until("it is refused", || emptied.report().failure_kind == Some(FailureKind::NotAdmitted)).await;
     assert_eq!(emptied.status().cluster, 0);
+
+    // With automatic repair, the evidence outlasts a restart.
+    shut_down([emptied]).await;
+    let repairing = config(&places, 1, &[1]).automatic_repair(true);
+    shut_down([start(repairing.clone()).await, later]).await;
+    reports(&start(repairing).await, "will rejoin").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_seed_that_has_seen_a_cluster_no_longer_helps_to_found_one() {
+    let places = OverTcp::new(3);
+    shut_down(numbered(&places).await).await;
+    let emptied = |own| {
+        fs::remove_dir_all(places.directory(own)).unwrap();
+        start(config(&places, own, &[]).seeds([1, 2].map(|id| format!("{id}={}", places.address(id)))))
+    };
+    let first = emptied(1).await;
+    let survivor = start(config(&places, 3, &[1, 2])).await;
+    reports(&first, "another data directory").await;
+    shut_down([survivor]).await;
+    let second = emptied(2).await;
+    assert!(second.wait_ready(std::time::Duration::from_secs(3)).await.is_err());
+    assert_eq!([first.status().cluster, second.status().cluster], [0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_takes_no_members_id_and_stays_out_once_it_is_removed() {
+    let places = OverTcp::new(4);
+    let mut nodes = numbered(&places).await;
+    reports(&start(config(&places, 4, &[1, 2, 3]).id(2)).await, "to an unused id").await;
+    shut_down(nodes.pop()).await;
+    fs::remove_dir_all(places.directory(3)).unwrap();
+    eventually(|| nodes[0].put("k", "v")).await;
+    let emptied = start(config(&places, 3, &[1, 2, 3])).await;
+    reports(&emptied, "another data directory").await;
+    eventually(|| async { nodes[0].remove(3).await.map_err(|_| d_engine::ClientError::Busy) }).await;
+    reports(&emptied, "it was removed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

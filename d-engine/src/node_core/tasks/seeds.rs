@@ -17,9 +17,11 @@ type Obstacle = (FailureKind, String);
 pub(super) async fn ask(node: Weak<NodeCore>, mut others: Others) {
     let is_outside = || node.upgrade().is_some_and(|node| node.is_outside());
     let rounds = async {
+        let mut was_listed = false;
         while let Some(node) = node.upgrade() {
             others.add(node.caller_addresses());
-            let obstacle = node.follow_seeds(&others.responses().await).await.err().filter(|_| node.is_outside());
+            let obstacle =
+                node.follow_seeds(&others.responses().await, &mut was_listed).await.err().filter(|_| node.is_outside());
             let obstacle =
                 obstacle.map(|(kind, why)| (kind, format!("node {} cannot join a cluster: {why}", node.id())));
             let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, obstacle.clone()));
@@ -58,11 +60,15 @@ impl NodeCore {
         status.identity.cluster == 0 && status.role != Role::Failed && self.events.takes_calls()
     }
 
-    async fn follow_seeds(self: &Arc<Self>, responses: &[Other]) -> Result<(), Obstacle> {
+    /// `was_listed` remembers that a leader has had this node's ID at its address.
+    async fn follow_seeds(self: &Arc<Self>, responses: &[Other], was_listed: &mut bool) -> Result<(), Obstacle> {
         let (id, config, incarnation) = (self.id(), &self.config, self.view.status().identity.incarnation);
         let other = |why| (FailureKind::Other, why);
         if !self.is_outside() {
             return Ok(());
+        }
+        if responses.iter().any(|other| other.status().cluster != 0) {
+            self.view.note_existing_cluster();
         }
         let Some(finding) = Finding::among(responses).map_err(other)? else {
             return self.check_spelling(responses).and_then(|()| self.check_founder()).map_err(other);
@@ -89,15 +95,25 @@ impl NodeCore {
             }
             None => finding.check_unused(config, id).map_err(|why| stop(why, false))?,
         }
+        let is_listed = finding.member(id).is_some_and(|member| config.advertises(&member.address));
+        *was_listed |= is_listed && finding.source.status().is_leader();
         match finding.member(id) {
             Some(member) if member.incarnation == incarnation => Ok(()),
+            Some(member) if !is_listed => Err(other(format!(
+                "its id belongs to the member at {}; set node.id (--id) to an unused id. If that member has moved here \
+                 without its data, run `d-engine member replace {id} {id} {}`",
+                member.address,
+                config.advertised()
+            ))),
+            None if *was_listed || self.in_cluster(|cluster| cluster.is_replacing) => {
+                Err(other("it was removed; to add it again, restart it with an empty data directory".to_owned()))
+            }
             // Either the rejoin task or an operator replaces the member.
             Some(_) => Err((FailureKind::NotAdmitted, MembershipError::OtherDirectory { node: id }.to_string())),
             None => {
                 // Otherwise an emptied member would be added a second time, under its other address.
                 self.check_spelling(responses).map_err(other)?;
-                let promote = !self.in_cluster(|cluster| cluster.is_replacing);
-                let operation = Operation::AddLearner { node: id, address: config.advertised(), promote };
+                let operation = Operation::AddLearner { node: id, address: config.advertised(), promote: true };
                 let done = finding.source.operate(operation.clone()).await.map_err(|error| other(error.to_string()))?;
                 self.promote_later(&operation, 0, done);
                 Ok(())
