@@ -11,6 +11,7 @@ use d_engine_core::snapshot::SyncData;
 /// The free space is checked at this interval.
 const STEP_BYTES: usize = 1 << 20;
 /// The space that stays free, unless the disk is small.
+#[cfg(unix)]
 const SPARED_BYTES_MAX: u64 = 8 << 20;
 
 pub(crate) struct Sparing {
@@ -27,10 +28,12 @@ impl Sparing {
         self.file
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return true };
+    #[cfg(unix)]
+    fn check_room(&self, bytes: usize) -> io::Result<()> {
+        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
         let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
-        total == 0 || free >= bytes as u64 + (total / 32).min(SPARED_BYTES_MAX)
+        let has_room = total == 0 || free >= bytes as u64 + (total / 32).min(SPARED_BYTES_MAX);
+        if has_room { Ok(()) } else { Err(rustix::io::Errno::NOSPC.into()) }
     }
 }
 
@@ -38,9 +41,8 @@ impl Write for Sparing {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.unchecked += bytes.len();
         if self.unchecked >= STEP_BYTES {
-            if !self.has_room(bytes.len()) {
-                return Err(rustix::io::Errno::NOSPC.into());
-            }
+            #[cfg(unix)]
+            self.check_room(bytes.len())?;
             self.unchecked = 0;
         }
         self.file.write(bytes)

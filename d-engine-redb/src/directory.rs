@@ -2,17 +2,18 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, sync_dir};
+use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, private_file, sync_dir};
+use d_engine_core::platform::FileExt as _;
 use d_engine_core::{Error, Result};
 
 const STORE: &str = "store";
 const REPLACEMENT: &str = "store.new";
 
 /// The space that a commit leaves free for other writers, so that they do not fill the disk during the commit.
+#[cfg(unix)]
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// A locked directory.
@@ -22,6 +23,7 @@ pub(crate) struct Directory {
     /// Every file is reached through it, because a volume may be mounted at `path` later.
     open: OpenDirectory,
     /// Kept open, so that an fsync of the directory cannot fail for lack of file descriptors.
+    #[cfg(unix)]
     handle: File,
     lock: FileLock,
 }
@@ -34,9 +36,18 @@ impl Directory {
         // Also for an existing directory, whose creator may have crashed before this fsync.
         sync_dir(parent_of(path)).map_err(failed)?;
         let open = OpenDirectory::at(path);
+        #[cfg(unix)]
         let handle = open.locate(path).and_then(File::open).map_err(failed)?;
         let lock = open.within(FileLock::of_directory)?;
-        let directory = Self { path: path.to_owned(), open, handle, lock };
+        let directory = Self {
+            path: path.to_owned(),
+            open,
+            #[cfg(unix)]
+            handle,
+            lock,
+        };
+        #[cfg(windows)]
+        crate::windows::resume(&path.join(REPLACEMENT), &path.join(STORE)).map_err(failed)?;
         directory.discard_replacement();
         Ok(directory)
     }
@@ -78,6 +89,9 @@ impl Directory {
 
     /// Replaces the store's file atomically. The change is durable after [`Self::sync`].
     pub(crate) fn install_replacement(&self) -> Result<()> {
+        #[cfg(windows)]
+        let rename = || crate::windows::replace(&self.locate(REPLACEMENT)?, &self.locate(STORE)?);
+        #[cfg(unix)]
         let rename = || fs::rename(self.locate(REPLACEMENT)?, self.locate(STORE)?);
         rename().map_err(self.failed("replacing the store"))
     }
@@ -102,17 +116,26 @@ impl Directory {
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
-        self.handle.sync_all().map_err(|error| Error::io(format!("syncing {}", self.path.display()), error))
+        #[cfg(unix)]
+        self.handle.sync_all().map_err(|error| Error::io(format!("syncing {}", self.path.display()), error))?;
+        Ok(())
     }
 
     /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, redb rejects all calls
     /// until it is reopened, so a full disk must be detected in advance.
+    #[cfg(unix)]
     pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
         let space = rustix::fs::fstatvfs(&self.handle).map_err(io::Error::from);
         let space = space.map_err(self.failed("checking the free space"))?;
         if space.f_bavail.saturating_mul(space.f_frsize) < bytes + RESERVE_BYTES {
             return Err(Error::NoSpace { doing: format!("writing to {}", self.path.display()) });
         }
+        Ok(())
+    }
+
+    /// The free space is not known on Windows.
+    #[cfg(windows)]
+    pub(crate) fn check_space(&self, _bytes: u64) -> Result<()> {
         Ok(())
     }
 
@@ -126,7 +149,7 @@ impl Directory {
 }
 
 fn private() -> OpenOptions {
-    let mut options = File::options();
-    options.read(true).write(true).mode(0o600);
+    let mut options = private_file();
+    options.read(true).write(true);
     options
 }

@@ -24,6 +24,8 @@ mod pages;
 mod recent;
 mod store;
 mod tree;
+#[cfg(windows)]
+mod windows;
 
 pub use store::RedbKvStore;
 use tree::Settings;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::directory::{
     FORMAT, FileLock, OpenDirectory, create_durably, create_file, has_format, make_private, parent_of, sync_dir,
 };
+use d_engine_core::platform::open_for_sync;
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
@@ -27,6 +28,7 @@ const VERSION: u32 = 1;
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
+#[cfg(unix)]
 const RESERVE_BYTES: u64 = 16 << 20;
 
 /// The size of a segment of sled's log, which is its default.
@@ -98,7 +100,7 @@ impl Database {
         remove_unfinished(&dir.join(SLED))?;
         let db = open_sled(&dir.join(SLED), cache_bytes)?;
         let path = dir.join(SLED).join("db");
-        let file = File::open(&path).map_err(|error| Error::io(format!("opening {}", path.display()), error))?;
+        let file = open_for_sync(&path).map_err(|error| Error::io(format!("opening {}", path.display()), error))?;
         let database = Self {
             db: Some(db),
             dir: dir.to_path_buf(),
@@ -144,11 +146,18 @@ impl Database {
 
     /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
     /// is reopened, so a full disk must be detected in advance.
+    #[cfg(unix)]
     pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
         let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
         if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + 2 * bytes as u64 {
             return Err(Error::NoSpace { doing: format!("writing to {}", self.open.path().display()) });
         }
+        Ok(())
+    }
+
+    /// The free space is not known on Windows.
+    #[cfg(windows)]
+    pub(crate) fn check_space(&self, _bytes: usize) -> Result<()> {
         Ok(())
     }
 
@@ -297,7 +306,8 @@ fn remove_unfinished(path: &Path) -> Result<()> {
 /// Syncs a directory and the files in it.
 fn sync_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
-        File::open(entry?.path())?.sync_all()?;
+        let path = entry?.path();
+        if path.is_dir() { sync_dir(&path)? } else { open_for_sync(&path)?.sync_all()? }
     }
     sync_dir(dir)
 }
@@ -359,7 +369,7 @@ fn sync_blobs(dir: &Path, synced: &mut BTreeSet<OsString>) -> Result<(), (PathBu
         let name = entry.map_err(at(dir))?.file_name();
         if !synced.contains(&name) {
             let path = dir.join(&name);
-            match File::open(&path).and_then(|file| file.sync_all()) {
+            match open_for_sync(&path).and_then(|file| file.sync_all()) {
                 Ok(()) => added = true,
                 // sled has removed it meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

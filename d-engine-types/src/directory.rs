@@ -161,6 +161,15 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o077))
 }
 
+/// Leaves the permissions unchanged, because files on Windows inherit them from their directory.
+///
+/// # Errors
+/// If `path` is missing.
+#[cfg(windows)]
+pub fn make_private(path: &Path) -> io::Result<()> {
+    fs::metadata(path).map(drop)
+}
+
 /// Copies a directory recursively, without fsyncs. Follows symbolic links, and skips dangling links and special files such as sockets.
 ///
 /// # Errors
@@ -173,7 +182,7 @@ pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
         let (source, target) = (entry.path(), to.join(entry.file_name()));
         match fs::metadata(&source) {
             Ok(found) if found.is_dir() => copy_dir(&source, &target)?,
-            Ok(found) if found.is_file() => drop(fs::copy(source, target)?),
+            Ok(found) if found.is_file() => crate::platform::copy_file(&source, &target)?,
             Err(error) if error.kind() != io::ErrorKind::NotFound || !source.is_symlink() => return Err(error),
             _ => {}
         }

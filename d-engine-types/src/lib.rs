@@ -15,6 +15,8 @@ mod error;
 mod hard_state;
 mod key_range;
 mod membership;
+#[doc(hidden)]
+pub mod platform;
 mod remedy;
 pub mod slot;
 pub mod snapshot;

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{IsTerminal as _, Read as _};
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ pub(crate) struct Spelling {
 impl Spelling {
     /// The bytes of a key.
     pub(crate) fn bytes(self, argument: OsString) -> Result<Bytes, Failure> {
-        let bytes = argument.into_vec();
+        let bytes = argument.into_encoded_bytes();
         if !self.hex {
             return Ok(bytes.into());
         }
@@ -170,6 +169,8 @@ pub(crate) fn quoted(argument: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStringExt as _;
+
     use super::*;
 
     #[test]

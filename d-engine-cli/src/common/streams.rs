@@ -93,10 +93,10 @@ pub(crate) fn flush(within: Duration) {
 fn write_all(stream: Stream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         let written = match stream {
-            Stream::Output => rustix::io::write(io::stdout(), bytes),
-            Stream::Error => rustix::io::write(io::stderr(), bytes),
+            Stream::Output => write_unbuffered(io::stdout(), bytes),
+            Stream::Error => write_unbuffered(io::stderr(), bytes),
         };
-        match written.map_err(io::Error::from) {
+        match written {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(count) => bytes = &bytes[count..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -106,6 +106,17 @@ fn write_all(stream: Stream, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(unix)]
+fn write_unbuffered(stream: impl std::os::fd::AsFd, bytes: &[u8]) -> io::Result<usize> {
+    Ok(rustix::io::write(stream, bytes)?)
+}
+
+/// Goes through the standard library, which converts text for a console.
+#[cfg(windows)]
+fn write_unbuffered(mut stream: impl io::Write, bytes: &[u8]) -> io::Result<usize> {
+    stream.write_all(bytes).and_then(|()| stream.flush()).map(|()| bytes.len())
 }
 
 enum Job {

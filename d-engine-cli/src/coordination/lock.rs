@@ -32,6 +32,9 @@ pub(crate) struct LockArguments {
 }
 
 pub(crate) async fn lock(LockArguments { name, holding }: LockArguments) -> Result<(), Failure> {
+    #[cfg(windows)]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    #[cfg(unix)]
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let holder = format!("{host}, process {}", std::process::id());
     hold(Kind::Lock, &name, holder.into(), holding).await

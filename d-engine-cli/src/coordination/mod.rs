@@ -3,8 +3,7 @@
 pub(crate) mod elect;
 pub(crate) mod lock;
 
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt as _;
+use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -13,11 +12,10 @@ use clap::Args;
 use d_engine::coordination::{Claim, CoordinationError, Elected, Lock};
 use d_engine::{KeyValue, KvRecord, Range};
 use d_engine_net::Client;
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::common::child::{Child, Signals, exit_code, name_of, not_started};
+use crate::common::child::{Child, Signal, Signals, exit_code, name_of, not_started, variable_value};
 use crate::common::client::ClientArguments;
 use crate::common::failure::{Exit, Failure, OrFail as _};
 use crate::common::input::{quoted, seconds};
@@ -176,7 +174,7 @@ impl Held {
 
     async fn while_running(&self, command: &[OsString], signals: &mut Signals) -> Result<(), Failure> {
         let variable = |name: &str| format!("D_ENGINE_{}_{name}", self.kind.word().to_uppercase());
-        let key = OsStr::from_bytes(self.claim.key()).to_owned();
+        let key = variable_value(self.claim.key());
         let variables = [(variable("KEY"), key), (variable("TOKEN"), self.claim.token().to_string().into())];
         let started = Child::start(command, &variables, Stdio::inherit());
         let mut child = started.map_err(|error| not_started(command, &error))?;

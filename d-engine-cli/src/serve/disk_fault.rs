@@ -62,7 +62,8 @@ fn unreadable(path: &Path) -> Option<PathBuf> {
         return fs::read_dir(path).ok()?.flatten().find_map(|entry| unreadable(&entry.path()));
     }
     // Lock files are empty, and closing one would release its POSIX lock.
-    let has_failed = metadata.len() > 0 && read(path).is_err_and(|error| error.raw_os_error() == Some(EIO));
+    let has_failed =
+        cfg!(unix) && metadata.len() > 0 && read(path).is_err_and(|error| error.raw_os_error() == Some(EIO));
     has_failed.then(|| path.to_owned())
 }
 

@@ -13,10 +13,12 @@ mod events;
 mod exposure;
 mod ipv6;
 mod log;
+#[cfg(unix)]
 mod notify;
 #[cfg(feature = "otel")]
 mod otel;
 mod repair;
+#[cfg_attr(windows, path = "unsupervised.rs")]
 mod supervisor;
 mod warnings;
 

@@ -59,6 +59,9 @@ pub(crate) async fn space(backend: &Backend) -> Result<Space> {
     let node = backend.node.clone();
     let measure = move || match node.quota() {
         Some(quota) => (quota.data_bytes, quota.max_bytes),
+        #[cfg(windows)]
+        None => (node.size_on_disk(), u64::MAX),
+        #[cfg(unix)]
         None => {
             let (used, disk) = (node.size_on_disk(), rustix::fs::statvfs(&node.config().node.data_dir));
             (used, disk.map_or(u64::MAX, |disk| used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize))))

@@ -2,16 +2,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use d_engine_core::directory::{self, FileLock};
+use d_engine_core::platform::{FileExt as _, links};
 
 use super::{Vfs, VfsDir, VfsFile, VfsLock};
-
-/// New files are accessible only to their owner.
-const PRIVATE_FILE: u32 = 0o600;
 
 /// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,8 +24,7 @@ impl Vfs for OsDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(true).mode(PRIVATE_FILE).open(path)?;
+        let file = directory::private_file().read(true).write(true).create(true).truncate(true).open(path)?;
         Ok(Arc::new(OsFile::new(file)?))
     }
 
@@ -49,7 +45,8 @@ impl Vfs for OsDisk {
     }
 
     fn hold_dir(&self, path: &Path) -> io::Result<Option<Arc<dyn VfsDir>>> {
-        Ok(Some(Arc::new(OsDir(File::open(path)?))))
+        // Windows cannot fsync a directory.
+        Ok(if cfg!(unix) { Some(Arc::new(OsDir(File::open(path)?))) } else { None })
     }
 
     fn make_private(&self, path: &Path) -> io::Result<()> {
@@ -70,7 +67,7 @@ pub(super) struct OsFile {
 
 impl OsFile {
     pub(super) fn new(file: File) -> io::Result<Self> {
-        let has_links = file.metadata()?.nlink() > 0;
+        let has_links = links(&file.metadata()?) > 0;
         Ok(Self { file, has_links })
     }
 }
@@ -126,7 +123,7 @@ impl VfsFile for OsFile {
     }
 
     fn is_removed(&self) -> io::Result<bool> {
-        Ok(self.has_links && self.file.metadata()?.nlink() == 0)
+        Ok(self.has_links && links(&self.file.metadata()?) == 0)
     }
 }
 
@@ -144,7 +141,7 @@ impl VfsLock for FileLock {}
 #[cfg(test)]
 mod tests {
     use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use super::*;
     use crate::vfs::sim::SimDisk;

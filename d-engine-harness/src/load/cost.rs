@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use crate::processes::Usage;
+#[cfg(unix)]
 use rustix::time::{ClockId, clock_gettime};
 
 /// Processor time and context switches.
@@ -19,10 +20,18 @@ pub struct Cost {
 impl Cost {
     /// Of this process, since its start.
     #[must_use]
+    #[cfg(unix)]
     pub fn of_this_process() -> Self {
         let time = clock_gettime(ClockId::ProcessCPUTime);
         let processor = Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0));
         Self { processor, switches: switches("self") }
+    }
+
+    /// Returns zero, because the cost is not measured on Windows.
+    #[must_use]
+    #[cfg(windows)]
+    pub fn of_this_process() -> Self {
+        Self::default()
     }
 
     /// Of another process, since its start; zero if it has ended.

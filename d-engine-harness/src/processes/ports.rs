@@ -85,7 +85,8 @@ impl Ports {
 /// listener would keep the caller from binding the port.
 fn is_free(port: u16) -> bool {
     TcpSocket::new_v4().is_ok_and(|socket| {
-        socket.set_reuseaddr(true).is_ok() && socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+        // On Windows, the option would allow binding a port that is in use.
+        socket.set_reuseaddr(cfg!(unix)).is_ok() && socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
     })
 }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Usage, descriptors};
@@ -23,6 +24,8 @@ pub enum Lifetime {
 #[derive(Debug)]
 pub struct Process {
     child: Option<Child>,
+    #[cfg(windows)]
+    input: std::sync::Mutex<Option<std::process::ChildStdin>>,
 }
 
 impl Process {
@@ -42,7 +45,13 @@ impl Process {
                 command.stdin(Stdio::null())
             }
         };
-        Ok(Self { child: Some(command.spawn()?) })
+        #[cfg_attr(unix, expect(unused_mut))]
+        let mut child = command.spawn()?;
+        Ok(Self {
+            #[cfg(windows)]
+            input: child.stdin.take().into(),
+            child: Some(child),
+        })
     }
 
     /// Process id; `None` once it has ended.
@@ -68,10 +77,13 @@ impl Process {
         child.wait().map(drop)
     }
 
-    /// Asks it to shut down, with SIGTERM.
+    /// Asks it to shut down, with SIGTERM. On Windows, this closes its standard input, which requires [`Lifetime::WithParent`].
     pub fn terminate(&self) {
         // It may have ended by itself.
+        #[cfg(unix)]
         let _ = self.signal(Signal::TERM);
+        #[cfg(windows)]
+        drop(self.input.lock().map(|mut input| input.take()));
     }
 
     /// Stops it with SIGSTOP, or continues it with SIGCONT.
@@ -79,6 +91,9 @@ impl Process {
     /// # Errors
     /// The system refuses.
     pub fn pause(&self, pause: bool) -> io::Result<()> {
+        #[cfg(windows)]
+        return if pause { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) };
+        #[cfg(unix)]
         self.signal(if pause { Signal::STOP } else { Signal::CONT })
     }
 
@@ -90,6 +105,7 @@ impl Process {
         self.child.as_ref().map_or(Ok(()), |child| descriptors::starve(child, starve))
     }
 
+    #[cfg(unix)]
     fn signal(&self, signal: Signal) -> io::Result<()> {
         match &self.child {
             Some(child) => kill_process(Pid::from_child(child), signal).map_err(io::Error::from),

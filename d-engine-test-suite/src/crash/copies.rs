@@ -19,6 +19,9 @@ const COPIES_PER_PROCESS: u32 = 10;
 pub(crate) async fn copies<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let why = law.why;
     let setup = Setup::new(law).await?;
+    if cfg!(windows) {
+        return not_checked("this law pauses a process, which requires Unix");
+    }
     let mut random = fastrand::Rng::with_seed(2);
     for process in 0..COPIES / COPIES_PER_PROCESS {
         let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;

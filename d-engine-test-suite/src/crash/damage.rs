@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use d_engine_core::Error;
+use d_engine_core::platform::FileExt;
 
 use super::process::jobs::{announce, judged_elsewhere};
 use super::{CrashLaw, NO_DIRECTORY, Setup};

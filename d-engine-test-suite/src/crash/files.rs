@@ -26,6 +26,6 @@ pub(crate) fn files_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 pub(crate) fn in_memory() -> std::io::Result<TempDir> {
     const ROOM: u64 = 512 << 20;
     let place = std::env::var_os(MEMORY).unwrap_or_else(|| "/dev/shm".into());
-    let has_room = rustix::fs::statvfs(&*place).is_ok_and(|found| found.f_bavail * found.f_frsize >= ROOM);
+    let has_room = super::os::free_bytes(place.as_ref()).is_some_and(|free| free >= ROOM);
     if has_room { TempDir::new_in(place).or_else(|_| TempDir::new()) } else { TempDir::new() }
 }

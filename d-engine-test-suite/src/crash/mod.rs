@@ -10,6 +10,9 @@ mod full_disk;
 mod images;
 mod kill;
 pub(crate) mod mount;
+#[cfg_attr(unix, path = "os/unix.rs")]
+#[cfg_attr(windows, path = "os/windows.rs")]
+pub(crate) mod os;
 mod power_cut;
 pub(crate) mod process;
 pub(crate) mod redirect;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use d_engine_core::Error;
 use tempfile::TempDir;
 
+use crate::crash::os::{is_root, shut_down};
 use crate::reopen::counted;
 
 const IMAGE_BYTES: u64 = 256 << 20;
@@ -126,18 +127,6 @@ impl LoopDisk {
     }
 }
 
-/// `FS_IOC_SHUTDOWN` without writing the journal.
-fn shut_down(file: &File) -> std::io::Result<()> {
-    const FS_IOC_SHUTDOWN: rustix::ioctl::Opcode = 0x8004_587d;
-    const NOLOGFLUSH: u32 = 2;
-    // Safety: the operation reads one u32 and keeps nothing.
-    #[allow(unsafe_code, reason = "no safe form of this ioctl exists")]
-    unsafe {
-        rustix::ioctl::ioctl(file, rustix::ioctl::Setter::<FS_IOC_SHUTDOWN, u32>::new(NOLOGFLUSH))?;
-    }
-    Ok(())
-}
-
 /// A file system in memory of a fixed size.
 pub(crate) struct Tmpfs {
     // Unmounted before its directory is removed.
@@ -198,7 +187,7 @@ impl Drop for Mounted {
 }
 
 fn be_root() -> Result<(), String> {
-    if rustix::process::geteuid().is_root() {
+    if is_root() {
         return Ok(());
     }
     Err("mounting a file system requires root privileges".into())

@@ -19,7 +19,8 @@ static LINK: OnceLock<Option<PathBuf>> = OnceLock::new();
 pub(crate) fn find(temporary: &Path) {
     let found = fs::read_dir(temporary).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut found: Vec<PathBuf> = found.filter(|path| path.is_dir()).collect();
-    LINK.get_or_init(|| found.pop().filter(|_| found.is_empty()));
+    // On Windows, creating a link requires a privilege that users usually lack.
+    LINK.get_or_init(|| found.pop().filter(|_| cfg!(unix) && found.is_empty()));
 }
 
 /// The temporary directory of this process's builder, which may be a link.
@@ -83,7 +84,7 @@ fn point(link: &Path, to: &Path) -> std::io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    std::os::unix::fs::symlink(to, link)
+    super::os::symlink_dir(to, link)
 }
 
 #[cfg(test)]

@@ -163,8 +163,11 @@ pub(crate) fn not_checked<E>(why: impl Into<String>) -> Result<Outcome, E> {
 /// The outcome of a law that needs `what`, which this machine lacks; `remedy` says how to get it. With `CI` set and as root it
 /// is a violation, so that CI leaves nothing out unnoticed.
 pub(crate) fn missing<E: From<Violation>>(why: Why, what: &str, remedy: &str) -> Result<Outcome, E> {
+    if cfg!(windows) {
+        return not_checked("this law requires Linux");
+    }
     let ci = std::env::var("CI").is_ok_and(|ci| ci == "true" || ci == "1");
-    if ci && rustix::process::geteuid().is_root() {
+    if ci && crate::crash::os::is_root() {
         let expected =
             format!("this law can run here (laws cannot be skipped when the tests run as root with CI set); {remedy}");
         return Err(why.violation(expected, what).into());

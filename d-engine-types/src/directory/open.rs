@@ -11,6 +11,8 @@ use crate::{Error, Result};
 ///
 /// A path starts to name another directory when a volume is mounted or unmounted there. A store that creates, renames or removes
 /// files by path would then destroy data that it never opened. Get such paths from [`locate`](Self::locate).
+///
+/// On Windows, it is never [open](Self::is_open), because a handle would prevent renaming the directories above it.
 #[derive(Debug, Clone)]
 pub struct OpenDirectory(Arc<Inner>);
 

@@ -6,15 +6,15 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use d_engine_core::command::AccessControl;
+use d_engine_core::platform::FileExt as _;
 use d_engine_core::{Entry, EntryKind, KvRequest, LogId, checksum};
-use rustix::fs::{Mode, OFlags, openat};
 
+use crate::util::os::Dir;
 use crate::util::sync::lock;
 
 const FILE_NAME: &str = "ACCESS";
@@ -48,7 +48,7 @@ pub(crate) struct AccessFloor {
 #[derive(Default)]
 struct FloorFile {
     /// The data directory as it was opened. A volatile node has none.
-    dir: Option<File>,
+    dir: Option<Dir>,
     file: Option<File>,
     cluster: u128,
     /// The default value means that there is no floor.
@@ -166,10 +166,10 @@ impl FloorFile {
 
     /// Opens the directory and the file, which stays open so that a later write needs no file descriptor.
     fn read(&mut self, dir: &Path) -> io::Result<Option<(u128, LogId)>> {
-        let dir = self.dir.insert(File::open(dir)?);
-        let file = match openat(&*dir, FILE_NAME, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) {
-            Err(rustix::io::Errno::NOENT) => return Ok(None),
-            opened => self.file.insert(opened?.into()),
+        let dir = self.dir.insert(Dir::open(dir)?);
+        let file = match dir.open_file(FILE_NAME) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => self.file.insert(opened?),
         };
         let mut text = String::new();
         file.take(1024).read_to_string(&mut text)?;
@@ -181,12 +181,7 @@ impl FloorFile {
         let Some(dir) = &self.dir else { return Ok(()) };
         let file = match &mut self.file {
             Some(file) => file,
-            none => {
-                let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
-                let file = openat(dir, FILE_NAME, flags, Mode::RUSR | Mode::WUSR)?;
-                dir.sync_all()?;
-                none.insert(file.into())
-            }
+            none => none.insert(dir.create_file(FILE_NAME)?),
         };
         let text = encode(self.cluster, self.entry);
         file.write_all_at(text.as_bytes(), 0)?;

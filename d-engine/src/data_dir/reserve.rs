@@ -5,10 +5,10 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use d_engine_core::directory::OpenDirectory;
+use d_engine_core::platform;
 
 use crate::host::room::{Margins, Volume};
 
@@ -16,7 +16,7 @@ const RESERVE: &str = "RESERVE";
 
 /// The bytes that the reserve of `dir` holds.
 pub(crate) fn held(dir: &OpenDirectory) -> u64 {
-    path(dir).and_then(fs::symlink_metadata).map_or(0, |file| file.blocks() * 512)
+    path(dir).and_then(fs::symlink_metadata).map_or(0, |file| platform::allocated_bytes(&file))
 }
 
 /// Allocates a reserve of `bytes`.

@@ -70,7 +70,7 @@ fn list(dir: &Path, syncs: bool) -> Result<Listing> {
             continue;
         }
         if syncs {
-            sync_file(&path)?;
+            if found.is_dir() { sync_dir(&path)? } else { sync_file(&path)? }
         }
     }
     Ok(listing)

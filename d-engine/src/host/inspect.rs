@@ -20,7 +20,7 @@ pub(crate) fn look(data_dir: &Path, trend: &SpaceTrend) -> Host {
     let mut host = Host::default();
     #[cfg(target_os = "linux")]
     linux::describe(&mut host);
-    host.files_max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    host.files_max = crate::util::os::open_files_max();
     host.memory_max = memory::limit();
     host.directories = space::directories(data_dir, trend);
     host

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Resource, getrlimit};
-
+use crate::util::os;
 use crate::util::sync::lock;
 
 /// How long the limits are cached. An operator can change them while the process runs.
@@ -70,12 +69,12 @@ impl Limits {
         let ram = field(&memory, "MemTotal:").map(|kibibytes| kibibytes << 10);
         let lowest = |files| ram.into_iter().chain(limit_of_groups(Path::new("/sys/fs/cgroup"), &groups, files)).min();
         let fatal = lowest(&V2_LIMITS[..1]).map(|limit| limit + bytes(&memory, "SwapTotal:"));
+        let [addresses, data] = os::memory_limits();
         // Code and reserved address ranges count against this limit too.
-        let addresses = getrlimit(Resource::As).current.map(|limit| {
+        let addresses = addresses.map(|limit| {
             let status = read("/proc/self/status");
             limit.saturating_sub(bytes(&status, "VmSize:").saturating_sub(bytes(&status, "VmData:")))
         });
-        let data = getrlimit(Resource::Data).current;
         Self { resident: lowest(&V2_LIMITS), fatal, mapped: data.into_iter().chain(addresses).min() }
     }
 

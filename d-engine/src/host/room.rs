@@ -19,8 +19,7 @@ pub(crate) struct Volume {
 impl Volume {
     /// Returns `None` if the file system of `path` does not report its size. This may block.
     pub(crate) fn of(path: &Path) -> Option<Self> {
-        let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
-        let [total, free] = [space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize));
+        let [total, free] = crate::util::os::disk_space(path).filter(|[total, _]| *total > 0)?;
         Some(Self { total, free })
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use d_engine_api::Directory;
+use d_engine_core::platform;
 
 use crate::util::fs::size_on_disk;
+use crate::util::os::disk_space;
 
 /// What a data directory holds.
 const PARTS: [&str; 3] = ["log", "kv", "snapshots"];
@@ -43,16 +44,16 @@ pub(super) fn directories(data_dir: &Path, trend: &SpaceTrend) -> Vec<Directory>
 }
 
 fn directory(path: &Path, holds: &str, trend: &SpaceTrend) -> Option<Directory> {
-    let device = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?.dev();
-    let space = rustix::fs::statvfs(path).ok()?;
+    let device = platform::device(&fs::metadata(path).ok().filter(fs::Metadata::is_dir)?);
+    let [total, free] = disk_space(path)?;
     let mut directory = Directory::default();
     directory.path = path.display().to_string();
     directory.holds = holds.to_owned();
     directory.used = if holds.is_empty() { 0 } else { size_on_disk(path) };
     directory.device = device;
     directory.risky_kind = risky_kind(path);
-    directory.total = space.f_blocks.saturating_mul(space.f_frsize);
-    directory.free = space.f_bavail.saturating_mul(space.f_frsize);
+    directory.total = total;
+    directory.free = free;
     directory.full_in_s = trend.full_in(device, directory.free).map(|time| time.as_secs());
     Some(directory)
 }
@@ -84,13 +85,13 @@ impl SpaceTrend {
         let mut free = BTreeMap::new();
         for part in PARTS {
             let path = data_dir.join(part);
-            if let (Ok(found), Ok(space)) = (fs::metadata(&path), rustix::fs::statvfs(&path)) {
-                free.entry(found.dev()).or_insert(space.f_bavail.saturating_mul(space.f_frsize));
+            if let (Ok(found), Some([_, bytes])) = (fs::metadata(&path), disk_space(&path)) {
+                free.entry(platform::device(&found)).or_insert(bytes);
             }
         }
         // The log grows until it is purged, and then begins anew: that is no trend.
         let log = data_dir.join(LOG);
-        if let Some(free) = fs::metadata(&log).ok().and_then(|found| free.get_mut(&found.dev())) {
+        if let Some(free) = fs::metadata(&log).ok().and_then(|found| free.get_mut(&platform::device(&found))) {
             *free += size_on_disk(&log);
         }
         for (device, free) in free {

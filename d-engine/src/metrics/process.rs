@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use d_engine_api::metrics::{Metric, Reporter};
 
 use crate::util::clock::{BootClock, Clock as _};
+use crate::util::os;
 
 /// In which the kernel gives times to programs, whatever its own ticks are.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -27,9 +28,10 @@ pub(crate) fn report_process() {
     let platform =
         [("version", env!("CARGO_PKG_VERSION")), ("os", std::env::consts::OS), ("arch", std::env::consts::ARCH)];
     reporter.gauge(&BUILD, &platform, 1.0);
-    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    reporter.counter(&PROCESSOR, &[]).absolute(used.tv_sec.unsigned_abs());
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    if let Some(used) = os::cpu_seconds() {
+        reporter.counter(&PROCESSOR, &[]).absolute(used);
+    }
+    let limit = os::open_files_max();
     reporter.gauge(&MAX_FILES, &[], limit.map_or(f64::INFINITY, |limit| limit as f64));
     let found = [(&START, started_at()), (&MEMORY, resident_bytes()), (&OPEN_FILES, open_files())];
     for (metric, value) in found {

@@ -26,10 +26,9 @@ pub(crate) struct StorageSizes {
 impl StorageSizes {
     /// Looks at every file; `None`: there is no such directory. Blocks.
     pub(crate) fn of(dir: &Path) -> Option<Self> {
-        let disk = rustix::fs::statvfs(dir).ok()?;
+        let [capacity, free] = crate::util::os::disk_space(dir)?;
         let [log, snapshots, all] = [&*dir.join("log"), &*dir.join("snapshots"), dir].map(size_on_disk);
         let data = all.saturating_sub(log + snapshots);
-        let (free, capacity) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         Some(Self { log, snapshots, data, free, capacity })
     }
 

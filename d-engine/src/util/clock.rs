@@ -21,16 +21,12 @@ pub(crate) fn milliseconds(time: Duration) -> u64 {
 }
 
 /// The default clock. On Linux it reads `CLOCK_BOOTTIME`, which keeps counting while the machine is suspended; on other systems it reads
-/// `CLOCK_MONOTONIC`.
+/// `CLOCK_MONOTONIC`, or the performance counter on Windows.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootClock;
 
 impl Clock for BootClock {
     fn now(&self) -> Duration {
-        #[cfg(target_os = "linux")]
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        #[cfg(not(target_os = "linux"))]
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-        Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
+        super::os::monotonic_time()
     }
 }

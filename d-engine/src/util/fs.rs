@@ -7,36 +7,23 @@ use std::path::Path;
 pub(crate) use d_engine_core::directory::{
     create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
 };
-use d_engine_core::{Error, Result, directory};
+use d_engine_core::{Error, Result, directory, platform};
+
+use super::os;
 
 /// Bytes that all files below a directory take on disk. What goes away meanwhile, or cannot be read, does not count.
 pub(crate) fn size_on_disk(dir: &Path) -> u64 {
     let size = |entry: DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => size_on_disk(&entry.path()),
-        Ok(found) => allocated(&found),
+        Ok(found) => platform::allocated_bytes(&found),
         Err(_) => 0,
     };
     fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(size).sum())
 }
 
-/// What a file takes of the disk: files of the log have their length before they have content.
-fn allocated(file: &fs::Metadata) -> u64 {
-    #[cfg(unix)]
-    return std::os::unix::fs::MetadataExt::blocks(file) * 512;
-    #[cfg(not(unix))]
-    file.len()
-}
-
 /// Returns the free space of the file system of `path`, or `u64::MAX` if it is unknown.
 pub(crate) fn free_bytes(path: &Path) -> u64 {
-    #[cfg(unix)]
-    if let Ok(space) = rustix::fs::statvfs(path)
-        && space.f_blocks > 0
-    {
-        return space.f_bavail.saturating_mul(space.f_frsize);
-    }
-    let _ = path;
-    u64::MAX
+    os::disk_space(path).filter(|[total, _]| *total > 0).map_or(u64::MAX, |[_, free]| free)
 }
 
 /// Adds what was being done, and tells a shortage from everything else: whatever is written here is written anew, or begun
@@ -61,14 +48,14 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
 }
 
 pub(crate) fn sync_file(path: &Path) -> Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(io_error("syncing", path))
+    platform::open_for_sync(path).and_then(|file| file.sync_all()).map_err(io_error("syncing", path))
 }
 
 /// Locks `path` until the result is dropped, and fails if another holder is using the data directory `dir`.
 ///
 /// Returns `None` if `path` is missing or the system cannot lock it.
 pub(crate) fn lock(path: &Path, dir: &Path) -> Result<Option<File>> {
-    let Ok(file) = File::open(path) else { return Ok(None) };
+    let Ok(file) = os::open_for_lock(path) else { return Ok(None) };
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),

@@ -3,6 +3,9 @@
 pub(crate) mod clock;
 pub(crate) mod combiner;
 pub(crate) mod fs;
+#[cfg_attr(unix, path = "os/unix.rs")]
+#[cfg_attr(windows, path = "os/windows.rs")]
+pub(crate) mod os;
 pub(crate) mod poll_once;
 pub(crate) mod queue;
 pub(crate) mod spans;

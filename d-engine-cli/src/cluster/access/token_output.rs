@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
+#[cfg(unix)]
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
@@ -70,12 +71,21 @@ async fn to_standard_output(
     Ok(())
 }
 
+#[cfg(unix)]
 fn sync_standard_output() -> io::Result<()> {
     let kind = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(io::stdout())?.st_mode);
     if kind == rustix::fs::FileType::RegularFile {
         rustix::fs::fsync(io::stdout())?;
     }
     Ok(())
+}
+
+#[cfg(windows)]
+fn sync_standard_output() -> io::Result<()> {
+    let output = fs::File::from(std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned()?);
+    // A pipe also passes for a file, but has no modification time.
+    let is_file = output.metadata().and_then(|it| it.modified()).is_ok_and(|at| at > std::time::UNIX_EPOCH);
+    if is_file { output.sync_all() } else { Ok(()) }
 }
 
 async fn to_file(
@@ -124,6 +134,7 @@ fn stage(target: &Path, token: &AccessToken) -> io::Result<PathBuf> {
     };
     let mut file = tempfile::Builder::new().prefix(&format!("{}.new-", name.display())).tempfile_in(dir)?;
     if let Some(existing) = existing {
+        #[cfg(unix)]
         fchown(file.as_file(), Some(existing.uid()), Some(existing.gid()))?;
         file.as_file().set_permissions(existing.permissions())?;
     }

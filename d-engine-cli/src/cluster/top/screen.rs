@@ -1,8 +1,10 @@
 //! Switches the terminal to the alternate screen and unbuffered input for `top`, and restores it on drop.
 
+#[cfg(unix)]
 use std::io;
 
 use console::Term;
+#[cfg(unix)]
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
@@ -18,6 +20,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 pub(super) struct Screen {
     terminal: Term,
     /// How standard input was set before; `None`: it is no terminal, and gives no keys.
+    #[cfg(unix)]
     before: Option<Termios>,
 }
 
@@ -25,11 +28,16 @@ impl Screen {
     /// `None`: standard output is no terminal, or one that only ever appends.
     pub(super) fn open() -> Option<Self> {
         let terminal = Term::stdout();
-        if !terminal.is_term() || console::is_dumb() {
+        if !terminal.is_term() || console::is_dumb() || cfg!(windows) && !terminal.features().colors_supported() {
             return None;
         }
+        #[cfg(unix)]
         let before = tcgetattr(io::stdin()).ok();
-        let screen = Self { terminal, before };
+        let screen = Self {
+            terminal,
+            #[cfg(unix)]
+            before,
+        };
         screen.take_keys();
         print_bytes(ENTER.as_bytes());
         Some(screen)
@@ -37,6 +45,7 @@ impl Screen {
 
     /// Keys come at once and are not shown. Ctrl-C stays a signal.
     fn take_keys(&self) {
+        #[cfg(unix)]
         if let Some(before) = &self.before {
             let mut modes = before.clone();
             modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
@@ -63,6 +72,7 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         print_bytes(LEAVE.as_bytes());
+        #[cfg(unix)]
         if let Some(before) = &self.before {
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
         }
@@ -70,6 +80,7 @@ impl Drop for Screen {
 }
 
 /// The keys that are typed. The thread that reads them ends with the process.
+#[cfg(unix)]
 pub(super) fn keys() -> mpsc::Receiver<u8> {
     let (send, keys) = mpsc::channel(16);
     std::thread::spawn(move || {
@@ -79,4 +90,10 @@ pub(super) fn keys() -> mpsc::Receiver<u8> {
         {}
     });
     keys
+}
+
+/// Reads no keys on Windows, where Ctrl-C ends the command.
+#[cfg(windows)]
+pub(super) fn keys() -> mpsc::Receiver<u8> {
+    mpsc::channel(1).1
 }

@@ -1,8 +1,7 @@
 //! Runs a command for each change, one after the other.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::process::{ExitStatus, Stdio};
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::backlog::{Backlog, Change};
 use super::{WatchArguments, begin, next, timed_out};
-use crate::common::child::{Child, Signals, asks_to_end, exit_code, name_of, not_started};
+use crate::common::child::{Child, Signals, asks_to_end, exit_code, name_of, not_started, variable_value};
 use crate::common::failure::Failure;
 use crate::common::output::print_error;
 use crate::common::text::{hex, shown};
@@ -171,5 +170,5 @@ fn variable(name: &str, bytes: &[u8]) -> (String, OsString) {
     if bytes.contains(&0) {
         return (format!("D_ENGINE_WATCH_{name}_HEX"), hex(bytes).into());
     }
-    (format!("D_ENGINE_WATCH_{name}"), OsStr::from_bytes(bytes).to_owned())
+    (format!("D_ENGINE_WATCH_{name}"), variable_value(bytes))
 }

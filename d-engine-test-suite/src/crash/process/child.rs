@@ -1,8 +1,7 @@
 //! The child's side of the protocol with its parent.
 
 use std::ffi::OsString;
-use std::io::{IoSlice, Read};
-use std::os::fd::AsFd;
+use std::io::Read;
 
 use super::{FIELD, JOB, MARK};
 
@@ -20,13 +19,10 @@ pub(crate) fn job() -> Option<Vec<OsString>> {
 }
 
 /// Says a line to the parent. Without a parent there is nothing left to do.
-///
-/// By `writev`, which injected failures of `write` leave alone.
 pub(crate) fn say_to_parent(fields: &[&str]) {
     let text = fields.join(&FIELD.to_string()).replace('\n', " ");
     let line = format!("\n{MARK}{text}\n");
-    let out = std::io::stdout();
-    match rustix::io::writev(out.as_fd(), &[IoSlice::new(line.as_bytes())]) {
+    match crate::crash::os::write_output(line.as_bytes()) {
         Ok(written) if written == line.len() => {}
         _ => std::process::exit(1),
     }

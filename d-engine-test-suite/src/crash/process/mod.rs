@@ -9,19 +9,19 @@ pub(crate) mod writer;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
+#[cfg(unix)]
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub(crate) use child::*;
 use d_engine_core::Error;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use tempfile::TempDir;
 
 use crate::crash::files::in_memory;
+use crate::crash::os;
 use crate::reopen::counted;
 use crate::suite::law::{Violation, Why};
 
@@ -98,18 +98,19 @@ impl Child {
             .args(&line[1..])
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .env(JOB, job.join(OsStr::new("\u{1f}")))
-            .env("TMPDIR", &temporary)
+            .env(os::TEMPORARY, &temporary)
             .env(MEMORY, memory.path())
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::create(&stderr)?);
         let is_wrapped = !wrapper.is_empty();
+        #[cfg(unix)]
         if is_wrapped {
             command.process_group(0);
         }
         let mut child = counted(|| command.spawn())?;
-        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
+        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take().map(os::Output::new)) else {
             unreachable!("the child process must have piped streams");
         };
         let scratch = [scratch, memory];
@@ -134,7 +135,7 @@ pub(crate) struct Process {
     /// The child is another program, such as strace, that runs the process; both are one process group.
     is_wrapped: bool,
     input: Option<ChildStdin>,
-    output: ChildStdout,
+    output: os::Output,
     heard: Vec<u8>,
     stderr: PathBuf,
     _scratch: [TempDir; 2],
@@ -149,15 +150,10 @@ impl Process {
                 return Ok(Said::Line(line));
             }
             let left = until.saturating_duration_since(Instant::now());
-            let timeout = Timespec { tv_sec: left.as_secs() as _, tv_nsec: left.subsec_nanos().into() };
-            let mut wanted = [PollFd::new(&self.output, PollFlags::IN)];
-            if poll(&mut wanted, Some(&timeout))? == 0 {
-                return Ok(Said::Nothing);
-            }
-            let mut buffer = [0; 4096];
-            match self.output.read(&mut buffer)? {
-                0 => return Ok(Said::End),
-                n => self.heard.extend_from_slice(&buffer[..n]),
+            match self.output.read(&mut self.heard, left)? {
+                None => return Ok(Said::Nothing),
+                Some(0) => return Ok(Said::End),
+                Some(_) => {}
             }
         }
     }
@@ -189,23 +185,23 @@ impl Process {
     pub(crate) fn kill(&mut self) -> std::io::Result<()> {
         // A traced process would go on without its tracer. Only a group whose leader was not waited for is surely ours.
         if self.is_wrapped && self.child.try_wait()?.is_none() {
-            kill_process_group(Pid::from_child(&self.child), Signal::KILL)?;
+            os::kill_group(&self.child)?;
         }
         self.child.kill()?;
+        // The thread that reads the pipe may lag behind.
+        #[cfg(windows)]
+        while let Some(1..) = self.output.read(&mut self.heard, SILENCE_MAX)? {}
         self.child.wait().map(drop)
     }
 
     /// SIGSTOP, and waits until every thread has stopped.
     pub(crate) fn stop(&self) -> std::io::Result<()> {
-        let pid = Pid::from_child(&self.child);
-        kill_process(pid, Signal::STOP)?;
-        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
-        Ok(())
+        os::pause(&self.child)
     }
 
     /// SIGCONT.
     pub(crate) fn go_on(&self) -> std::io::Result<()> {
-        Ok(kill_process(Pid::from_child(&self.child), Signal::CONT)?)
+        os::resume(&self.child)
     }
 
     /// How a process ended that was not killed, and the end of what it printed to standard error.

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Error, Result};
-use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+
+use d_engine_core::platform::{FileExt, os_string};
 
 use super::syscalls::{Call, bytes, descriptor};
 
@@ -310,7 +310,7 @@ impl DiskModel {
         let mut base = None;
         for argument in &call.arguments {
             if argument.starts_with('"') {
-                let name = PathBuf::from(OsString::from_vec(bytes(argument).unwrap_or_default()));
+                let name = PathBuf::from(os_string(bytes(argument).unwrap_or_default()));
                 let base: Option<&str> = base.take();
                 paths.push(self.inside(&base.map_or_else(|| name.clone(), |base| Path::new(base).join(&name))));
             } else if let Some((_, directory)) = descriptor(argument) {
@@ -337,7 +337,7 @@ impl DiskModel {
     fn file(&self, argument: &str) -> Option<Id> {
         let path = match descriptor(argument) {
             Some((_, file)) => self.inside(Path::new(file))?,
-            None if argument.starts_with('"') => self.inside(Path::new(&OsString::from_vec(bytes(argument)?)))?,
+            None if argument.starts_with('"') => self.inside(Path::new(&os_string(bytes(argument)?)))?,
             None => return None,
         };
         self.find(&path)

@@ -33,6 +33,10 @@ pub(super) fn expect_strace(why: Why, dir: &Path) -> Result<(), Early> {
 }
 
 fn strace_works(dir: &Path) -> Result<(), String> {
+    // Git for Windows installs an unrelated program of this name.
+    if cfg!(windows) {
+        return Err("strace requires Linux".into());
+    }
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o"]).arg(dir.join("strace")).args(["-e", "inject=fsync:error=EIO", "true"]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());

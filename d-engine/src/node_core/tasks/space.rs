@@ -1,13 +1,13 @@
 //! Measures the free disk space, and holds the reserve until a write needs it.
 
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
+use d_engine_core::platform;
 use tokio::task::spawn_blocking;
 
 use crate::data_dir::reserve;
@@ -90,7 +90,7 @@ impl Gauge {
 }
 
 fn device(path: &Path) -> Option<u64> {
-    path.metadata().ok().map(|found| found.dev())
+    path.metadata().ok().map(|found| platform::device(&found))
 }
 
 impl NodeCore {

@@ -408,7 +408,7 @@ fn unless_damaged<T>(path: &Path, read: impl FnOnce() -> Result<T, Error>) -> Re
 /// Copies a file or a directory, replacing what is at `to`.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
-        return if from.is_file() { fs::copy(from, to).map(drop) } else { Ok(()) };
+        return if from.is_file() { d_engine_core::platform::copy_file(from, to) } else { Ok(()) };
     }
     if to.exists() {
         fs::remove_dir_all(to)?;

@@ -157,6 +157,9 @@ impl ArchiveWriter {
         output.write_all(checksum.as_ref()).and_then(|()| output.write_all(&END_MAGIC)).map_err(failed("writing"))?;
         let file = output.into_inner().map_err(|error| failed("writing")(error.into_error()))?;
         file.sync_all().map_err(failed("syncing"))?;
+        // On Windows, a lock also blocks reads through other handles.
+        #[cfg(windows)]
+        drop(file);
         let archive = Archive::open(&self.unfinished)?;
         if self.replace {
             fs::rename(&self.unfinished, &self.path).map_err(io_error("renaming the archive to", &self.path))?;

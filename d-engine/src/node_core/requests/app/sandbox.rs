@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, setpriority_process};
+use crate::util::os::set_priority;
 
 /// The interval at which the owner of a [`Sandbox`] calls [`overran`](Sandbox::overran).
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,7 +28,7 @@ pub(crate) struct Inside {
     pub(crate) is_abandoned: Arc<AtomicBool>,
     /// The ticket of the code that is running, or 0.
     ticket: AtomicU64,
-    thread_id: OnceLock<Option<Pid>>,
+    thread_id: OnceLock<Option<i32>>,
 }
 
 impl Sandbox {
@@ -71,8 +71,8 @@ impl Sandbox {
 
     /// Leaves the thread only the CPU time that no other wants.
     fn demote(&self) {
-        if let Some(id @ Some(_)) = self.inside.thread_id.get().filter(|_| !self.has_exited())
-            && let Err(error) = setpriority_process(*id, LOWEST_PRIORITY)
+        if let Some(Some(id)) = self.inside.thread_id.get().filter(|_| !self.has_exited())
+            && let Err(error) = set_priority(*id, LOWEST_PRIORITY)
         {
             tracing::debug!(%error, "cannot lower the priority of an abandoned thread");
         }
@@ -125,6 +125,6 @@ impl Abandoned {
 }
 
 /// Only Linux gives each thread its own priority.
-fn thread_id() -> Option<Pid> {
-    Pid::from_raw(std::fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()?)
+fn thread_id() -> Option<i32> {
+    std::fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
 }

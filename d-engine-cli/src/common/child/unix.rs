@@ -1,22 +1,23 @@
-//! Runs the user's command for `lock`, `elect` and `watch` as a child process, and forwards signals to it.
+//! Child processes and signals on Unix.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::future::poll_fn;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpgrp};
+pub(crate) use rustix::process::Signal;
+use rustix::process::{Pid, getpgrp};
 use tokio::process::{ChildStdin, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::failure::{Exit, Failure};
-use super::job::Job;
-use super::output::print_error;
-use super::text::shown;
+use crate::common::failure::Failure;
+use crate::common::job::Job;
+use crate::common::output::print_error;
 
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
@@ -30,6 +31,11 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     u8::try_from(code).unwrap_or(u8::MAX)
+}
+
+/// Converts bytes to the value of an environment variable.
+pub(crate) fn variable_value(bytes: &[u8]) -> OsString {
+    OsStr::from_bytes(bytes).to_owned()
 }
 
 /// A running command, with all the processes that it starts.
@@ -112,17 +118,6 @@ impl Child {
 fn is_in_foreground() -> bool {
     let terminal = std::fs::File::open("/dev/tty");
     terminal.is_ok_and(|terminal| rustix::termios::tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp()))
-}
-
-/// Why a command could not be started, with the exit code that shells have for it.
-pub(crate) fn not_started(command: &[OsString], error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
-    Failure { exit: Exit::OfCommand(code), ..Failure::new(format!("cannot start {}: {error}", name_of(command))) }
-}
-
-/// The program, for messages.
-pub(crate) fn name_of(command: &[OsString]) -> String {
-    command.first().map(|program| shown(program.as_encoded_bytes())).unwrap_or_default()
 }
 
 /// The signals that users and service managers send to a process, except for those that it was started to ignore, as `nohup` does.

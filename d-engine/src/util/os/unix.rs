@@ -1,0 +1,70 @@
+//! The system calls that `std` lacks, on Unix.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::process::{Pid, Resource, getrlimit, setpriority_process};
+use rustix::time::{ClockId, clock_gettime};
+
+/// A directory whose files are opened through its descriptor.
+#[derive(Debug)]
+pub(crate) struct Dir(File);
+
+impl Dir {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        File::open(path).map(Self)
+    }
+
+    /// Opens a file for reading and writing.
+    pub(crate) fn open_file(&self, name: &str) -> io::Result<File> {
+        Ok(openat(&self.0, name, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?.into())
+    }
+
+    /// Opens or creates a private file, and makes its name durable.
+    pub(crate) fn create_file(&self, name: &str) -> io::Result<File> {
+        let file = openat(&self.0, name, OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?;
+        self.0.sync_all()?;
+        Ok(file.into())
+    }
+}
+
+/// Opens a file or a directory in order to lock it.
+pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
+    File::open(path)
+}
+
+/// Returns the total and the free bytes of the file system of `path`. Some file systems report a total of 0.
+pub(crate) fn disk_space(path: &Path) -> Option<[u64; 2]> {
+    let space = rustix::fs::statvfs(path).ok()?;
+    Some([space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize)))
+}
+
+pub(crate) fn monotonic_time() -> Duration {
+    #[cfg(target_os = "linux")]
+    let time = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = clock_gettime(ClockId::Monotonic);
+    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
+}
+
+pub(crate) fn cpu_seconds() -> Option<u64> {
+    Some(clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs())
+}
+
+pub(crate) fn open_files_max() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// Returns `ulimit -v` and `ulimit -d`, in bytes.
+pub(crate) fn memory_limits() -> [Option<u64>; 2] {
+    [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current)
+}
+
+/// Sets the nice value of a thread, given its id in the kernel.
+pub(crate) fn set_priority(thread: i32, nice: i32) -> io::Result<()> {
+    let thread = Pid::from_raw(thread).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(setpriority_process(Some(thread), nice)?)
+}

@@ -1,0 +1,61 @@
+//! The Windows counterpart of `unix.rs`. Measurements that `std` does not provide are unknown.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+#[derive(Debug)]
+pub(crate) struct Dir(PathBuf);
+
+impl Dir {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        path.canonicalize().map(Self)
+    }
+
+    pub(crate) fn open_file(&self, name: &str) -> io::Result<File> {
+        File::options().read(true).write(true).open(self.0.join(name))
+    }
+
+    pub(crate) fn create_file(&self, name: &str) -> io::Result<File> {
+        File::options().read(true).write(true).create(true).truncate(false).open(self.0.join(name))
+    }
+}
+
+/// Windows cannot lock a directory, so an empty file represents it. That file is elsewhere, because the holder of the lock moves the
+/// directory's contents.
+pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
+    if !path.is_dir() {
+        return File::open(path);
+    }
+    let id = d_engine_core::checksum(path.canonicalize()?.as_os_str().as_encoded_bytes());
+    Dir(std::env::temp_dir()).create_file(&format!("d-engine-{id:08x}.lock"))
+}
+
+pub(crate) fn disk_space(_: &Path) -> Option<[u64; 2]> {
+    None
+}
+
+pub(crate) fn monotonic_time() -> Duration {
+    /// Like the time since boot on Unix, the result is never close to zero.
+    const OFFSET: Duration = Duration::from_secs(24 * 60 * 60);
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    OFFSET + ORIGIN.elapsed()
+}
+
+pub(crate) fn cpu_seconds() -> Option<u64> {
+    None
+}
+
+pub(crate) fn open_files_max() -> Option<u64> {
+    None
+}
+
+pub(crate) fn memory_limits() -> [Option<u64>; 2] {
+    [None; 2]
+}
+
+pub(crate) fn set_priority(_thread: i32, _nice: i32) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
