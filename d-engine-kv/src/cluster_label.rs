@@ -20,9 +20,9 @@ pub(crate) fn load(view: &dyn KvView) -> Result<Option<u128>> {
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<u128> {
-    match bytes {
-        [VERSION, id @ ..] if let Ok(id) = id.try_into() => Ok(u128::from_le_bytes(id)),
-        [version, ..] if *version > VERSION => Err(Error::unsupported(format!(
+    match bytes.split_first().map(|(version, id)| (version, id.try_into())) {
+        Some((&VERSION, Ok(id))) => Ok(u128::from_le_bytes(id)),
+        Some((version, _)) if *version > VERSION => Err(Error::unsupported(format!(
             "format version {version} of the stored cluster ID; this build supports only version {VERSION}"
         ))),
         _ => Err(Error::corrupt("key-value state: the record of the cluster ID is malformed")),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Direction, KvView, Result};
 
 use crate::layout::{StoreRange, VersionKey};
@@ -75,7 +76,7 @@ impl HistorySize {
 
     /// Stops counting the revisions up to and including `revision`.
     pub(crate) fn remove_through(&mut self, revision: u64) {
-        while let Some(part) = self.parts.pop_front_if(|part| part.last_revision <= revision) {
+        while let Some(part) = self.parts.pop_front_when(|part| part.last_revision <= revision) {
             self.total -= part.bytes;
         }
     }

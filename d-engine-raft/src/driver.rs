@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Entry, LogId};
 
 use crate::config::MAX_APPLYING_ENTRIES;
@@ -290,7 +291,7 @@ impl Driver {
     }
 
     fn applied(&mut self, index: u64) {
-        while let Some((_, bytes)) = self.applying.pop_front_if(|(last, _)| *last <= index) {
+        while let Some((_, bytes)) = self.applying.pop_front_when(|(last, _)| *last <= index) {
             self.applying_bytes -= bytes;
         }
     }
@@ -377,7 +378,7 @@ impl Driver {
                 self.not_sent(to, session, fitting);
             }
         }
-        while let Some(Outgoing::Ready(message)) = outbox.pop_front_if(|next| matches!(next, Outgoing::Ready(_))) {
+        while let Some(Outgoing::Ready(message)) = outbox.pop_front_when(|next| matches!(next, Outgoing::Ready(_))) {
             self.commands.push_back(Command::Send { to, message });
         }
         if !outbox.is_empty() {

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use d_engine_core::compat::PopWhen as _;
+
 use crate::election::shared_timeout;
 use crate::log::Log;
 use crate::{Config, Mutant};
@@ -58,7 +60,7 @@ impl Lease {
 
     /// Extends the lease once a quorum has echoed `round`. Each of those voters protects this leader for `length`.
     pub(crate) fn confirmed(&mut self, round: u64, now: Duration, length: Duration, config: &Config) {
-        while let Some((_, at)) = self.sent.pop_front_if(|(sent, _)| *sent <= round) {
+        while let Some((_, at)) = self.sent.pop_front_when(|(sent, _)| *sent <= round) {
             let at = if config.breaks(Mutant::LeaseFromConfirmation) { now } else { at };
             if self.confirmed.is_none_or(|(other, other_length)| other + other_length < at + length) {
                 self.confirmed = Some((at, length));

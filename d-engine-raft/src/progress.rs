@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use d_engine_core::compat::PopWhen as _;
+
 /// How entries flow to a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
@@ -106,7 +108,7 @@ impl Progress {
             (self.acknowledged_at, self.behind_since) = (Some(now), None);
         }
         self.matched = self.matched.max(matched);
-        while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= matched) {
+        while let Some((_, bytes)) = self.inflight.pop_front_when(|(last, _)| *last <= matched) {
             self.inflight_bytes -= bytes;
         }
         match self.flow {

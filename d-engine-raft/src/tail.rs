@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use d_engine_core::Entry;
+use d_engine_core::compat::PopWhen as _;
 
 use crate::Write;
 
@@ -27,7 +28,7 @@ impl Tail {
             self.forget(up_to.index);
         }
         if let Some(from) = write.replace_from {
-            while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= from) {
+            while let Some(entry) = self.entries.pop_back_when(|entry| entry.index >= from) {
                 self.bytes -= entry.encoded_len();
             }
         }
@@ -53,14 +54,14 @@ impl Tail {
     fn trim(&mut self) {
         let durable = self.durable;
         while self.bytes > self.max_bytes && self.entries.len() > 1 {
-            let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= durable) else { return };
+            let Some(entry) = self.entries.pop_front_when(|entry| entry.index <= durable) else { return };
             self.bytes -= entry.encoded_len();
         }
     }
 
     /// Drops the entries up to `index`, which the log has purged.
     fn forget(&mut self, index: u64) {
-        while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
+        while let Some(entry) = self.entries.pop_front_when(|entry| entry.index <= index) {
             self.bytes -= entry.encoded_len();
         }
     }

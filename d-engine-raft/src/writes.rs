@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Entry, HardState, LogId};
 
 use crate::{Body, Message, NodeId, Write};
@@ -134,7 +135,7 @@ impl Writes {
         if let Some(oldest) = self.pending.front().filter(|write| write.seq <= seq) {
             (self.completed_at, self.latest_write_time) = (now, now - oldest.since);
         }
-        while let Some(write) = self.pending.pop_front_if(|write| write.seq <= seq) {
+        while let Some(write) = self.pending.pop_front_when(|write| write.seq <= seq) {
             self.persisted_seq = write.seq;
             self.persisted_index = write.last;
         }
@@ -169,7 +170,7 @@ impl Writes {
     /// `Install` or if `any_term` is set.
     pub(crate) fn release(&mut self, term: u64, any_term: bool) -> Option<OnceDurable> {
         let persisted = self.persisted_seq;
-        while let Some((_, made_in, held)) = self.held.pop_front_if(|(seq, _, _)| *seq <= persisted) {
+        while let Some((_, made_in, held)) = self.held.pop_front_when(|(seq, _, _)| *seq <= persisted) {
             if made_in == term || any_term || matches!(held, OnceDurable::Install(_)) {
                 return Some(held);
             }

@@ -28,14 +28,14 @@ pub(crate) fn name_error(doing: &str, error: &rocksdb::Error) -> Error {
         ErrorKind::IOError if NO_SPACE.iter().any(|words| said.contains(words)) => {
             Error::io(doing, io::Error::new(io::ErrorKind::StorageFull, said.to_owned()))
         }
-        ErrorKind::IOError if let Some((_, code)) = DISK_FAULTS.iter().find(|(words, _)| said.contains(words)) => {
-            Error::io(format!("{doing}: {said}"), (*code).into())
-        }
-        // RocksDB looks only for files that its own records name.
-        ErrorKind::IOError if said.contains("No such file or directory") => {
-            Error::corrupt(format!("{doing}: a file is missing: {said}"))
-        }
-        ErrorKind::IOError => Error::io(doing, io::Error::other(said.to_owned())),
+        ErrorKind::IOError => match DISK_FAULTS.iter().find(|(words, _)| said.contains(words)) {
+            Some((_, code)) => Error::io(format!("{doing}: {said}"), (*code).into()),
+            // RocksDB looks only for files that its own records name.
+            None if said.contains("No such file or directory") => {
+                Error::corrupt(format!("{doing}: a file is missing: {said}"))
+            }
+            None => Error::io(doing, io::Error::other(said.to_owned())),
+        },
         ErrorKind::NotSupported => Error::unsupported(format!("{doing}: {said}")),
         _ => Error::backend(format!("{doing}: {said}")),
     }

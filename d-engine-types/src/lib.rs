@@ -8,6 +8,8 @@ mod allocator;
 mod codec;
 pub mod command;
 mod compact;
+#[doc(hidden)]
+pub mod compat;
 pub mod directory;
 mod entry;
 mod entry_maker;

@@ -45,11 +45,11 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
     let finding = match &node.report {
         Err(why) => return Some(silent(node, &name, why, evidence)),
         Ok(_) if node.takes_part => return None,
-        Ok(report) if let Some(next) = after_wrong_directory(report) => {
+        Ok(report) if after_wrong_directory(report).is_some() => {
             Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
                 .expected("every member runs on its own data directory")
                 .advice("stop the node, and start it on the right directory:")
-                .next(next)
+                .next(after_wrong_directory(report)?)
         }
         Ok(report) if awaits_repair(report) => {
             let why = report.status.failure.as_deref().unwrap_or_default();

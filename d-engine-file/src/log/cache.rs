@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use d_engine_core::Entry;
+use d_engine_core::compat::PopWhen as _;
 
 /// The memory overhead of an entry's two allocations: the buffer and its reference count.
 const ALLOCATIONS_BYTES: usize = 72;
@@ -86,10 +87,10 @@ impl EntryCache {
 
     /// Removes the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
-        while let Some(call) = self.calls.pop_back_if(|call| call.first() >= from) {
+        while let Some(call) = self.calls.pop_back_when(|call| call.first() >= from) {
             self.remove(call);
         }
-        if let Some(call) = self.calls.pop_back_if(|call| call.last() >= from) {
+        if let Some(call) = self.calls.pop_back_when(|call| call.last() >= from) {
             self.bytes -= call.bytes;
             let mut entries = call.entries;
             let removed = entries.split_off((from - entries[0].index) as usize);
@@ -102,7 +103,7 @@ impl EntryCache {
 
     /// Removes entries up to `up_to`, except those that share a write call with a later entry.
     pub(crate) fn purge(&mut self, up_to: u64) {
-        while let Some(call) = self.calls.pop_front_if(|call| call.last() <= up_to) {
+        while let Some(call) = self.calls.pop_front_when(|call| call.last() <= up_to) {
             self.remove(call);
         }
     }

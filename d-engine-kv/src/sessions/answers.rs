@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::ops::Deref;
 
+use d_engine_core::compat::PopWhen as _;
+
 /// Answers up to this length stand in the session's record. A rule of the replicated state.
 pub(super) const SHORT_BYTES: usize = 64;
 
@@ -32,7 +34,7 @@ impl Answers {
 
     /// Drops the answers below `lowest`, and calls `remove_record` with the number of each that has a separate record.
     pub(super) fn forget_below(&mut self, lowest: u64, mut remove_record: impl FnMut(u64)) {
-        while let Some((sequence, kept)) = self.0.pop_front_if(|(sequence, _)| *sequence < lowest) {
+        while let Some((sequence, kept)) = self.0.pop_front_when(|(sequence, _)| *sequence < lowest) {
             if matches!(kept, Kept::Apart) {
                 remove_record(sequence);
             }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::command::KeySpan;
+use d_engine_core::compat::PopWhen as _;
 
 use super::dropped::Dropped;
 use crate::change::{Change, Omission, Room};
@@ -346,7 +347,7 @@ impl History {
         // Revisions are evicted whole.
         while let Some(change) = block.changes.get(to) {
             if change.revision >= self.first_revision {
-                while self.large.pop_front_if(|large| large.revision < self.first_revision).is_some() {}
+                while self.large.pop_front_when(|large| large.revision < self.first_revision).is_some() {}
                 let largest = self.large.iter().map(|large| large.bytes).max().unwrap_or(0);
                 // The exemption is capped, so that memory stays bounded.
                 let largest = largest.min(self.bytes_max.saturating_mul(WANTED_FACTOR));

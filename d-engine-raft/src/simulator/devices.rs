@@ -1,6 +1,7 @@
 //! Schedules and performs the work of a node's disk and state machine.
 
 use d_engine_core::Entry;
+use d_engine_core::compat::PopWhen as _;
 
 use super::Breach;
 use super::faults::Fault;
@@ -170,7 +171,7 @@ impl World {
     pub(super) fn answer(&mut self, id: NodeId) -> Result<(), Breach> {
         let node = &mut self.nodes[id as usize - 1];
         let machine = &node.machine;
-        while let Some((at, request)) = node.waiting.pop_front_if(|(at, _)| at.index <= machine.applied) {
+        while let Some((at, request)) = node.waiting.pop_front_when(|(at, _)| at.index <= machine.applied) {
             let entry = &self.checks.chosen()[at.index as usize - 1];
             self.clients.applied(request, at, entry)?;
         }

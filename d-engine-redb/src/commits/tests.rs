@@ -89,7 +89,8 @@ fn a_failed_background_commit_fails_every_later_write() {
 
 #[test]
 fn writes_are_spread_over_the_expected_duration_of_a_commit() {
-    let state = State { running: Some((Instant::now(), 1.0)), pace: Duration::from_hours(30), ..State::default() };
+    let state =
+        State { running: Some((Instant::now(), 1.0)), pace: Duration::from_secs(30 * 3600), ..State::default() };
     let hours = |fullness| state.delay(fullness).unwrap_or_default().as_secs().div_ceil(3600);
     assert_eq!([0.1, 0.5, 1.0].map(hours), [0, 10, 30]);
     assert_eq!((state.delay(2.0), State::default().delay(2.0)), (Some(Duration::MAX), None));

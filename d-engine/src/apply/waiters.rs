@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Entry, EntryKind, LogId};
 use d_engine_raft::Rejection;
 
@@ -89,7 +90,7 @@ impl PendingWrites {
 
     /// Fails the callers up to `index`. A snapshot covered their entries, so the results are unknown.
     pub(crate) fn pass(&mut self, index: u64) {
-        while let Some((_, reply)) = self.waiting.pop_front_if(|(at, _)| at.index <= index) {
+        while let Some((_, reply)) = self.waiting.pop_front_when(|(at, _)| at.index <= index) {
             reply.send(Err(Refusal::Unknown(
                 "the command's result is unavailable because this node installed a snapshot that covers the command's \
                  log index"

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use d_engine_api::REQUESTS;
 use d_engine_core::LogId;
+use d_engine_core::compat::PopWhen as _;
 use d_engine_raft::{AppendOutcome, AppendReply, Body, Command, Event as CoreEvent, Input, NodeId};
 use tracing::Span;
 
@@ -41,7 +42,7 @@ impl TracedWrites {
         match event {
             CoreEvent::Input(Input::Persisted { seq }) if !self.groups.is_empty() => {
                 let node = node();
-                while let Some((_, last)) = self.groups.pop_front_if(|(group, _)| *group <= *seq) {
+                while let Some((_, last)) = self.groups.pop_front_when(|(group, _)| *group <= *seq) {
                     tracing::debug!(target: REQUESTS, node, term = last.term, last = last.index, "entries stored");
                     self.stored(node, last.index);
                 }
@@ -64,7 +65,7 @@ impl TracedWrites {
                 self.groups.extend(write.entries.last().map(|entry| (write.seq, entry.id())));
             }
             Command::Apply { last, .. } => {
-                while let Some(committed) = self.writes.pop_front_if(|write| write.at.index <= *last) {
+                while let Some(committed) = self.writes.pop_front_when(|write| write.at.index <= *last) {
                     committed.span.in_scope(|| tracing::debug!(target: REQUESTS, "committed"));
                 }
             }

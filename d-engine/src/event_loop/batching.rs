@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use d_engine_core::compat::PopWhen as _;
+
 use crate::metrics::Work;
 
 /// Which events may be delayed, as decided by the last turn.
@@ -142,7 +144,7 @@ impl Groups {
     /// Updates the groups from `tail`, which holds the last index and the commit index if this node is the leader.
     pub(crate) fn note(&mut self, tail: Option<(u64, u64)>) {
         let Some((last, commit)) = tail else { return self.under_way.clear() };
-        while let Some((_, since)) = self.under_way.pop_front_if(|(end, _)| *end <= commit) {
+        while let Some((_, since)) = self.under_way.pop_front_when(|(end, _)| *end <= commit) {
             self.commit_time = since.elapsed();
             self.work.commits.record(self.commit_time);
         }

@@ -35,7 +35,7 @@ pub(crate) fn io_error(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Er
 
 /// Creates or replaces a small file, atomically and durably.
 pub(crate) fn replace(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> Result<()> {
-    let unfinished = path.with_added_extension("tmp");
+    let unfinished = d_engine_core::compat::with_added_extension(path, "tmp");
     create(&unfinished)
         .and_then(|mut file| io::Write::write_all(&mut file, contents.as_ref()).and_then(|()| file.sync_all()))
         .and_then(|()| fs::rename(&unfinished, path))

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Entry, Error};
 use d_engine_raft::{NodeId, Status};
 
@@ -161,7 +162,7 @@ impl State {
     /// Forgets the sizes that no hold needs, and returns the next entries to measure.
     fn unmeasured(&mut self) -> Option<RangeInclusive<u64>> {
         let from = self.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX).max(self.applied.first);
-        while self.spans.pop_front_if(|span| span.last < from).is_some() {}
+        while self.spans.pop_front_when(|span| span.last < from).is_some() {}
         if self.spans.front().is_some_and(|span| span.first > from) {
             // A new stream starts further back.
             self.spans.clear();

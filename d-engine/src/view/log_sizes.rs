@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
+use d_engine_core::compat::PopWhen as _;
+
 use crate::util::sync::lock;
 
 /// The sizes of consecutive spans of entries, oldest first.
@@ -35,7 +37,7 @@ impl LogSizes {
 
     pub(crate) fn forget(&self, purged: u64) {
         let mut spans = lock(&self.0);
-        while spans.pop_front_if(|span| span.last <= purged).is_some() {}
+        while spans.pop_front_when(|span| span.last <= purged).is_some() {}
     }
 
     /// The size of the entries after `index`.

@@ -214,7 +214,8 @@ struct Object {
 impl Object {
     /// Removes a field, whatever the case of its name.
     fn take(&mut self, name: &str) -> Option<Value> {
-        self.others.extract_if(.., |other, _| other.eq_ignore_ascii_case(name)).next().map(|(_, value)| value)
+        let key = self.others.keys().find(|other| other.eq_ignore_ascii_case(name))?.clone();
+        self.others.remove(&key)
     }
 
     /// Removes Consul's `namespace` or `partition`.

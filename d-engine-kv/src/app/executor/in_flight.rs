@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Direction, Result};
 use hashbrown::HashSet;
 
@@ -53,7 +54,7 @@ impl InFlight {
             // Building a map from sorted keys is faster than removing most of them.
             self.patches =
                 std::mem::take(&mut self.patches).into_iter().filter(|(_, patch)| patch.base >= applied).collect();
-            while let Some((_, commands)) = self.batches.pop_front_if(|(state, _)| *state <= applied) {
+            while let Some((_, commands)) = self.batches.pop_front_when(|(state, _)| *state <= applied) {
                 commands.iter().for_each(|command| _ = self.started.remove(command));
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use d_engine_core::compat::PopWhen as _;
 use d_engine_raft::{Body, Message};
 
 use crate::wire::convert::message_to_wire;
@@ -52,7 +53,7 @@ impl Queue {
         let mut taken = Vec::with_capacity(self.messages.len().min(256));
         let mut frame_len = 0;
         while frame_len < FRAME_LEN_TARGET
-            && let Some((message, len)) = self.messages.pop_front_if(|(_, len)| frame_len + *len <= MESSAGES_LEN_MAX)
+            && let Some((message, len)) = self.messages.pop_front_when(|(_, len)| frame_len + *len <= MESSAGES_LEN_MAX)
         {
             frame_len += len;
             taken.push(message_to_wire(message, incarnation));

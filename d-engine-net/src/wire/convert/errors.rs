@@ -129,7 +129,8 @@ fn shorten_parts(detail: &mut v1::ErrorDetail) {
 fn shorten(text: &mut String) {
     const MARK: char = '…';
     if text.len() > PART_LEN_MAX {
-        text.truncate(text.floor_char_boundary(PART_LEN_MAX - MARK.len_utf8()));
+        let end = (0..=PART_LEN_MAX - MARK.len_utf8()).rfind(|end| text.is_char_boundary(*end));
+        text.truncate(end.unwrap_or(0));
         text.push(MARK);
     }
 }

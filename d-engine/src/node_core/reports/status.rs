@@ -89,11 +89,12 @@ impl NodeCore {
     /// Like [`situation`](Self::situation), after a wait of `waited`.
     pub(crate) fn situation_after(&self, waited: std::time::Duration) -> String {
         let (status, within) = (self.view.status(), waited.as_millis());
+        let (trouble, doubt) = (self.trouble().map(|(_, why)| why), self.doubt(&status));
         let mut text = match status.leader {
             _ if status.failure.is_some() => {
                 format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
             }
-            _ if let Some((_, why)) = self.trouble() => why,
+            _ if trouble.is_some() => trouble.unwrap_or_default(),
             _ if status.leader.is_some() && self.stall().is_some() => self.stall().unwrap_or_default(),
             _ if !status.identity.formed && self.config.cluster.join.is_some() => {
                 format!("node {} does not belong to a cluster yet; it is waiting to be added", status.node)
@@ -103,7 +104,7 @@ impl NodeCore {
                 status.node,
                 list(status.waiting_for)
             ),
-            None if let Some(why) = self.doubt(&status) => format!("there is no leader; {why}"),
+            None if doubt.is_some() => format!("there is no leader; {}", doubt.unwrap_or_default()),
             Some(leader) if leader == status.node => {
                 let silent =
                     status.peers.iter().filter(|peer| peer.silent_for.is_none_or(|time| time > RETRY_INTERVAL * 4));

@@ -140,7 +140,7 @@ fn may_be_from_node(_: &fs::Metadata, _: &Path) -> bool {
 
 /// Writes a file atomically. Everyone may read it, because the writer may be root while the node is not.
 fn publish(path: &Path, content: &[u8]) -> io::Result<()> {
-    let partial = path.with_added_extension("partial");
+    let partial = d_engine_core::compat::with_added_extension(path, "partial");
     // Unlike opening an existing name, this never follows a symbolic link.
     let _ = fs::remove_file(&partial);
     let mut file = File::create_new(&partial)?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::{ClientError, Result};
 use d_engine_core::command::AppError;
+use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{KvAnswer, LogId};
 use d_engine_kv::app::{Runtime, Task};
 use tokio::sync::oneshot;
@@ -68,7 +69,7 @@ impl Queries {
     /// Fails the queries that have waited too long or have run for `limit`. Returns the description of one that overran.
     pub(crate) fn enforce(self: &Arc<Self>, limit: Duration) -> Option<String> {
         let (mut state, mut problem) = (lock(&self.state), None);
-        while let Some(late) = state.waiting.pop_front_if(|query| query.deadline <= Instant::now()) {
+        while let Some(late) = state.waiting.pop_front_when(|query| query.deadline <= Instant::now()) {
             let _ = late.responder.send(Err(ClientError::Busy));
         }
         let State { threads, abandoned, .. } = &mut *state;
