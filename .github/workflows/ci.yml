@@ -43,6 +43,14 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo test --locked --no-fail-fast
 
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
+      - run: cargo test --locked -p windows-tests
+
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -54,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [backup, soak, laws, clients, packages, manual, timed, macos]
+        lane: [backup, soak, laws, clients, packages, manual, timed, macos, windows, msrv]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -63,7 +71,7 @@ jobs:
         uses: actions/setup-node@v4
         with:
           node-version: 20
-      - if: matrix.lane == 'clients' || matrix.lane == 'backup'
+      - if: contains(fromJSON('["backup", "clients", "msrv", "windows"]'), matrix.lane)
         uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal

@@ -17,6 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+#[cfg(windows)]
+use d_engine_core::platform::open_file;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter, Steady, SyncData};
 use d_engine_core::sync::lock;
 use d_engine_core::{
@@ -94,6 +96,12 @@ impl FileKvStore {
             .try_lock(&dir.join(LOCK))
             .map_err(|e| Error::io(format!("locking {}", dir.display()), e))?
             .ok_or_else(|| Error::Locked { path: dir.display().to_string() })?;
+        // A simulated disk has no directory at this path.
+        #[cfg(windows)]
+        if dir.is_dir() {
+            let resumed = open_file::resume(&dir.join(TEMPORARY), &dir.join(CHECKPOINT));
+            resumed.map_err(|e| Error::io(format!("replacing the checkpoint in {}", dir.display()), e))?;
+        }
         let names = disk.list(&dir).map_err(|e| Error::io(format!("listing {}", dir.display()), e))?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         if has(TEMPORARY) {
@@ -311,7 +319,14 @@ impl Checkpoint {
             let _ = self.disk.remove(&temporary);
         })?;
         let doing = || format!("renaming the new checkpoint to {}", path.display());
-        let named = self.disk.rename(&temporary, &path).map_err(|source| Error::refused(doing(), source));
+        let named = self.disk.rename(&temporary, &path);
+        // A scrub may have the old checkpoint open.
+        #[cfg(windows)]
+        let named = named.or_else(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => open_file::replace(&temporary, &path),
+            _ => Err(error),
+        });
+        let named = named.map_err(|source| Error::refused(doing(), source));
         if matches!(&named, Err(error) if error.severity() == Severity::Retryable) {
             let _ = self.disk.remove(&temporary);
             return named.map(|()| file);

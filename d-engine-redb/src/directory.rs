@@ -7,6 +7,8 @@ use std::time::UNIX_EPOCH;
 
 use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, private_file, sync_dir};
 use d_engine_core::platform::FileExt as _;
+#[cfg(windows)]
+use d_engine_core::platform::open_file;
 use d_engine_core::{Error, Result};
 
 const STORE: &str = "store";
@@ -47,7 +49,7 @@ impl Directory {
             lock,
         };
         #[cfg(windows)]
-        crate::windows::resume(&path.join(REPLACEMENT), &path.join(STORE)).map_err(failed)?;
+        open_file::resume(&path.join(REPLACEMENT), &path.join(STORE)).map_err(failed)?;
         directory.discard_replacement();
         Ok(directory)
     }
@@ -90,7 +92,7 @@ impl Directory {
     /// Replaces the store's file atomically. The change is durable after [`Self::sync`].
     pub(crate) fn install_replacement(&self) -> Result<()> {
         #[cfg(windows)]
-        let rename = || crate::windows::replace(&self.locate(REPLACEMENT)?, &self.locate(STORE)?);
+        let rename = || open_file::replace(&self.locate(REPLACEMENT)?, &self.locate(STORE)?);
         #[cfg(unix)]
         let rename = || fs::rename(self.locate(REPLACEMENT)?, self.locate(STORE)?);
         rename().map_err(self.failed("replacing the store"))

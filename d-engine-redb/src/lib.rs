@@ -24,8 +24,6 @@ mod pages;
 mod recent;
 mod store;
 mod tree;
-#[cfg(windows)]
-mod windows;
 
 pub use store::RedbKvStore;
 use tree::Settings;

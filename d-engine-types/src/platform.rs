@@ -1,5 +1,8 @@
 //! File operations that `std` provides differently on Unix and on Windows. This module is not part of the public API.
 
+#[cfg(windows)]
+pub mod open_file;
+
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io;

@@ -11,8 +11,7 @@ const TRIPLE: &str = "aarch64-apple-darwin";
 pub(crate) fn check() -> Result<(), Failed> {
     let rustc = rustc().ok_or_else(|| format!("no Rust compiler supports {TRIPLE}; run .ci/install macos"))?;
     let mut cargo = cargo_command();
-    // The compiler from conda-forge may be one release older than the workspace requires.
-    cargo.args(["check", "--locked", "--all-targets", "--keep-going", "--ignore-rust-version", "--target", TRIPLE]);
+    cargo.args(["check", "--locked", "--all-targets", "--keep-going", "--target", TRIPLE]);
     cargo.args(without_rocksdb!().split_whitespace()).env("RUSTC", rustc).env("RUSTFLAGS", "-Dwarnings");
     // The build scripts of ring and SQLite compile C, which requires Apple's SDK. A type check needs none of their output.
     cargo.env("CC_aarch64_apple_darwin", "true").env("AR_aarch64_apple_darwin", "true").env("SDKROOT", "/");

@@ -24,12 +24,15 @@ mod fuzz;
 mod interop;
 mod libclang;
 mod macos;
+mod msrv;
 mod package;
 mod process;
 mod semver;
 mod tests_log;
+mod toolchain;
 mod upgrade;
 mod verify;
+mod windows;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -75,6 +78,14 @@ enum Task {
     Deny,
     /// Type-checks all targets for macOS
     Macos,
+    /// Type-checks the product with its minimum Rust version
+    Msrv,
+    /// Builds for Windows, and runs the README's programs, the laws and a cluster under Wine
+    Windows {
+        /// Arguments of `cargo test`, such as a filter
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Installs the packages of the clients and etcd's test suites below the target directory; `.ci/install clients` calls it
     #[command(hide = true)]
     InstallClients,
@@ -156,6 +167,8 @@ fn main() -> ExitCode {
         Task::Features => features::check(),
         Task::Deny => deny(),
         Task::Macos => macos::check(),
+        Task::Msrv => msrv::check(),
+        Task::Windows { arguments } => windows::test(&arguments),
         Task::InstallClients => install_clients(),
         Task::Python(Client { install }) => clients::PYTHON.check(install),
         Task::Node(Client { install }) => clients::NODE.check(install),

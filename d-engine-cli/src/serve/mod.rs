@@ -40,7 +40,8 @@ use warnings::Warnings;
 
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 /// How long a node may take to end after its parent process has; everything that it has acknowledged is on disk already.
-const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(400);
+/// Windows has no SIGTERM, so there a parent also requests an orderly shutdown in this way.
+const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(if cfg!(windows) { 30_000 } else { 400 });
 /// What to try when the cause of a failure is outside of this program.
 const RETRY: &str = "d-engine serve again after you have fixed the error above";
 const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST  # generates a matching set of certificates";

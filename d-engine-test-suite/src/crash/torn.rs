@@ -45,7 +45,7 @@ pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
 }
 
 /// Leaves copies from before and after an unflushed call, in `before` and `after`.
-async fn write<S: Subject>(setup: &Setup<'_, S>, work: &Path, seed: u64) -> Result<(), Violation> {
+async fn write<S: Subject>(setup: &Setup<'_, S>, work: &Path, seed: u64) -> Result<(), Early> {
     let why = setup.why;
     let place = work.join("place");
     why.ok("creating a directory", fs::create_dir_all(&place).map_err(Error::from))?;
@@ -53,11 +53,15 @@ async fn write<S: Subject>(setup: &Setup<'_, S>, work: &Path, seed: u64) -> Resu
     let state = setup.open_and_read(&subject, "on first use").await?;
     let mut writer = setup.open_writer(&place, &state, seed, &PHASES)?;
     writer.wait_for("end")?;
-    writer.next_phase()?;
-    why.ok("copying the directory", copy_dir(&place, &work.join("before")).map_err(Error::from))?;
-    writer.next_phase()?;
-    why.ok("copying the directory", copy_dir(&place, &work.join("after")).map_err(Error::from))?;
-    writer.kill()
+    for name in ["before", "after"] {
+        writer.next_phase()?;
+        let copied = copy_dir(&place, &work.join(name));
+        if copied.as_ref().is_err_and(d_engine_core::platform::is_locked) {
+            return Err(Early::from(not_checked("Windows cannot copy the files that the store has locked")));
+        }
+        why.ok("copying the directory", copied.map_err(Error::from))?;
+    }
+    Ok(writer.kill()?)
 }
 
 /// A file that differs between the two copies, by its path below them, and where.

@@ -54,7 +54,7 @@ impl Key for bool {
     }
 
     fn decode(is_last: bool, input: &mut &[u8]) -> Option<Self> {
-        u8::decode(is_last, input)?.try_into().ok()
+        u8::decode(is_last, input).filter(|byte| *byte <= 1).map(|byte| byte == 1)
     }
 }
 

@@ -10,8 +10,9 @@ use super::step::{Lane, Work};
 use super::steps::STEPS;
 use crate::{cargo_command, root};
 
-/// Directories whose tests a step runs although they are not in the workspace, and that step.
-const OUTSIDE: [(&str, &str); 2] = [("templates/adaptor", "standalone"), ("benches/peers", "peers")];
+/// Directories whose tests a step runs by other means than `cargo test` in the workspace, and that step.
+const OUTSIDE: [(&str, &str); 3] =
+    [("tests/windows", "windows"), ("templates/adaptor", "standalone"), ("benches/peers", "peers")];
 
 /// A member of the workspace.
 struct Package {
@@ -78,7 +79,8 @@ fn packages() -> Vec<Package> {
             programs,
         }
     };
-    metadata["packages"].as_array().unwrap().iter().map(package).collect()
+    let is_inside = |package: &Package| !OUTSIDE.iter().any(|(directory, _)| package.directory.ends_with(directory));
+    metadata["packages"].as_array().unwrap().iter().map(package).filter(is_inside).collect()
 }
 
 /// Every Rust file below `directory`, with its text.

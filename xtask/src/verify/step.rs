@@ -42,6 +42,10 @@ pub(super) enum Lane {
     Timed,
     /// Type-checks all targets for macOS
     Macos,
+    /// The README's programs, the laws and a cluster under Wine; requires root
+    Windows,
+    /// Type-checks the product with its minimum Rust version
+    Msrv,
 }
 
 impl Lane {

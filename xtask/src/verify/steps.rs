@@ -4,11 +4,13 @@
 
 use std::process::Command;
 
-use super::step::Lane::{Backup, Clients, Everyday, Laws, Macos, Manual, Packages, Rocksdb, Soak, Timed};
+use super::step::Lane::{
+    Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Rocksdb, Soak, Timed, Windows,
+};
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
 use crate::process::succeeds;
-use crate::{cargo_command, clients, dist, etcd, installed, interop, libclang, macos, upgrade};
+use crate::{cargo_command, clients, dist, etcd, installed, interop, libclang, macos, msrv, upgrade, windows};
 
 /// Arguments of cargo that select the members outside the product, apart from those with a step of their own.
 macro_rules! tools {
@@ -350,6 +352,8 @@ pub(super) const STEPS: &[Step] = &[
         .with(CARGO_MUTANTS),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
+    step(Windows, "windows", "the README's programs, the laws and a cluster under Wine", Xtask("windows")).with(WINE),
+    step(Msrv, "msrv", "the product type-checks with its minimum Rust version", Xtask("msrv")).with(OLD_RUST),
     step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
     step(
         Timed,
@@ -514,6 +518,8 @@ const SEMVER: Tool = Tool {
     is_present: || installed("cargo-semver-checks").is_some() && upgrade::is_in_history(),
 };
 const CARGO_MUTANTS: Tool = Tool { name: "cargo-mutants", is_present: || crate::adaptor_mutants::program().is_some() };
+const WINE: Tool = Tool { name: "root, Wine and a compiler for Windows", is_present: windows::is_ready };
+const OLD_RUST: Tool = Tool { name: "the minimum Rust versions", is_present: msrv::is_ready };
 const MACOS: Tool = Tool { name: "Rust's standard library for macOS", is_present: || macos::rustc().is_some() };
 
 /// Debian installs servers in /usr/sbin, which is only in root's PATH.

@@ -29,7 +29,7 @@ pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
     if !path.is_dir() {
         return File::open(path);
     }
-    let id = d_engine_core::checksum(path.canonicalize()?.as_os_str().as_encoded_bytes());
+    let id = d_engine_core::checksum(&[path.canonicalize()?.as_os_str().as_encoded_bytes()]);
     Dir(std::env::temp_dir()).create_file(&format!("d-engine-{id:08x}.lock"))
 }
 

@@ -185,7 +185,12 @@ mod tests {
         let text = read("container/Dockerfile").unwrap();
         let build = super::super::super::binary::arguments().join(" ");
         assert!(text.contains(&format!("RUN cargo {build}\n")), "{build}");
-        assert!(text.contains(&format!("FROM rust:{}-", env!("CARGO_PKG_RUST_VERSION"))));
+        let minor = |text: &str, before| -> u32 {
+            text.split_once(before).unwrap().1.split(['-', '"']).next().unwrap().parse().unwrap()
+        };
+        // The redb backend has the highest minimum.
+        let redb = read("../d-engine-redb/Cargo.toml").unwrap();
+        assert!(minor(&text, "FROM rust:1.") >= minor(&redb, "rust-version = \"1."));
         let image = Image::parse(&text);
         assert_eq!(image.list("ENTRYPOINT").unwrap(), ["/usr/bin/d-engine"]);
         assert_eq!(image.one("USER").unwrap(), "65532:65532");

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
-use d_engine_core::directory::parent_of;
+use crate::directory::parent_of;
 
 const RETIRED: &str = "retired-";
 
 /// Renames `from` to `to`. After a crash, call [`resume`] before using either.
-pub(crate) fn replace(from: &Path, to: &Path) -> io::Result<()> {
+pub fn replace(from: &Path, to: &Path) -> io::Result<()> {
     // A removed file keeps its name until the last view of it is closed, so each needs another name.
     static NEXT: AtomicU64 = AtomicU64::new(0);
     match fs::rename(from, to) {
@@ -29,11 +29,12 @@ pub(crate) fn replace(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Completes a replacement that was interrupted after the old file had moved away.
-pub(crate) fn resume(from: &Path, to: &Path) -> io::Result<()> {
+pub fn resume(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent_of(to))? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(RETIRED) {
-            if !to.try_exists()? {
+        if entry.file_name().to_string_lossy().strip_prefix(RETIRED).is_some_and(|number| number.parse::<u64>().is_ok())
+        {
+            if !to.try_exists()? && from.try_exists()? {
                 fs::rename(from, to)?;
             }
             // A view may still have it open.
