@@ -15,6 +15,8 @@ mod client;
 #[doc(hidden)]
 pub mod fuzzing;
 #[cfg(feature = "grpc")]
+pub mod network;
+#[cfg(feature = "grpc")]
 mod peers;
 #[cfg(feature = "grpc")]
 mod server;

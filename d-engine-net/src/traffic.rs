@@ -160,7 +160,7 @@ impl Default for Traffic {
 /// The traffic from and to one member.
 #[derive(Debug, Default)]
 pub(crate) struct PeerTraffic {
-    received: Total,
+    pub(crate) received: Total,
     pub(crate) sent: Total,
     pub(crate) send_failures: Total,
 }

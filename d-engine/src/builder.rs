@@ -180,6 +180,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Connects the node to its peers through the application's own streams. All members of a cluster must do so.
+    ///
+    /// `node.advertise` is then required. `node.listen` is optional, and serves only clients. The start fails if another node is
+    /// running on `network`.
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub fn network(mut self, network: &d_engine_net::network::Network) -> Self {
+        self.config = self.config.network(network);
+        self
+    }
+
     /// Connects the node to other nodes in this process through `router` instead of the network. Intended for tests.
     #[must_use]
     pub fn in_process(mut self, router: &LocalRouter) -> Self {
@@ -217,6 +228,10 @@ impl NodeBuilder {
         }
         if !self.has_defaults && !self.parts.has_machine() {
             return Err(StartupError::MissingPart { part: "state machine", method: "state_machine" });
+        }
+        if self.router.is_some() && self.config.has_network() {
+            let why = "NodeBuilder::in_process and NodeBuilder::network both connect the node; remove one of the two";
+            return Err(StartupError::Conflict { why: why.to_owned() });
         }
         self.config.check()?;
         self.parts.check_consistent(&self.config)?;

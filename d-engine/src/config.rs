@@ -39,6 +39,8 @@ use serde::{Deserialize, Serialize};
 
 use d_engine_api::ServerLimits;
 use d_engine_core::command::MAX_KEY_LEN;
+#[cfg(feature = "server")]
+use d_engine_net::network::Network;
 use d_engine_raft::NodeId;
 
 pub use compression::Compression;
@@ -101,6 +103,8 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unlisted {
     pub(crate) id_origin: IdOrigin,
+    #[cfg(feature = "server")]
+    pub(crate) network: Option<Network>,
 }
 
 impl PartialEq for Unlisted {
@@ -175,6 +179,15 @@ impl NodeConfig {
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.cluster.join = Some(address.into());
+        self
+    }
+
+    /// Like [`NodeBuilder::network`](crate::NodeBuilder::network), for functions that take only a configuration, such as
+    /// [`open_repaired`](crate::recovery::open_repaired). The network is not serialised.
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub fn network(mut self, network: &Network) -> Self {
+        self.unlisted.network = Some(network.clone());
         self
     }
 
@@ -271,6 +284,19 @@ impl NodeConfig {
     /// Returns the timeout that applies to every request, `limits.request_timeout_ms`.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.limits.request_timeout_ms)
+    }
+
+    /// Whether the application supplies the connections.
+    pub(crate) fn has_network(&self) -> bool {
+        #[cfg(feature = "server")]
+        return self.unlisted.network.is_some();
+        #[cfg(not(feature = "server"))]
+        false
+    }
+
+    /// Whether other processes can connect to the node.
+    pub(crate) fn is_networked(&self) -> bool {
+        self.node.listen.is_some() || self.has_network()
     }
 
     /// Returns `cluster.id` as a number. In a running node, that key also holds the ID from `node.identity_file`.

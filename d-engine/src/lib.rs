@@ -221,6 +221,16 @@ pub mod cluster {
     pub use d_engine_core::Membership;
 }
 
+/// Runs a node over the application's own connections, without a port of its own.
+///
+/// Implement [`Dialer`](network::Dialer), pass a [`Network`](network::Network) to [`NodeBuilder::network`], and call
+/// [`serve`](network::Network::serve) with each stream that the application accepts.
+#[cfg(feature = "server")]
+pub mod network {
+    pub use async_trait::async_trait;
+    pub use d_engine_net::network::{Dialer, Network, Remote, Stream};
+}
+
 /// Distributed tracing of requests, as `tracing` spans with the target [`REQUESTS`](trace::REQUESTS).
 ///
 /// Nodes and clients propagate trace ids to the nodes that they call. If your program already has trace ids, for example from

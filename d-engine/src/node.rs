@@ -72,7 +72,7 @@ impl Node {
         self.core().in_cluster(|cluster| cluster.has_wrong_id)
     }
 
-    /// Returns the listen address, or `None` if the node has no network.
+    /// Returns the listen address, or `None` if the node has no port.
     ///
     /// If port 0 was configured, the address contains the port that the operating system assigned.
     pub fn listen_address(&self) -> Option<&str> {

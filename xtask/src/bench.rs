@@ -21,6 +21,8 @@ pub(crate) enum Benchmark {
     Grpc(Options),
     /// Typed applications: throughput compared with a transaction, and the lateness of 100,000 timers
     App(Options),
+    /// Writes over an application's TCP streams, compared with the built-in transport
+    Network(Options),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(Options),
     /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
@@ -69,6 +71,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Embedded(options) => measure(&[Program::Cluster("embedded")], options),
         Benchmark::Grpc(options) => measure(&[Program::Cluster("grpc")], options),
         Benchmark::App(options) => measure(&[Program::Cluster("app")], options),
+        Benchmark::Network(options) => measure(&[Program::Cluster("network")], options),
         Benchmark::Conditions(options) => measure(&[Program::Cluster("conditions")], options),
         Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
         Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),

@@ -1,7 +1,7 @@
 //! Benchmarks of a cluster: throughput and latency under load, how cost grows, and recovery.
 //!
-//! `embedded`, `grpc` and `app` run three nodes and the load in this process. The others run nodes as processes, so that a node's
-//! cost excludes the load. `cargo xtask bench` builds this program, checks that the machine is idle, and runs it.
+//! `embedded`, `grpc`, `app` and `network` run the nodes and the load in this process. The others run nodes as processes, so that a
+//! node's cost excludes the load. `cargo xtask bench` builds this program, checks that the machine is idle, and runs it.
 #![allow(clippy::print_stdout, reason = "the figures")]
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
@@ -13,6 +13,7 @@ mod conditions;
 mod etcd;
 mod growth;
 mod large;
+mod network;
 mod processes;
 mod repair;
 mod report;
@@ -48,6 +49,8 @@ enum Benchmark {
     Grpc(UnderLoad),
     /// Typed applications: throughput compared with a transaction, and the lateness of timers
     App(app::Typed),
+    /// Writes over an application's TCP streams, compared with the built-in transport
+    Network(network::Comparison),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(conditions::Comparison),
     /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
@@ -131,6 +134,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Embedded(load) => load.measure(Api::Embedded).await?,
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
         Benchmark::App(typed) => typed.measure().await?,
+        Benchmark::Network(comparison) => comparison.measure().await?,
         Benchmark::Conditions(comparison) => comparison.measure().await?,
         Benchmark::Repair(repair) => repair.measure().await?,
         Benchmark::Backup(backup) => backup.measure().await?,

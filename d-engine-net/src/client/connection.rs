@@ -17,6 +17,7 @@ use crate::api::{
     AccessToken, ClientError, Inspection, LeaderHint, NodeReport, NodeStatus, Operated, Operation, ReadMode, Reply,
     Result, TraceContext,
 };
+use crate::network::Network;
 use crate::tls::{ClientTls, NodeTls, Security, TlsError};
 use crate::wire::channel::host_and_port;
 use crate::wire::convert::{
@@ -79,6 +80,12 @@ impl Connection {
         Self::with(&address.into(), Login::new(Security::Node(tls.clone())))
     }
 
+    /// [`new`](Connection::new) over an application's streams.
+    #[doc(hidden)]
+    pub fn over(network: &Network, address: &str) -> Self {
+        Self::with(address, Login::new(Security::Supplied(network.clone())))
+    }
+
     pub(super) fn with(address: &str, login: Login) -> Self {
         Self::starting(address, Start::Anywhere, login)
     }
@@ -98,6 +105,9 @@ impl Connection {
     /// Returns one connection for each address of the host name, or only this connection unless there are several.
     #[doc(hidden)]
     pub async fn per_address(&self) -> Vec<Self> {
+        if matches!(self.owner.pipeline.login().security, Security::Supplied(_)) {
+            return vec![self.clone()];
+        }
         match &addresses_of(self.owner.pipeline.route().names, self.address()).await[..] {
             [] | [_] => vec![self.clone()],
             several => several.iter().map(|socket| self.only_at(*socket)).collect(),

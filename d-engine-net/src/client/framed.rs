@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::login::Login;
 use super::pipeline::{OPEN_TIMEOUT, Pipeline, STREAM_ENDED};
-use crate::tls::Stream;
+use crate::tls::{Security, Stream};
 use crate::wire::channel::{endpoint, prepare};
 use crate::wire::dial::{Dialling, Reached};
 use crate::wire::liveness::KeepAlive;
@@ -41,9 +41,13 @@ impl Framed {
     /// Opens a pipeline at the first address that responds.
     pub(super) async fn open(pipeline: &Pipeline) -> Result<Self, NotOpened> {
         endpoint(pipeline.address()).map_err(NotOpened::Failed)?;
+        if let Security::Supplied(network) = &pipeline.login().security {
+            let stream = network.dial(pipeline.address()).await.map_err(NotOpened::Failed)?;
+            return Self::greet(pipeline.login(), Stream::Supplied(stream)).await;
+        }
         let greet = |reached: Reached| async move {
             let address = reached.address;
-            match Self::greet(pipeline.login(), reached).await {
+            match Self::secure_and_greet(pipeline.login(), reached).await {
                 response @ (Ok(_) | Err(NotOpened::OnlyGrpc)) => Ok((address, response)),
                 Err(error) => Err(error),
             }
@@ -54,10 +58,13 @@ impl Framed {
         response
     }
 
-    async fn greet(login: &Login, Reached { given, socket, .. }: Reached) -> Result<Self, NotOpened> {
+    async fn secure_and_greet(login: &Login, Reached { given, socket, .. }: Reached) -> Result<Self, NotOpened> {
         prepare(&socket).map_err(|error| NotOpened::Failed(error.to_string()))?;
         let stream = login.security.secure_for_frames(&given, socket).await.map_err(NotOpened::Failed)?;
-        let mut stream = stream.ok_or(NotOpened::OnlyGrpc)?;
+        Self::greet(login, stream.ok_or(NotOpened::OnlyGrpc)?).await
+    }
+
+    async fn greet(login: &Login, mut stream: Stream) -> Result<Self, NotOpened> {
         let mut greeting = PREAMBLE.to_vec();
         put_frame(&mut greeting, CREDENTIALS, &[FIRST_LINE, &login.credentials.lines()].concat());
         let answer = async {

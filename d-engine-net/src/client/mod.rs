@@ -32,6 +32,7 @@ use crate::api::{
     NodeStatus, Operated, Operation, ReadMode, Reason, Reply, Result, SessionCalls, WatchStream, answer_of,
     half_way_to, outcome_of,
 };
+use crate::network::Network;
 use crate::sync::lock;
 use crate::tls::{ClientTls, NodeTls, Security};
 use crate::wire::channel::{HTTPS, endpoint, host_and_port, stream_end};
@@ -194,6 +195,18 @@ impl Client {
         tls: &NodeTls,
     ) -> Result<Self> {
         Self::secured(endpoints, options, Security::Node(tls.clone()))
+    }
+
+    /// Like [`Client::with_options`], but opens every connection with the dialer of `network`.
+    ///
+    /// # Errors
+    /// See [`Client::new`].
+    pub fn over(
+        network: &Network,
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+        options: ClientOptions,
+    ) -> Result<Self> {
+        Self::secured(endpoints, options, Security::Supplied(network.clone()))
     }
 
     fn secured(

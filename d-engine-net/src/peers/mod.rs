@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::api::{DuplicateReport, PartNames, SnapshotAnswer, SnapshotOffer};
 use crate::metrics::Reporter;
+use crate::network::Network;
 use crate::sync::{Rejections, lock};
 use crate::tls::{NodeTls, Security};
 use crate::traffic::Traffic;
@@ -116,6 +117,8 @@ pub(crate) struct PeersInner {
     pub(crate) names: &'static Names,
     /// `None`: connections are not encrypted.
     pub(crate) tls: Option<NodeTls>,
+    /// See [`Peers::set_network`].
+    pub(crate) network: OnceLock<Network>,
     pub(crate) traffic: Arc<Traffic>,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     addresses: Mutex<Addresses>,
@@ -168,6 +171,7 @@ impl Peers {
             stop: stopped,
             names,
             tls: tls.clone(),
+            network: OnceLock::new(),
             traffic: Arc::default(),
             links: Mutex::default(),
             addresses: Mutex::default(),
@@ -193,6 +197,14 @@ impl Peers {
     /// Like a [`PeerSink`], `report` must not block. Only the first call of this method has an effect.
     pub fn on_progress(&self, report: impl Fn(u64) + Send + Sync + 'static) {
         self.shared.on_progress.get_or_init(|| Box::new(report));
+    }
+
+    /// Connects to peers only through `network`. The server's port then serves only clients.
+    ///
+    /// Call this before the first connection. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_network(&self, network: &Network) {
+        self.shared.network.get_or_init(|| network.clone());
     }
 
     /// Sets the names that this node sends in the handshake. It then refuses peers that run a different state machine.
@@ -263,13 +275,13 @@ impl Peers {
 
     /// The address at which a peer is connected now.
     pub fn reached_at(&self, node: u64) -> Option<String> {
-        self.reached(node).map(|(address, _)| address)
+        lock(&self.shared.links).get(&node)?.reached().map(|(address, _)| address)
     }
 
     /// Like [`reached_at`](Peers::reached_at), with the resolved address. The other addresses of a host name may lead to other nodes.
     #[doc(hidden)]
     pub fn reached(&self, node: u64) -> Option<(String, std::net::SocketAddr)> {
-        lock(&self.shared.links).get(&node)?.reached()
+        lock(&self.shared.links).get(&node)?.reached().and_then(|(address, socket)| Some((address, socket?)))
     }
 
     /// Sends messages, those to each peer in their order; never waits. Messages for which the socket has no room are
@@ -299,10 +311,16 @@ impl Peers {
         let configured = || lock(&self.shared.addresses).to_dial().remove(&to)?.addresses.into_iter().next();
         let (address, start) = match self.reached(to) {
             Some((address, socket)) => (address, Start::Only(socket)),
-            None => (configured().ok_or_else(|| format!("the address of node {to} is unknown"))?, Start::Anywhere),
+            None => {
+                let address = self.reached_at(to).or_else(configured);
+                (address.ok_or_else(|| format!("the address of node {to} is unknown"))?, Start::Anywhere)
+            }
         };
         let hello = self.shared.hello.borrow().clone();
-        let security = self.shared.tls.clone().map_or(Security::Plain, Security::Node);
+        let security = match self.shared.network.get() {
+            Some(network) => Security::Supplied(network.clone()),
+            None => self.shared.tls.clone().map_or(Security::Plain, Security::Node),
+        };
         snapshot::offer_secured(&security, &address, &Route::new(self.shared.names, start), &hello, to, offer).await
     }
 

@@ -10,9 +10,9 @@ use crate::server::limits::unread::Reader;
 /// How the other end of a connection has proved who it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PeerIdentity {
-    /// TLS with a certificate of the nodes' authority.
+    /// TLS with a certificate of the nodes' authority, or a stream that the application has accepted from a node.
     Node,
-    /// TLS as a client; with a certificate if the node demands one of clients.
+    /// TLS as a client; with a certificate if the node demands one of clients. On an application's network, any other caller.
     Client,
     /// Not at all: the connection is not encrypted. Nodes without TLS, and all their clients, are here.
     Plain,

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 
 use crate::api::NodeService;
+use crate::network::Incoming;
 use crate::peers::Peers;
 pub use identity::PeerIdentity;
 pub use listen::protocol as port;
@@ -29,11 +30,18 @@ pub struct ServeError {
 /// The ports of a node. One is enough: it takes peers, gRPC and HTTP.
 #[derive(Debug)]
 pub struct Listeners {
-    node: TcpListener,
+    node: Option<TcpListener>,
+    supplied: Option<Incoming>,
     http: Option<TcpListener>,
 }
 
 impl Listeners {
+    /// Serves a port, an application's streams, or both. Returns `None` if there is neither.
+    #[doc(hidden)]
+    pub fn any(node: Option<TcpListener>, supplied: Option<Incoming>) -> Option<Self> {
+        (node.is_some() || supplied.is_some()).then_some(Self { node, supplied, http: None })
+    }
+
     /// A second port, for HTTP/1.1 without TLS and without tokens: for probes and scrapers that have neither.
     #[must_use]
     pub fn with_http(self, http: TcpListener) -> Self {
@@ -49,7 +57,12 @@ impl Listeners {
         shutdown: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, ()> {
         let mut server = Server::new(service, &peers.shared().traffic);
-        server.listen(self.node, peers.shared().tls.clone(), server.node_services(peers));
+        if let Some(node) = self.node {
+            server.listen(node, peers.shared().tls.clone(), server.node_services(peers));
+        }
+        if let Some(streams) = self.supplied {
+            server.receive(streams, server.node_services(peers));
+        }
         if let Some(http) = self.http {
             server.listen(http, None, Serves::Http);
         }
@@ -59,7 +72,7 @@ impl Listeners {
 
 impl From<TcpListener> for Listeners {
     fn from(node: TcpListener) -> Self {
-        Self { node, http: None }
+        Self { node: Some(node), supplied: None, http: None }
     }
 }
 

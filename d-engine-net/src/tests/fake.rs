@@ -128,6 +128,10 @@ fn message(revision: u64, change: KvChange) -> Bytes {
 }
 
 impl FakeNode {
+    pub(super) fn limited(limits: ServerLimits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     fn notify(&self, revision: u64, change: KvChange) {
         let mut watching = lock(&self.watching);
         watching.sinks.retain_mut(|sink| sink.offer(message(revision, change.clone())));
@@ -442,7 +446,7 @@ impl FakeServer {
     }
 
     pub(super) async fn start_limited(limits: ServerLimits) -> Self {
-        let node = Arc::new(FakeNode { limits, ..FakeNode::default() });
+        let node = Arc::new(FakeNode::limited(limits));
         Self::start_with("127.0.0.1:0", node, hello(1), Arc::new(|_| {})).await
     }
 

@@ -14,6 +14,7 @@ mod listeners;
 // Only Linux has several IPv4 loopback addresses.
 #[cfg(target_os = "linux")]
 mod names;
+mod network;
 mod sessions;
 mod snapshots;
 mod tls;

@@ -11,6 +11,7 @@ use super::identity::Identity;
 use super::revocation::Revocations;
 use super::trust::Trust;
 use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, now};
+use crate::network::Network;
 use crate::sync::lock;
 
 /// The TLS settings of a client: the CAs that it trusts and an optional client certificate.
@@ -73,6 +74,8 @@ pub(crate) enum Security {
     Plain,
     Client(Arc<Credentials>),
     Node(NodeTls),
+    /// The application opens and secures the connections.
+    Supplied(Network),
 }
 
 /// The files of a [`ClientTls`], and their contents when they were last loaded.
@@ -152,6 +155,7 @@ impl Security {
     /// Secures a connection to `address` for gRPC.
     pub(crate) async fn secure(&self, address: &str, socket: TcpStream) -> Result<Stream, String> {
         let stream = match self {
+            Self::Supplied(_) => return Err("a client of an application's network opens no sockets".to_owned()),
             Self::Plain => return Ok(Stream::Plain(socket)),
             Self::Client(credentials) => {
                 credentials.dialler().await?.connect(address, &[Purpose::Client.protocol()], socket).await?

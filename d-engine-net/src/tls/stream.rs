@@ -8,26 +8,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::{Encrypted, explain};
+use crate::network::Supplied;
 
 /// A connection for gRPC, at either end.
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<Encrypted>),
+    Supplied(Supplied),
 }
 
 impl Stream {
     /// Why TLS has ended the connection, if it has: for example, the server rejected the certificate.
     pub(crate) fn refusal(&self) -> Option<String> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::Supplied(_) => None,
             Self::Tls(stream) => stream.get_ref().0.verdict.refusal(),
         }
     }
 
-    pub(crate) fn socket(&self) -> &TcpStream {
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
         match self {
-            Self::Plain(socket) => socket,
-            Self::Tls(stream) => stream.get_ref().0.get_ref(),
+            Self::Plain(socket) => Some(socket),
+            Self::Tls(stream) => Some(stream.get_ref().0.get_ref()),
+            Self::Supplied(_) => None,
         }
     }
 }
@@ -36,6 +39,7 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_read(context, buffer),
+            Self::Supplied(stream) => stream.pinned().poll_read(context, buffer),
             Self::Tls(stream) => Pin::new(&mut *stream).poll_read(context, buffer).map_err(|error| {
                 let Some(why) = explain::why_ended(&error) else { return error };
                 stream.get_ref().0.verdict.refuse(why.clone());
@@ -49,6 +53,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_write(context, bytes),
+            Self::Supplied(stream) => stream.pinned().poll_write(context, bytes),
             Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -60,6 +65,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_write_vectored(context, parts),
+            Self::Supplied(stream) => stream.pinned().poll_write_vectored(context, parts),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
     }
@@ -67,6 +73,7 @@ impl AsyncWrite for Stream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(socket) => socket.is_write_vectored(),
+            Self::Supplied(stream) => stream.is_write_vectored,
             Self::Tls(stream) => stream.is_write_vectored(),
         }
     }
@@ -74,6 +81,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_flush(context),
+            Self::Supplied(stream) => stream.pinned().poll_flush(context),
             Self::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
@@ -81,6 +89,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_shutdown(context),
+            Self::Supplied(stream) => stream.pinned().poll_shutdown(context),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }

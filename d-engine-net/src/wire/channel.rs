@@ -90,6 +90,10 @@ impl Service<Uri> for Connector {
     fn call(&mut self, _: Uri) -> Self::Future {
         let (address, route, security) = (self.address.clone(), self.route.clone(), self.security.clone());
         Box::pin(async move {
+            if let Security::Supplied(network) = &security {
+                let stream = Stream::Supplied(network.dial(&address).await.map_err(io::Error::other)?);
+                return Ok(TokioIo::new(Watched::until_silent(stream, SILENT_TICKS)));
+            }
             let Reached { given, address, socket } =
                 Dialling::along(&route, &address).next().await.map_err(io::Error::other)?;
             route.settle(address);

@@ -34,8 +34,7 @@ const PROGRESS_LEN: usize = 4 << 10;
 /// Time for a refused connection to be ended by the other side, before this node ends it.
 pub(crate) const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that vanishes without ending its connection is noticed within this time, by the sender and by the receiver.
-#[cfg(target_os = "linux")]
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 

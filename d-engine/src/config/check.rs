@@ -79,7 +79,7 @@ impl NodeConfig {
                 problems.push((key.into(), why));
             }
         }
-        if self.node.listen.is_some() {
+        if self.is_networked() {
             self.check_wire(&mut problems);
         }
         problems
@@ -143,11 +143,21 @@ impl NodeConfig {
                 )),
             }
         }
+        // The address also becomes the authority of HTTP/2 requests.
+        let is_authority =
+            |address: &String| address.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_:[]".contains(&it));
+        if self.has_network() && !node.advertise.as_ref().is_some_and(is_authority) {
+            let why = "must be the host:port that other nodes pass to their dialers; the host is an IP address, or consists \
+                       of letters, digits, dots, hyphens and underscores";
+            problems.push(("node.advertise".into(), why.into()));
+        }
         problems.extend(self.etcd.problems());
         if let Some(http) = &self.http.listen {
             let why = match (http.parse::<SocketAddr>(), &node.listen) {
                 (Err(_), _) => format!("\"{http}\" is not a valid listen address; use ip:port, such as 127.0.0.1:9091"),
-                (Ok(_), None) => "requires node.listen; networking is disabled when node.listen is not set".to_owned(),
+                (Ok(_), None) if !self.has_network() => {
+                    "requires node.listen; networking is disabled when node.listen is not set".to_owned()
+                }
                 (Ok(address), Some(listen)) if listen == http && address.port() != 0 => {
                     "is the same as node.listen, which already serves HTTP; use a different address or remove this key"
                         .to_owned()

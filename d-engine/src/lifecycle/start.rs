@@ -8,7 +8,7 @@ use d_engine_api::{Hello, PartNames};
 use d_engine_core::StateMachine;
 use d_engine_core::directory::OpenDirectory;
 #[cfg(feature = "server")]
-use d_engine_net::{Listeners, NodeTls};
+use d_engine_net::Listeners;
 use d_engine_raft::Input;
 use futures_util::future::BoxFuture;
 #[cfg(feature = "server")]
@@ -38,9 +38,9 @@ use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::others::Others;
-#[cfg(feature = "server")]
-use crate::transport::tcp::{self, Tcp};
 use crate::transport::{Alone, Transport};
+#[cfg(feature = "server")]
+use crate::transport::{connector::Connector, tcp::Tcp};
 use crate::util::clock::Clock;
 use crate::util::threads::spawn;
 use crate::view::View;
@@ -271,9 +271,9 @@ pub(crate) fn hello(config: &NodeConfig) -> Hello {
     }
 }
 
-/// The node's ports, and the certificates for them.
+/// The node's ports, and how it connects to other nodes.
 #[cfg(feature = "server")]
-type Listener = (Listeners, Option<NodeTls>);
+type Listener = (Listeners, Connector);
 #[cfg(not(feature = "server"))]
 type Listener = std::convert::Infallible;
 
@@ -281,21 +281,39 @@ type Listener = std::convert::Infallible;
 /// that the system chose.
 #[cfg(feature = "server")]
 async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener>, StartupError> {
-    let Some(address) = config.node.listen.clone().filter(|_| wanted) else { return Ok(None) };
-    let (listener, address) = bind(&address).await?;
-    config.node.listen = Some(address);
-    let mut listeners = Listeners::from(listener);
+    if !wanted {
+        return Ok(None);
+    }
+    let Some(mut listeners) = open_listeners(config).await? else { return Ok(None) };
     if let Some(address) = &config.http.listen {
         let (listener, address) = bind(address).await?;
         config.http.listen = Some(address);
         listeners = listeners.with_http(listener);
     }
-    Ok(Some((listeners, tcp::certificates(config)?)))
+    let connector = Connector::of(config)?;
+    if let Some(why) = connector.tls.as_ref().and_then(|tls| tls.objection_at(&config.advertised())) {
+        tracing::warn!("{why}");
+    }
+    Ok(Some((listeners, connector)))
+}
+
+/// Binds `node.listen` and attaches to the application's network. Returns `None` if the node has neither.
+#[cfg(feature = "server")]
+pub(crate) async fn open_listeners(config: &mut NodeConfig) -> Result<Option<Listeners>, StartupError> {
+    let taken = || StartupError::Conflict {
+        why: "another node is running on this Network; shut it down, or create one Network for each node".to_owned(),
+    };
+    let streams = config.unlisted.network.as_ref().map(|network| network.attach().ok_or_else(taken)).transpose()?;
+    let mut port = None;
+    if let Some(address) = &config.node.listen {
+        (port, config.node.listen) = Some(bind(address).await?).unzip();
+    }
+    Ok(Listeners::any(port, streams))
 }
 
 /// Takes an address; gives it with the port that the system has chosen, if any could be chosen.
 #[cfg(feature = "server")]
-pub(crate) async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
+async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
     let failed = |source| StartupError::Listen { address: address.to_owned(), source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?.to_string();
@@ -339,10 +357,10 @@ fn connect(
         return Arc::new(InProcess { node: config.node.id, router, view: Arc::clone(view), names });
     }
     #[cfg(feature = "server")]
-    if let Some((listener, tls)) = listener {
+    if let Some((listener, connector)) = listener {
         let (events, node) = (Arc::clone(events), node.clone());
         let sink = Arc::new(move |event| node_core::take_peer_event(&events, &node, event));
-        return Arc::new(Tcp::new(listener, view, config, names, tls, sink));
+        return Arc::new(Tcp::new(listener, view, config, names, connector, sink));
     }
     let _ = (node, events, view, listener);
     Arc::new(Alone)

@@ -10,12 +10,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::{ClientError, FailureKind, Hello, NodeReport, NodeService, NodeStatus, ReadMode, Reply, Result};
-use d_engine_net::{PeerEvent, PeerSink, Peers, serve};
+use d_engine_net::{PeerEvent, PeerSink, serve};
 use tokio::sync::watch;
 
 use super::RepairNotice;
 use crate::lifecycle::recovery::boot;
-use crate::lifecycle::start::{bind, hello};
+use crate::lifecycle::start::{hello, open_listeners};
+use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
 
@@ -26,15 +27,15 @@ const WHY: &str = "this node is starting, and is checking whether it belongs to 
 /// Returns the addresses of the members that connect to this node's port within a few seconds.
 pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result<Vec<String>, StartupError> {
     // Nobody can know a port that the system has yet to choose.
-    let Some(address) = config.node.listen.as_ref().filter(|address| !address.ends_with(":0")) else {
+    if !config.has_network() && config.node.listen.as_ref().is_none_or(|address| address.ends_with(":0")) {
         return Ok(Vec::new());
-    };
-    let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
+    }
+    let connector = Connector::of(config)?;
     let starting =
         || Starting { node: config.presumed_id(), failure: Arc::new(Mutex::new((FailureKind::Other, WHY.into()))) };
     let service = Arc::new(notice.service(config).unwrap_or_else(starting));
     notice.hide().await;
-    let (listener, _) = bind(address).await?;
+    let Some(listener) = open_listeners(&mut config.clone()).await? else { return Ok(Vec::new()) };
     let (members, (heard, mut hearing)) = (Arc::new(Mutex::new(BTreeSet::new())), watch::channel(()));
     let (noted, listed) = (Arc::clone(&members), config.cluster.peers.clone());
     let sink: PeerSink = Arc::new(move |event| {
@@ -48,10 +49,7 @@ pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result
         }
     });
     let own = watch::Sender::new(Hello { incarnation: boot()?.incarnation, ..hello(config) });
-    let peers = Arc::new(match tls {
-        Some(tls) => Peers::secured(own.subscribe(), sink, tls),
-        None => Peers::start(own.subscribe(), sink),
-    });
+    let peers = Arc::new(connector.peers(own.subscribe(), sink));
     let until = async move {
         // One member suffices, because it reports the others.
         let _ = tokio::time::timeout(LISTEN_FOR, hearing.changed()).await;

@@ -227,7 +227,7 @@ pub(crate) async fn check_founder(
     let founds = may_found && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
     let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(None) };
     // Consensus itself stops a founder if another listed member has data.
-    let must_check = config.repair.automatic || config.node.listen.is_some() && config.cluster.peers.len() <= 1;
+    let must_check = config.repair.automatic || config.is_networked() && config.cluster.peers.len() <= 1;
     if !founds || !must_check || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
         return Ok(None);
     }

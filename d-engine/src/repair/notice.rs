@@ -3,13 +3,14 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_api::FailureKind;
-use d_engine_net::{PeerSink, Peers, serve};
+use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::bootstrap_probe::Starting;
 use crate::damage::is_disk_full;
-use crate::lifecycle::start::{bind, hello};
+use crate::lifecycle::start::{hello, open_listeners};
+use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
 
@@ -47,13 +48,9 @@ impl RepairNotice {
     /// Serves the latest reason again, if there is one.
     pub(crate) async fn resume(&self, config: &NodeConfig) {
         let Some(service) = self.service(config).filter(|_| lock(&self.0.server).is_none()) else { return };
-        let (Some(address), Ok(tls)) = (&config.node.listen, config.load_tls()) else { return };
-        let Ok((listener, _)) = bind(address).await else { return };
-        let (own, sink): (_, PeerSink) = (watch::channel(hello(config)).1, Arc::new(drop));
-        let peers = Arc::new(match tls {
-            Some(tls) => Peers::secured(own, sink, tls),
-            None => Peers::start(own, sink),
-        });
+        let Ok(connector) = Connector::of(config) else { return };
+        let Ok(Some(listener)) = open_listeners(&mut config.clone()).await else { return };
+        let peers = Arc::new(connector.peers(watch::channel(hello(config)).1, Arc::new(drop)));
         // To a founder, a handshake would make this node look empty.
         peers.shutdown().await;
         let (stop, stopped) = oneshot::channel();

@@ -1,5 +1,7 @@
 //! The transport to other nodes: messages, requests forwarded to the leader, and snapshots.
 
+#[cfg(feature = "server")]
+pub(crate) mod connector;
 mod deposed;
 pub(crate) mod finding;
 pub(crate) mod in_process;

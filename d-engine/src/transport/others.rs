@@ -9,11 +9,13 @@ use d_engine_api::{
     CheckVerdict, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource,
 };
 #[cfg(feature = "server")]
-use d_engine_net::{Connection, NodeTls};
+use d_engine_net::Connection;
 use futures_util::future::join_all;
 #[cfg(feature = "server")]
 use tokio::time::Instant;
 
+#[cfg(feature = "server")]
+use super::connector::Connector;
 use super::in_process::LocalRouter;
 use crate::{NodeConfig, StartupError};
 
@@ -25,7 +27,7 @@ pub(crate) struct Others {
     config: NodeConfig,
     router: Option<LocalRouter>,
     #[cfg(feature = "server")]
-    tls: Option<NodeTls>,
+    connector: Connector,
     /// Grows with every member that a node reports.
     addresses: BTreeSet<String>,
 }
@@ -52,7 +54,7 @@ impl Others {
         let founders = config.cluster.peers.iter().filter(|(node, _)| *node != config.node.id);
         Ok(Self {
             #[cfg(feature = "server")]
-            tls: config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?,
+            connector: Connector::of(config)?,
             addresses: founders
                 .map(|(_, address)| address)
                 .chain(&config.cluster.join)
@@ -127,10 +129,7 @@ impl Others {
     /// Asks every address that `address` resolves to.
     #[cfg(feature = "server")]
     async fn ask(&self, address: &str) -> Vec<Other> {
-        let connection = match &self.tls {
-            Some(tls) => Connection::between_nodes(address, tls),
-            None => Connection::of_node(address),
-        };
+        let connection = self.connector.connection(address);
         let ask = |connection: Connection| async move {
             let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
             let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;

@@ -1,4 +1,4 @@
-//! The TCP transport: framed connections to peers, the gRPC server, and requests forwarded to the leader.
+//! The transport over TCP or an application's streams: links to peers, the gRPC server, and requests forwarded to the leader.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,20 +14,21 @@ use d_engine_api::{
 };
 use d_engine_core::Member;
 use d_engine_core::command::KvWatch;
-use d_engine_net::{Client, ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, serve};
+use d_engine_net::{ClientOptions, Connection, Listeners, NodeTls, PeerAddress, PeerSink, Peers, serve};
 use d_engine_raft::{Input, Message, NodeId};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::connector::Connector;
 use super::deposed::unless_deposed;
 use super::{Attempt, Transport, attempt};
+use crate::NodeConfig;
 use crate::event_loop::EventLoop;
 use crate::util::sync::lock;
 use crate::util::trace;
 use crate::view::View;
-use crate::{NodeConfig, StartupError};
 
 /// A node that is asked for its status answers within this time.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +37,7 @@ pub(crate) struct Tcp {
     node: NodeId,
     view: Arc<View>,
     peers: Arc<Peers>,
-    tls: Option<NodeTls>,
+    connector: Connector,
     /// Where the configuration has the founders at this start: members may be there too, all of them if every machine got another
     /// address.
     founders: Vec<(NodeId, String)>,
@@ -51,16 +52,6 @@ pub(crate) struct Tcp {
     server: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Reads the files that the configuration names; `None`: connections are not encrypted.
-pub(crate) fn certificates(config: &NodeConfig) -> Result<Option<NodeTls>, StartupError> {
-    let tls = config.load_tls().map_err(|error| StartupError::Tls { why: error.to_string() })?;
-    let Some(tls) = tls else { return Ok(None) };
-    if let Some(why) = tls.objection_at(&config.advertised()) {
-        tracing::warn!("{why}");
-    }
-    Ok(Some(tls))
-}
-
 impl Tcp {
     /// `sink` takes what peers send.
     pub(crate) fn new(
@@ -68,13 +59,10 @@ impl Tcp {
         view: &Arc<View>,
         config: &NodeConfig,
         names: PartNames,
-        tls: Option<NodeTls>,
+        connector: Connector,
         sink: PeerSink,
     ) -> Self {
-        let peers = match &tls {
-            Some(tls) => Peers::secured(view.hello(), sink, tls.clone()),
-            None => Peers::start(view.hello(), sink),
-        };
+        let peers = connector.peers(view.hello(), sink);
         peers.set_part_names(names);
         let (node, own_view) = (view.node(), Arc::clone(view));
         peers.set_leadership(move || own_view.leader() == Some(node));
@@ -90,7 +78,7 @@ impl Tcp {
             node,
             view: Arc::clone(view),
             peers: Arc::new(peers),
-            tls,
+            connector,
             founders: config.cluster.peers.clone(),
             seeds: config.other_seeds(),
             advertised: config.advertised(),
@@ -101,18 +89,11 @@ impl Tcp {
         }
     }
 
-    fn connection(&self, address: &str) -> Connection {
-        match &self.tls {
-            Some(tls) => Connection::between_nodes(address, tls),
-            None => Connection::of_node(address),
-        }
-    }
-
     /// A new connection to `node`. If the node is connected as a peer at `address`, it uses the same address of that host name.
     fn connection_of(&self, node: NodeId, address: &str) -> Connection {
         match self.peers.reached(node).filter(|(reached, _)| reached == address) {
-            Some((_, socket)) => self.connection(address).only_at(socket),
-            None => self.connection(address),
+            Some((_, socket)) => self.connector.connection(address).only_at(socket),
+            None => self.connector.connection(address),
         }
     }
 
@@ -123,13 +104,13 @@ impl Tcp {
                 let is_name = address.parse::<SocketAddr>().is_err();
                 (address, is_name.then_some(socket))
             }
-            None => (self.view.address_of(leader)?, None),
+            None => (self.peers.reached_at(leader).or_else(|| self.view.address_of(leader))?, None),
         };
         let mut leaders = lock(&self.leaders);
         match leaders.get(&leader) {
             Some((connection, at)) if connection.address() == address && *at == socket => Some(connection.clone()),
             _ => {
-                let connection = self.connection(&address);
+                let connection = self.connector.connection(&address);
                 let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
                 leaders.insert(leader, (connection.clone(), socket));
                 Some(connection)
@@ -209,11 +190,11 @@ impl Transport for Tcp {
     }
 
     fn tls(&self) -> Option<&NodeTls> {
-        self.tls.as_ref()
+        self.connector.tls.as_ref()
     }
 
     fn certificate_expires_at(&self) -> Option<u64> {
-        self.tls.as_ref().map(NodeTls::expires_at)
+        self.connector.tls.as_ref().map(NodeTls::expires_at)
     }
 
     fn connection_to(&self, node: NodeId) -> Option<Connection> {
@@ -243,7 +224,7 @@ impl Transport for Tcp {
     }
 
     async fn connections_at(&self, address: &str) -> Vec<Connection> {
-        self.connection(address).per_address().await
+        self.connector.connection(address).per_address().await
     }
 
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
@@ -276,11 +257,7 @@ impl Transport for Tcp {
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {
         let options = ClientOptions::default().timeout(timeout).without_session();
         let addresses = members.into_iter().map(|member| member.address);
-        let client = match &self.tls {
-            Some(tls) => Client::between_nodes(addresses, options, tls),
-            None => Client::with_options(addresses, options).map(|client| client.of_node()),
-        };
-        match client {
+        match self.connector.client(addresses.collect(), options) {
             Ok(client) => vec![client.watch_stream(watch.clone()).await],
             Err(_) => Vec::new(),
         }
@@ -312,6 +289,9 @@ impl Transport for Tcp {
         // A dropped node must not respond to pings, or its successor in this process would be refused as a duplicate.
         self.peers.abort();
         if let Some(server) = lock(&self.server).take() {
+            if let Some(network) = &self.connector.network {
+                network.detach();
+            }
             server.abort();
         }
     }

@@ -32,6 +32,7 @@ mod machine_names;
 mod maintenance;
 mod membership;
 mod membership_grpc;
+mod network;
 mod overload;
 mod passing_faults;
 mod power_cuts;

@@ -17,7 +17,7 @@ macro_rules! tools {
     () => {
         " --locked -p unify-features -p cluster-bench -p gate -p d-engine-chaos -p d-engine-guides -p fuzz-targets \
          -p custom-state-machine -p grow-one-to-three -p quick-start -p recipes -p sled-cluster -p three-nodes \
-         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue "
+         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue -p shared-port "
     };
 }
 
@@ -142,6 +142,7 @@ pub(super) const STEPS: &[Step] = &[
             "three-nodes-embedded",
             "grow-one-to-three",
             "recipes",
+            "shared-port",
             "sled-cluster",
             "three-nodes-standalone --check --engine file",
             "three-nodes-standalone --check --engine mem",

@@ -3,6 +3,7 @@
 //! One task reads the frames and hands their messages to the node, whose event loop may run on that task.
 
 mod claims;
+mod keep_alive;
 mod reader;
 mod rivals;
 
@@ -72,15 +73,16 @@ pub(crate) async fn serve_encrypted(stream: Encrypted, peers: Arc<PeersInner>, s
     }
 }
 
-/// Refuses a plain connection of a peer with its cause.
-pub(crate) async fn refuse(socket: TcpStream, why: &str) {
+/// Refuses a connection of a peer with its cause.
+pub(crate) async fn refuse(stream: impl AsyncRead + AsyncWrite, why: &str) {
     let mut bytes = PREAMBLE.to_vec();
     put_frame(&mut bytes, Frame::Refusal(v1::Refusal { why: why.to_owned(), ..Default::default() }));
-    let (reader, writer) = socket.into_split();
+    let (reader, writer) = tokio::io::split(stream);
     send_last(reader, writer, &bytes).await;
 }
 
-async fn serve_halves<R, W>(mut reader: R, mut writer: W, peers: Arc<PeersInner>, stop: Stop)
+/// [`serve`] for any stream whose other end may act as a node.
+pub(crate) async fn serve_halves<R, W>(mut reader: R, mut writer: W, peers: Arc<PeersInner>, stop: Stop)
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -211,7 +213,8 @@ impl Inbound {
         remote: Hello,
         claim: Claim,
     ) {
-        let mut frames = FrameReader::new(Counted::new(reader, self.peers.traffic.peer(remote.node)));
+        let traffic = self.peers.traffic.peer(remote.node);
+        let mut frames = FrameReader::new(Counted::new(reader, Arc::clone(&traffic)));
         let remote = Mutex::new(remote);
         let mut reader = Reader::new(&self.peers, &claim.holder, &remote, self.hello.clone());
         let stop = self.stop.clone();
@@ -223,6 +226,7 @@ impl Inbound {
             () = self.peers.stopped() => None,
             () = claim.ousted() => None,
             () = rivals::send_pings(&claim.holder, &mut answers) => None,
+            () = keep_alive::until_silent(&claim.holder, &traffic), if self.peers.network.get().is_some() => None,
             refused = disagreement(&mut self.hello, &remote) => Some(refused),
         };
         if let Some(refused) = claim.release().or(refused) {

@@ -6,19 +6,22 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::queue::Queue;
 use super::socket::{self, Reader};
 use super::{Link, Reached, Wanted};
+use crate::network::Network;
 use crate::peers::PeersInner;
 use crate::sync::lock;
 use crate::traffic::PeerTraffic;
 use crate::wire::convert::{hello_from_wire, hello_to_wire};
 use crate::wire::dial::{self, Dialling};
-use crate::wire::frame::{PREAMBLE, ReadError, prepare, put_frame, read_greeting, read_preamble};
+use crate::wire::frame::{PREAMBLE, ReadError, SILENCE_MAX, prepare, put_frame, read_greeting, read_preamble};
 use crate::wire::v1::peer_frame::Frame;
 use crate::wire::{FRAME_LEN_TARGET, Hello, v1};
 
@@ -26,6 +29,8 @@ use crate::wire::{FRAME_LEN_TARGET, Hello, v1};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the peer's Refusal to arrive when a write finds the connection ended.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
+/// The head start of each address over the next one with an application's dialer.
+const STAGGER: Duration = Duration::from_millis(250);
 /// Frames that are written before other tasks run.
 const FRAMES_MAX: usize = 8;
 
@@ -53,6 +58,9 @@ pub(super) async fn open(
     peers: &Arc<PeersInner>,
     wanted: &Wanted,
 ) -> Result<(Connection, Reached), String> {
+    if let Some(network) = peers.network.get() {
+        return open_supplied(link, peers, wanted, network).await;
+    }
     let mut dialling = Dialling::new(peers.names, wanted.addresses.iter().cloned());
     let mut second_best = None;
     loop {
@@ -60,13 +68,13 @@ pub(super) async fn open(
             Ok(reached) => reached,
             Err(why) => {
                 let (greeted, given, address) = second_best.ok_or(why)?;
-                return Ok(Connection::begin(link, greeted, given, address));
+                return Ok(Connection::begin(link, greeted, given, Some(address)));
             }
         };
         match secure_and_greet(link.to, peers, &given, socket).await {
             Ok(greeted) if wanted.is(greeted.incarnation) => {
                 peers.names.served(&given, address);
-                return Ok(Connection::begin(link, greeted, given, address));
+                return Ok(Connection::begin(link, greeted, given, Some(address)));
             }
             Ok(greeted) => second_best = Some((greeted, given, address)),
             Err(why) => dialling.failed(given, why),
@@ -74,9 +82,38 @@ pub(super) async fn open(
     }
 }
 
+/// [`open`] through an application's dialer. Dials overlap, but greetings do not, because a second one would displace the first.
+async fn open_supplied(
+    link: &Arc<Link>,
+    peers: &Arc<PeersInner>,
+    wanted: &Wanted,
+    network: &Network,
+) -> Result<(Connection, Reached), String> {
+    let mut dials = FuturesUnordered::new();
+    for (position, address) in (0..).zip(wanted.addresses.clone()) {
+        dials.push(async move {
+            sleep(STAGGER * position).await;
+            (network.dial(&address).await, address)
+        });
+    }
+    let (mut second_best, mut causes) = (None, Vec::new());
+    while let Some((stream, address)) = dials.next().await {
+        let greeting = async { greet(link.to, peers, socket::supplied(stream?)).await.map_err(NotGreeted::why) };
+        match greeting.await {
+            Ok(greeted) if wanted.is(greeted.incarnation) => {
+                return Ok(Connection::begin(link, greeted, address, None));
+            }
+            Ok(greeted) => second_best = Some((greeted, address)),
+            Err(why) => causes.push(format!("{address}: {why}")),
+        }
+    }
+    let (greeted, address) = second_best.ok_or_else(|| causes.join("; "))?;
+    Ok(Connection::begin(link, greeted, address, None))
+}
+
 impl Connection {
     /// Lets senders write to it.
-    fn begin(link: &Arc<Link>, greeted: Greeted, address: String, at: SocketAddr) -> (Self, Reached) {
+    fn begin(link: &Arc<Link>, greeted: Greeted, address: String, at: Option<SocketAddr>) -> (Self, Reached) {
         let Greeted { answers, socket, hello, local, incarnation } = greeted;
         *lock(&link.writer) = Some(Writer::new(&socket, link, hello.clone(), local));
         (Self { answers, socket, hello, link: Connected(Arc::clone(link)) }, Reached { address, at, incarnation })
@@ -278,8 +315,15 @@ impl Writer {
 
 /// Responds to pings until the peer refuses the connection or it ends, and returns the cause.
 async fn end_of(mut answers: Reader, socket: &Arc<socket::Writer>, link: &Link, peers: &Arc<PeersInner>) -> String {
+    // On a supplied stream, the peer pings for as long as this node's bytes arrive (`inbound/keep_alive.rs`).
+    let expects_pings = matches!(answers, Reader::Supplied(_));
     loop {
-        match read_greeting(&mut answers).await {
+        let frame = tokio::select! {
+            biased;
+            frame = read_greeting(&mut answers) => frame,
+            () = sleep(SILENCE_MAX), if expects_pings => return "the stream has stalled".to_owned(),
+        };
+        match frame {
             Ok(Some(Frame::Refusal(refusal))) => return peers.refused(refusal, socket),
             Ok(Some(Frame::Ping(ping))) => {
                 if let Some(writer) = &mut *lock(&link.writer) {

@@ -1,6 +1,7 @@
 //! The link to one peer: a queue of messages, and a connection that is opened again whenever it breaks.
 
 mod connection;
+mod outbox;
 mod queue;
 mod socket;
 
@@ -75,8 +76,8 @@ impl Wanted {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reached {
     address: String,
-    /// What `address` resolved to.
-    at: SocketAddr,
+    /// What `address` resolved to, unless the application's dialer has opened the connection.
+    at: Option<SocketAddr>,
     incarnation: u128,
 }
 
@@ -158,7 +159,7 @@ impl Link {
     }
 
     /// The address at which the peer is connected, as given and as resolved, if it has the wanted data directory.
-    pub(crate) fn reached(&self) -> Option<(String, SocketAddr)> {
+    pub(crate) fn reached(&self) -> Option<(String, Option<SocketAddr>)> {
         let reached = lock(&self.reached).clone()?;
         self.wanted
             .borrow()

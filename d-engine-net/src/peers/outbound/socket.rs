@@ -1,25 +1,29 @@
-//! The read and write halves of a connection to a peer, with or without TLS.
+//! The read and write halves of a connection to a peer: plain TCP, TLS or an application's stream.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::tls::{TlsReader, TlsSocket};
+use super::outbox::Outbox;
+use crate::network::Supplied;
+use crate::tls::{Stream, TlsReader, TlsSocket};
 
 pub(super) enum Reader {
     Plain(OwnedReadHalf),
     Tls(TlsReader),
+    Supplied(ReadHalf<Stream>),
 }
 
 /// Written to by any thread, without waiting.
 pub(crate) enum Writer {
     Plain(OwnedWriteHalf),
     Tls(Arc<TlsSocket>),
+    Supplied(Outbox),
 }
 
 pub(super) fn plain(socket: TcpStream) -> (Reader, Writer) {
@@ -32,11 +36,17 @@ pub(super) fn encrypted(socket: TlsSocket) -> (Reader, Writer) {
     (Reader::Tls(TlsReader(Arc::clone(&socket))), Writer::Tls(socket))
 }
 
+pub(super) fn supplied(stream: Supplied) -> (Reader, Writer) {
+    let (reader, writer) = tokio::io::split(Stream::Supplied(stream));
+    (Reader::Supplied(reader), Writer::Supplied(Outbox::new(writer)))
+}
+
 impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_read(context, buffer),
             Self::Tls(socket) => Pin::new(socket).poll_read(context, buffer),
+            Self::Supplied(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
@@ -50,6 +60,7 @@ impl Writer {
         match self {
             Self::Plain(socket) => socket.try_write(bytes),
             Self::Tls(socket) => socket.try_write(bytes),
+            Self::Supplied(outbox) => outbox.try_write(bytes),
         }
     }
 
@@ -59,7 +70,7 @@ impl Writer {
     /// `WouldBlock`: some of it has to wait until the socket is [`writable`](Writer::writable).
     pub(super) fn try_flush(&self) -> io::Result<()> {
         match self {
-            Self::Plain(_) => Ok(()),
+            Self::Plain(_) | Self::Supplied(_) => Ok(()),
             Self::Tls(socket) => socket.try_flush(),
         }
     }
@@ -68,6 +79,7 @@ impl Writer {
         match self {
             Self::Plain(socket) => socket.writable().await,
             Self::Tls(socket) => socket.writable().await,
+            Self::Supplied(outbox) => outbox.writable().await,
         }
     }
 

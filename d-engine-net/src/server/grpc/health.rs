@@ -1,7 +1,6 @@
 //! The gRPC health checking service (`grpc.health.v1`), for Kubernetes, load balancers and gRPC libraries.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use crate::api::NodeService;
-use crate::server::identity::address_of;
+use crate::server::identity::info;
 use crate::server::limits::limited::{Lasting, Limited, Limits};
 use crate::server::limits::quota::Place;
 use crate::sync::{Phase, Stop};
@@ -95,7 +94,10 @@ impl health_server::Health for HealthService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let place = address_of(&request).map(|from| self.limits.enter(from)).transpose().map_err(error_to_status)?;
+        let place = info(request.extensions())
+            .map(|info| self.limits.enter(&info.reader))
+            .transpose()
+            .map_err(error_to_status)?;
         let watcher = Watcher {
             node: Arc::clone(&self.node),
             stop: self.stop.clone(),
@@ -113,7 +115,7 @@ struct Watcher {
     stop: Stop,
     service: String,
     said: Option<ServingStatus>,
-    _place: Option<Place<SocketAddr>>,
+    _place: Option<Place<usize>>,
 }
 
 impl Watcher {

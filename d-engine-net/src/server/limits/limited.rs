@@ -3,7 +3,6 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -31,8 +30,8 @@ pub(crate) struct Limits {
     pub(crate) partials: Partials,
     pub(crate) rates: Rates,
     pub(crate) readers: Arc<Readers>,
-    /// Watches and pipelines, by the client's end of the connection.
-    lasting: Arc<Quota<SocketAddr>>,
+    /// Watches and pipelines, by the number of the connection.
+    lasting: Arc<Quota<usize>>,
     request_bytes: usize,
     pub(crate) traffic: Arc<Traffic>,
 }
@@ -61,8 +60,8 @@ impl Limits {
     }
 
     /// A place for a watch or a pipeline.
-    pub(crate) fn enter(&self, from: SocketAddr) -> Result<Place<SocketAddr>, ClientError> {
-        self.lasting.enter(from).map_err(|full| {
+    pub(crate) fn enter(&self, connection: &Reader) -> Result<Place<usize>, ClientError> {
+        self.lasting.enter(connection.number).map_err(|full| {
             ClientError::unavailable(match full {
                 Full::Total => "this node has reached its watch limit (limits.max_watches)",
                 Full::Each => {
@@ -110,7 +109,8 @@ where
         let from = reader.as_ref().map(|reader| reader.address());
         let rate = self.limits.rates.take(from.map(|from| from.ip())).map_err(ClientError::unavailable);
         let has_place = matches!(self.lasting, Lasting::Answers | Lasting::Both);
-        let place = rate.and_then(|()| from.filter(|_| has_place).map(|from| self.limits.enter(from)).transpose());
+        let place =
+            rate.and_then(|()| reader.as_ref().filter(|_| has_place).map(|it| self.limits.enter(it)).transpose());
         let admitted = place.map_err(error_to_status).and_then(|place| Ok((place, grpc_timeout(request.headers())?)));
         let (answer, place, timeout) = match admitted {
             Ok((place, timeout)) => {
@@ -136,7 +136,7 @@ pub(crate) struct Answering<F> {
     reader: Option<Arc<Reader>>,
     /// Bytes that its answer takes besides its length.
     more: usize,
-    place: Option<Place<SocketAddr>>,
+    place: Option<Place<usize>>,
     deadline: Deadline,
 }
 
@@ -181,7 +181,7 @@ pub(crate) struct Outgoing {
     reader: Option<Arc<Reader>>,
     more: usize,
     deadline: Deadline,
-    _place: Option<Place<SocketAddr>>,
+    _place: Option<Place<usize>>,
 }
 
 impl Outgoing {

@@ -38,12 +38,17 @@ impl<K: Copy + Eq + Hash> Quota<K> {
     }
 
     pub(crate) fn enter(self: &Arc<Self>, holder: K) -> Result<Place<K>, Full> {
+        self.enter_up_to(holder, self.each_max)
+    }
+
+    /// [`enter`](Quota::enter) with another limit for this holder.
+    pub(crate) fn enter_up_to(self: &Arc<Self>, holder: K, each_max: usize) -> Result<Place<K>, Full> {
         let mut taken = lock(&self.taken);
         if taken.total >= self.total_max {
             return Err(Full::Total);
         }
         let held = taken.by_holder.entry(holder).or_default();
-        if *held >= self.each_max {
+        if *held >= each_max {
             return Err(Full::Each);
         }
         *held += 1;

@@ -30,7 +30,8 @@ impl Rates {
 
     /// Counts one request; an error says why it is refused.
     pub(crate) fn take(&self, from: Option<IpAddr>) -> Result<(), String> {
-        from.filter(|_| self.per_s > 0).map_or(Ok(()), |from| self.take_at(from, Instant::now()))
+        from.filter(|from| self.per_s > 0 && !from.is_unspecified())
+            .map_or(Ok(()), |from| self.take_at(from, Instant::now()))
     }
 
     fn take_at(&self, from: IpAddr, now: Instant) -> Result<(), String> {

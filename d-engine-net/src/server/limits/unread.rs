@@ -29,7 +29,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Readers {
     bytes_max: usize,
     bytes: AtomicUsize,
-    connected: Mutex<HashMap<SocketAddr, Weak<Reader>>>,
+    next_number: AtomicUsize,
+    connected: Mutex<HashMap<usize, Weak<Reader>>>,
     /// When slow connections were looked for last.
     looked: Mutex<Option<Instant>>,
     closings: OnceAMinute,
@@ -39,6 +40,8 @@ pub(crate) struct Readers {
 /// One client's connection.
 #[derive(Debug)]
 pub(crate) struct Reader {
+    /// Identifies the connection. An application's streams may share an address.
+    pub(crate) number: usize,
     from: SocketAddr,
     /// `None` once it is to be closed.
     unread: Mutex<Option<Answers>>,
@@ -81,6 +84,7 @@ impl Readers {
         Arc::new(Self {
             bytes_max,
             bytes: AtomicUsize::new(0),
+            next_number: AtomicUsize::new(0),
             connected: Mutex::default(),
             looked: Mutex::default(),
             closings: OnceAMinute::default(),
@@ -90,9 +94,10 @@ impl Readers {
 
     pub(crate) fn connect(self: &Arc<Self>, from: SocketAddr) -> Arc<Reader> {
         let (unread, connection) = (Mutex::new(Some(Answers::none_at(Instant::now()))), AtomicWaker::new());
-        let reader = Arc::new(Reader { from, unread, connection, readers: Arc::clone(self) });
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let reader = Arc::new(Reader { number, from, unread, connection, readers: Arc::clone(self) });
         self.traffic.connections.fetch_add(1, Ordering::Relaxed);
-        lock(&self.connected).insert(from, Arc::downgrade(&reader));
+        lock(&self.connected).insert(number, Arc::downgrade(&reader));
         reader
     }
 
@@ -194,11 +199,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.readers.traffic.connections.fetch_sub(1, Ordering::Relaxed);
-        let mut connected = lock(&self.readers.connected);
-        // The client may have connected again from the same port.
-        if connected.get(&self.from).is_some_and(|reader| reader.strong_count() == 0) {
-            connected.remove(&self.from);
-        }
+        lock(&self.readers.connected).remove(&self.number);
     }
 }
 

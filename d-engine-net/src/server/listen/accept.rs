@@ -1,6 +1,7 @@
 //! The accept loop, and the limits on connections and file descriptors.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +9,43 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::caller::Accepted;
 use super::descriptors::{Room, Undecided, room_for};
 use super::{Listener, connection};
+use crate::network::Incoming;
 use crate::server::limits::quota::{Full, Place};
 use crate::sync::{OnceAMinute, Phase};
 
 /// The pause after a failed accept.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Where a listener's connections come from.
+pub(super) enum Source {
+    Port(TcpListener),
+    Supplied(Incoming),
+}
+
+impl Source {
+    /// A caller without an address gets the unspecified one, to which no limit per address applies. Cancel safe.
+    async fn next(&mut self) -> io::Result<(Accepted, SocketAddr, Room)> {
+        match self {
+            Self::Port(port) => {
+                let (socket, from) = port.accept().await?;
+                let room = room_for(&socket);
+                Ok((Accepted::Socket(socket), from, room))
+            }
+            Self::Supplied(streams) => {
+                // Only a server that is being aborted is detached.
+                let Some((stream, remote)) = streams.0.recv().await else { return std::future::pending().await };
+                let from = remote.address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
+                Ok((Accepted::Supplied(stream, remote), from, Room::Ample))
+            }
+        }
+    }
+}
+
 /// Accepts connections until the server stops, then closes the socket and waits for the connections to end.
-pub(super) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
+pub(super) async fn accept(mut source: Source, listener: Arc<Listener>) {
     let mut stop = listener.shared.stop.clone();
     let mut connections = JoinSet::new();
     let mut undecided = Undecided::new();
@@ -26,14 +54,15 @@ pub(super) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
         let accepted = tokio::select! {
             () = stop.reached(Phase::Stopping) => break,
             Some(_) = connections.join_next() => continue,
-            accepted = socket.accept() => accepted,
+            accepted = source.next() => accepted,
         };
         match accepted {
-            Ok((socket, mut from)) => {
+            Ok((socket, mut from, room)) => {
                 // On a dual-stack socket, an IPv4 client has an address such as ::ffff:10.0.0.1.
                 from.set_ip(from.ip().to_canonical());
                 has_failed = false;
-                let (room, held) = (room_for(&socket), listener.shared.connections.enter(from.ip()));
+                let (quota, ip) = (&listener.shared.connections, from.ip());
+                let held = if ip.is_unspecified() { quota.enter_up_to(ip, usize::MAX) } else { quota.enter(ip) };
                 let place = if room == Room::Ample && held.is_ok() { None } else { Some(undecided.admit().await) };
                 connections.spawn(connection::serve(
                     Arc::clone(&listener),
@@ -51,7 +80,7 @@ pub(super) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
             }
         }
     }
-    drop(socket);
+    drop(source);
     tokio::select! {
         () = async { while connections.join_next().await.is_some() {} } => {}
         // The node's services fail their remaining requests in this phase, and need the connections to report that.

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::{Listener, Serves};
 use crate::api::ListenerStatus;
+use crate::network::{Remote, Supplied};
 use crate::peers::inbound;
 use crate::server::identity::PeerIdentity;
 use crate::tls::{self, Encrypted, NodeTls, Purpose, Secured, Stream, Unsecured};
@@ -25,10 +26,17 @@ const HTTP2: &[u8] = b"PRI ";
 /// The length of the whole HTTP/2 preface.
 const HTTP2_LEN: usize = 24;
 
+/// A connection from which nothing has been read.
+pub(super) enum Accepted {
+    Socket(TcpStream),
+    Supplied(Supplied, Remote),
+}
+
 /// Who has connected.
 pub(super) enum Caller {
     Peer(TcpStream),
     EncryptedPeer(Box<Encrypted>),
+    SuppliedPeer { stream: Stream, begun: Vec<u8> },
     Client(Client),
 }
 
@@ -54,7 +62,34 @@ pub(super) enum Wire {
 }
 
 /// Returns `None` if the connection has ended, or was rejected and has received the reason.
-pub(super) async fn identify(listener: &Listener, socket: TcpStream, from: IpAddr) -> Option<Caller> {
+pub(super) async fn identify(listener: &Listener, accepted: Accepted, from: IpAddr) -> Option<Caller> {
+    match accepted {
+        Accepted::Socket(socket) => identify_socket(listener, socket, from).await,
+        Accepted::Supplied(stream, remote) => identify_supplied(listener, stream, remote).await,
+    }
+}
+
+async fn identify_supplied(listener: &Listener, stream: Supplied, remote: Remote) -> Option<Caller> {
+    let identity = if remote.is_node { PeerIdentity::Node } else { PeerIdentity::Client };
+    let client = client(Stream::Supplied(stream), identity).await?;
+    if client.begun.first() != PREAMBLE.first() {
+        return Some(Caller::Client(client));
+    }
+    if remote.is_node {
+        return Some(Caller::SuppliedPeer { stream: client.stream, begun: client.begun });
+    }
+    refuse_peer(listener, client.stream).await
+}
+
+/// Refuses a node that the application has not authenticated as one.
+async fn refuse_peer(listener: &Listener, stream: Stream) -> Option<Caller> {
+    let why = "a node connected as a client; peers are accepted only on streams that are served with Remote::node()";
+    listener.rejections.warn(why);
+    inbound::refuse(stream, why).await;
+    None
+}
+
+async fn identify_socket(listener: &Listener, socket: TcpStream, from: IpAddr) -> Option<Caller> {
     // Without this option, small responses wait until the previous ones are acknowledged.
     socket.set_nodelay(true).ok()?;
     require_progress(&socket);
@@ -65,6 +100,9 @@ pub(super) async fn identify(listener: &Listener, socket: TcpStream, from: IpAdd
     }
     let needs_tls = listener.tls.as_ref().is_some_and(NodeTls::is_required);
     if first[0] == PREAMBLE[0] && listener.peers().is_some() {
+        if listener.has_network() {
+            return refuse_peer(listener, Stream::Plain(socket)).await;
+        }
         if !needs_tls {
             return Some(Caller::Peer(socket));
         }
@@ -73,7 +111,8 @@ pub(super) async fn identify(listener: &Listener, socket: TcpStream, from: IpAdd
         inbound::refuse(socket, why).await;
         return None;
     }
-    let client = client(Stream::Plain(socket), PeerIdentity::Plain).await?;
+    let identity = if listener.has_network() { PeerIdentity::Client } else { PeerIdentity::Plain };
+    let client = client(Stream::Plain(socket), identity).await?;
     let objection = match listener.serves {
         Serves::Node { .. } if needs_tls => {
             Some("this node requires TLS; specify the CA that signed its certificate (--tls-ca)")
@@ -117,8 +156,9 @@ async fn handshake(listener: &Listener, socket: TcpStream, from: IpAddr) -> Opti
     let common_name = secured.common_name().map(Arc::from);
     let Secured { purpose, stream, lacks_certificate } = secured;
     let identity = match purpose {
+        Purpose::Peer if listener.has_network() => return refuse_peer(listener, Stream::Tls(Box::new(stream))).await,
         Purpose::Peer if is_for_nodes => return Some(Caller::EncryptedPeer(Box::new(stream))),
-        Purpose::NodeCall if is_for_nodes => PeerIdentity::Node,
+        Purpose::NodeCall if is_for_nodes && !listener.has_network() => PeerIdentity::Node,
         _ => PeerIdentity::Client,
     };
     let objection = lacks_certificate.then_some(match is_for_nodes {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::Request;
-use tokio::net::TcpStream;
+use tokio::io::AsyncReadExt as _;
 use tonic::body::Body;
 
 use super::accept::Arrival;
-use super::caller::{Caller, Client, Wire, identify};
+use super::caller::{Accepted, Caller, Client, Wire, identify};
 use super::descriptors::UndecidedPlace;
 use super::protocol::PortClient;
 use super::refusal::refuse_http2;
@@ -32,7 +32,7 @@ const DEFAULT_FRAME_LEN: u32 = 16 << 10;
 pub(super) async fn serve(
     listener: Arc<Listener>,
     mut place: Option<UndecidedPlace>,
-    socket: TcpStream,
+    socket: Accepted,
     arrival: Arrival,
 ) {
     let (shared, from) = (&listener.shared, arrival.from);
@@ -46,6 +46,11 @@ pub(super) async fn serve(
         (Some(Caller::Client(client)), _) => return serve_client(&listener, place, client, arrival).await,
         (Some(Caller::Peer(socket)), Some(peers)) => inbound::serve(socket, peers, stop).boxed(),
         (Some(Caller::EncryptedPeer(stream)), Some(peers)) => inbound::serve_encrypted(*stream, peers, stop).boxed(),
+        (Some(Caller::SuppliedPeer { stream, begun }), Some(peers)) => {
+            drop((place, arrival));
+            let (reader, writer) = tokio::io::split(stream);
+            return inbound::serve_halves(std::io::Cursor::new(begun).chain(reader), writer, peers, stop).boxed().await;
+        }
         _ => return,
     };
     drop((place, arrival));

@@ -39,11 +39,12 @@ pub(super) async fn serve<F, B>(
     B: http_body::Body<Data = Bytes, Error = Status> + 'static,
 {
     let (header_bytes, receive_timeout) = (shared.allowed.header_bytes as usize, shared.allowed.receive_timeout);
-    let socket = SockRef::from(stream.socket());
-    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL));
-    // A response must not stay in the socket's buffer forever if the client does not read it.
-    #[cfg(target_os = "linux")]
-    let _ = socket.set_tcp_user_timeout(Some(receive_timeout));
+    if let Some(socket) = stream.socket().map(SockRef::from) {
+        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL));
+        // A response must not stay in the socket's buffer forever if the client does not read it.
+        #[cfg(target_os = "linux")]
+        let _ = socket.set_tcp_user_timeout(Some(receive_timeout));
+    }
     let is_waiting = stream.fail_on_close();
     let service = service_fn(|request: Request<Incoming>| {
         is_waiting.store(waits(request.uri().path()), Ordering::Relaxed);

@@ -44,10 +44,12 @@ use super::limits::limited::Limits;
 use super::limits::quota::Quota;
 use crate::api::admission::Gate;
 use crate::api::{NodeService, ServerLimits};
+use crate::network::Incoming;
 use crate::peers::{Peers, PeersInner};
 use crate::sync::{OnceAMinute, Phase, Rejections, Stop};
 use crate::tls::NodeTls;
 use crate::traffic::Traffic;
+use accept::Source;
 use descriptors::NodeAddresses;
 use protocol::Protocol;
 
@@ -58,7 +60,7 @@ const END_GRACE: Duration = Duration::from_secs(2);
 
 /// Listeners that share one set of limits and stop together.
 pub(super) struct Server {
-    listeners: Vec<(TcpListener, Arc<Listener>)>,
+    listeners: Vec<(Source, Arc<Listener>)>,
     shared: Arc<Shared>,
     phase: watch::Sender<Phase>,
 }
@@ -128,10 +130,20 @@ impl Server {
     /// Adds a port, and registers it with the node for as long as it is served.
     pub(super) fn listen(&mut self, socket: TcpListener, tls: Option<NodeTls>, serves: Serves) {
         let address = socket.local_addr().map(|address| address.to_string()).unwrap_or_default();
-        let (shared, rejections) = (Arc::clone(&self.shared), Rejections::default());
-        let listener = Arc::new(Listener { serves, address, tls, shared, rejections, clients: Arc::default() });
+        let listener = self.listener(address, tls, serves);
         self.shared.gate.node().add_listener(Arc::<Listener>::downgrade(&listener));
-        self.listeners.push((socket, listener));
+        self.listeners.push((Source::Port(socket), listener));
+    }
+
+    /// Adds an application's streams. They are no port, so the status does not list them.
+    pub(super) fn receive(&mut self, streams: Incoming, serves: Serves) {
+        let listener = self.listener("the application's network".to_owned(), None, serves);
+        self.listeners.push((Source::Supplied(streams), listener));
+    }
+
+    fn listener(&self, address: String, tls: Option<NodeTls>, serves: Serves) -> Arc<Listener> {
+        let (shared, rejections) = (Arc::clone(&self.shared), Rejections::default());
+        Arc::new(Listener { serves, address, tls, shared, rejections, clients: Arc::default() })
     }
 
     /// Serves until `shutdown` completes and the connections have closed. Dropping the future closes them at once.
@@ -139,7 +151,7 @@ impl Server {
         let Self { listeners, shared, phase } = self;
         let addresses: Vec<_> = listeners.iter().map(|(_, listener)| &*listener.address).collect();
         let address = addresses.join(", ");
-        let accepting = listeners.into_iter().map(|(socket, listener)| accept::accept(socket, listener));
+        let accepting = listeners.into_iter().map(|(source, listener)| accept::accept(source, listener));
         let mut serving = pin!(async {
             tokio::select! {
                 _ = join_all(accepting) => {}
@@ -161,6 +173,11 @@ impl Server {
 }
 
 impl Listener {
+    /// Whether the application decides who is a node, so that no caller on a socket is one.
+    fn has_network(&self) -> bool {
+        self.peers().is_some_and(|peers| peers.network.get().is_some())
+    }
+
     /// `None`: the port is not for other nodes.
     fn peers(&self) -> Option<&Arc<PeersInner>> {
         match &self.serves {

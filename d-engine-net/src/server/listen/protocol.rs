@@ -118,7 +118,7 @@ impl PortClient {
     /// # Errors
     /// `Unavailable` with the limit that is reached.
     pub fn count_watch(&self) -> Result<Box<dyn Send + Sync>> {
-        Ok(Box::new(self.shared.limits.enter(self.address())?))
+        Ok(Box::new(self.shared.limits.enter(&self.info.reader)?))
     }
 
     /// Accounts for a response that is encoded as it is sent, until the result is dropped.

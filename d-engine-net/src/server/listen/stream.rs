@@ -109,13 +109,14 @@ impl ClientStream {
         Arc::clone(self.turn_end.get_or_insert_default())
     }
 
-    pub(super) fn socket(&self) -> &TcpStream {
+    pub(super) fn socket(&self) -> Option<&TcpStream> {
         self.socket.socket()
     }
 
     /// Describes the connection to the services.
     pub(crate) fn info(&self) -> PeerInfo {
-        PeerInfo { address: Some(self.reader.address()), identity: self.identity, reader: Arc::clone(&self.reader) }
+        let address = Some(self.reader.address()).filter(|address| !address.ip().is_unspecified());
+        PeerInfo { address, identity: self.identity, reader: Arc::clone(&self.reader) }
     }
 
     /// Reads one byte ahead, and fails if the client has closed its side.
