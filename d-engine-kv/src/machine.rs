@@ -129,8 +129,8 @@ impl KvStateMachine {
     /// # Errors
     /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
-        let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
         let book = Bookkeeping::open(&Present(&*store))?;
+        let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
         let tables = Tables::load(&Present(&*store))?;
         let has_views = store.with_view(&mut |_| Ok(()))?;
         let (saved_history, saved) = load_history(&Present(&*store))?;
