@@ -17,7 +17,9 @@ const WHY: Why = Why("a store may optimise for the keys of the history, but must
 pub(super) fn check(store: &Store) -> Checked {
     let (map, random, mut kept) = (&mut Map::new(), &mut Rng::with_seed(4), VecDeque::new());
     for revision in 1..=if is_quick() { 30 } else { 300 } {
-        let (mut batch, pairs) = (WriteBatch::new(), pairs_of(revision, random));
+        // Sometimes, the previous revision is written again.
+        let pairs = pairs_of(revision - u64::from(random.u8(..8) == 0), random);
+        let mut batch = WriteBatch::new();
         kept.push_back(pairs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>());
         pairs.into_iter().for_each(|(key, value)| batch.put(key, value));
         let removed = match random.u8(..16) {

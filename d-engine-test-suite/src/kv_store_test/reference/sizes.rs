@@ -45,7 +45,7 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
             // Stores tend to pack short values, and to count them separately.
             memory_follows_the_contents(&place.open_empty(WHY).await?, values(vec![400; 4_000]))?;
             runs_of_keys_grow_between_others(&place.open_empty(WHY).await?)?;
-            a_store_that_shrinks_stays_intact(&place.open_empty(WHY).await?, values(vec![20_000; 200]))?;
+            a_store_that_shrinks_stays_intact(&place.open_empty(WHY).await?, values(vec![1_000_000; 12]))?;
         }
         a_small_store_outlasts_many_keys(&place.open_empty(WHY).await?)?;
         held()
