@@ -1,10 +1,14 @@
 //! Measures the laws with cargo-mutants: mutates copies of adaptors whose only tests are the laws.
 
+mod sample;
+
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use sample::Mutant;
 use toml::{Table, Value};
 
 use crate::process::succeeds;
@@ -18,7 +22,8 @@ const ADAPTORS: [(&str, &str, Option<&str>); 5] = [
     ("redb", "d-engine-redb", Some("Redb")),
     ("sqlite", "examples/custom-storage-engine", Some("Sqlite")),
 ];
-const SURVIVORS: &str = include_str!("adaptor_mutants/survivors.txt");
+const SURVIVORS: &str = "xtask/src/adaptor_mutants/survivors.txt";
+const CAUGHT: &str = "xtask/src/adaptor_mutants/caught.txt";
 const CAUGHT_PERCENT_MIN: usize = 95;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -28,12 +33,15 @@ pub(crate) struct Arguments {
     /// Only these adaptors
     #[arg(value_parser = ADAPTORS.map(|(name, ..)| name))]
     adaptors: Vec<String>,
-    /// Approximate number of mutants per adaptor; 0 tests all
-    #[arg(long, default_value_t = 8)]
-    sample: usize,
+    /// Draws this many mutants per adaptor, or all with 0, instead of testing those in caught.txt
+    #[arg(long)]
+    sample: Option<usize>,
     /// Selects the sample
-    #[arg(long, default_value_t = 1)]
-    seed: usize,
+    #[arg(long, default_value_t = 1, requires = "sample")]
+    seed: u64,
+    /// Skips the mutants that are in caught.txt or survivors.txt, and adds newly caught ones to caught.txt
+    #[arg(long, requires = "sample")]
+    record: bool,
 }
 
 pub(crate) fn program() -> Option<PathBuf> {
@@ -48,54 +56,87 @@ pub(crate) fn check(arguments: &Arguments) -> std::result::Result<(), Failed> {
 fn measure(arguments: &Arguments) -> Result<()> {
     let place = target()?.join("adaptor-mutants");
     write_workspace(&place)?;
+    let survivors = fs::read_to_string(root().join(SURVIVORS))?;
+    let reason_to_survive =
+        |name: &str| survivors.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" | "));
+    let mut recorded: BTreeSet<_> = fs::read_to_string(root().join(CAUGHT))?.lines().map(str::to_owned).collect();
     let (mut caught, mut missed) = (0, 0);
     for (name, ..) in ADAPTORS {
         if !arguments.adaptors.is_empty() && !arguments.adaptors.iter().any(|selected| selected == name) {
             continue;
         }
-        let results = mutate(&place, name, arguments)?;
-        let read = |file| fs::read_to_string(results.join(file));
-        caught += read("caught.txt")?.lines().count() + read("timeout.txt")?.lines().count();
-        for mutant in read("missed.txt")?.lines() {
-            let reason = reason_to_survive(mutant);
-            missed += usize::from(reason.is_none());
-            println!("{mutant}: {}", reason.unwrap_or("MISSED"));
+        let list = cargo_mutants(&place, name)?.arg("--list").stderr(Stdio::inherit()).output()?;
+        let mut mutants = Mutant::all(&String::from_utf8(list.stdout)?);
+        match arguments.sample {
+            None => mutants.retain(|mutant| recorded.contains(&mutant.name)),
+            Some(0) => {}
+            Some(count) => sample::draw(&mut mutants, count, arguments.seed),
+        }
+        if mutants.is_empty() {
+            return Err(format!("there is no mutant of {name} to test; record some with --sample N --record").into());
+        }
+        if arguments.record {
+            mutants.retain(|mutant| !recorded.contains(&mutant.name) && reason_to_survive(&mutant.name).is_none());
+        }
+        for (Mutant { name, .. }, is_caught) in test(&place, name, mutants)? {
+            if is_caught {
+                caught += 1;
+                recorded.insert(name);
+            } else {
+                let reason = reason_to_survive(&name);
+                missed += usize::from(reason.is_none());
+                println!("{name} | {}", reason.unwrap_or("MISSED"));
+            }
+        }
+        if arguments.record {
+            write(&root().join(CAUGHT), &recorded.iter().flat_map(|line| [line, "\n"]).collect::<String>())?;
         }
     }
     println!("the laws caught {caught} of {} mutants that are not known to keep the contract", caught + missed);
-    if caught == 0 || caught * 100 < (caught + missed) * CAUGHT_PERCENT_MIN {
-        return Err("add a law for each missed mutant, or explain it in xtask/src/adaptor_mutants/survivors.txt".into());
+    if caught == 0 && !arguments.record {
+        return Err(format!("no mutant was caught; see the logs in {}", place.display()).into());
+    }
+    let percent_min = if arguments.sample.is_some() { CAUGHT_PERCENT_MIN } else { 100 };
+    if caught * 100 < (caught + missed) * percent_min {
+        return Err(format!("add a law for each missed mutant, or explain it in {SURVIVORS}").into());
     }
     Ok(())
 }
 
-/// Ignores the line and column, which change with every edit.
-fn reason_to_survive(mutant: &str) -> Option<&'static str> {
-    let name = format!("{}: {} | ", mutant.split_once(':')?.0, mutant.split_once(": ")?.1);
-    SURVIVORS.lines().find_map(|line| line.strip_prefix(&name))
+/// Returns the mutants that compile, and whether the laws catch each.
+fn test(place: &Path, name: &str, mutants: Vec<Mutant>) -> Result<Vec<(Mutant, bool)>> {
+    if mutants.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The runner measures the laws again, because they may have changed.
+    let order = place.join(name).join("order");
+    if order.exists() {
+        fs::remove_file(order)?;
+    }
+    // cargo-mutants also tests every deletion of a struct field, whatever the patterns. Those results are ignored.
+    let status = cargo_mutants(place, name)?
+        .args(["--in-place", "--caught", "--timeout=3600", "--cargo-arg=--test=laws", &format!("--output={name}")])
+        .args(mutants.iter().map(|mutant| format!("--re={}", mutant.pattern())))
+        .status()?;
+    // 2 and 3 report missed mutants and timeouts. The runner ends a law that hangs, so a timeout is not a catch.
+    if !matches!(status.code(), Some(0 | 2 | 3)) {
+        return Err(format!("cargo-mutants ended with {status} on {name}").into());
+    }
+    let read = |file| fs::read_to_string(place.join(name).join("mutants.out").join(file));
+    let (caught, unviable) = (read("caught.txt")?, read("unviable.txt")?);
+    let result = |mutant: Mutant| {
+        let [is_caught, is_unviable] = [&caught, &unviable].map(|list| list.lines().any(|line| line == mutant.listed));
+        (!is_unviable).then_some((mutant, is_caught))
+    };
+    Ok(mutants.into_iter().filter_map(result).collect())
 }
 
-/// Returns the directory of the results.
-fn mutate(place: &Path, name: &str, arguments: &Arguments) -> Result<PathBuf> {
-    let program = program().ok_or("cargo-mutants is not installed; run .ci/install laws")?;
-    let target = target()?;
-    let command = || {
-        let mut command = Command::new(&program);
-        command.current_dir(place).env("CARGO_TARGET_DIR", &target).env("D_ENGINE_TEST_SUITE_QUICK", "0");
-        command.args(["mutants", "--exclude-re=Debug for", &format!("--package=mutated-{name}")]);
-        command
-    };
-    let count = String::from_utf8(command().arg("--list").output()?.stdout)?.lines().count();
-    let shards = count.checked_div(arguments.sample).unwrap_or(1).max(1);
-    let status = command()
-        .args(["--in-place", "--caught", "--timeout=900", "--cargo-arg=--test=laws", "--sharding=round-robin"])
-        .args([format!("--shard={}/{shards}", arguments.seed % shards), format!("--output={name}")])
-        .status()?;
-    // 2 and 3 report missed mutants and timeouts.
-    match status.code() {
-        Some(0 | 2 | 3) => Ok(place.join(name).join("mutants.out")),
-        _ => Err(format!("cargo-mutants ended with {status} on {name}").into()),
-    }
+fn cargo_mutants(place: &Path, name: &str) -> Result<Command> {
+    let mut command = Command::new(program().ok_or("cargo-mutants is not installed; run .ci/install laws")?);
+    command.current_dir(place).env("CARGO_TARGET_DIR", target()?);
+    command.env("CARGO_INCREMENTAL", "1").env("D_ENGINE_TEST_SUITE_QUICK", "0");
+    command.args(["mutants", "--colors=never", "--exclude-re=Debug for", &format!("--package=mutated-{name}")]);
+    Ok(command)
 }
 
 /// Copies the adaptors into a workspace that depends on the test suite, but not on the node.
@@ -136,7 +177,13 @@ fn write_workspace(place: &Path) -> Result<()> {
         };
         write(&to.join("Cargo.toml"), &manifest.to_string())?;
     }
-    let (members, profile) = (ADAPTORS.map(|(name, ..)| name).to_vec(), workspace["profile"]["dev"].clone());
+    let (members, mut profile) = (ADAPTORS.map(|(name, ..)| name).to_vec(), workspace["profile"]["dev"].clone());
+    // The databases are compiled once and run for every mutant. The mutated crates are not optimised.
+    let packages = profile["package"].as_table_mut().ok_or("profile.dev.package is not a table")?;
+    packages.extend(toml::toml! {
+        redb = { opt-level = 1, debug-assertions = false }
+        libsqlite3-sys = { opt-level = 1 }
+    });
     let manifest = toml::toml! {
         workspace = { resolver = "3", members = members }
         profile = { dev = profile }

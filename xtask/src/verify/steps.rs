@@ -349,7 +349,7 @@ pub(super) const STEPS: &[Step] = &[
             "-p d-engine-file -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::"
         )),
     ),
-    step(Laws, "adaptor-mutants", "the laws catch a sample of the mutants of five adaptors", Xtask("adaptor-mutants"))
+    step(Laws, "adaptor-mutants", "the laws catch the recorded mutants of five adaptors", Xtask("adaptor-mutants"))
         .with(CARGO_MUTANTS),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
