@@ -31,6 +31,8 @@ pub(crate) enum Benchmark {
     Backup(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
+    /// The outage of a move from etcd by snapshot and restore
+    Migration(Options),
     /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
     Growth(Options),
     /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
@@ -76,6 +78,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
         Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
+        Benchmark::Migration(options) => measure(&[Program::Script("migration.sh")], options),
         Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
         Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
         Benchmark::Restart(options) => measure(&[Program::Cluster("restart")], options),
@@ -140,6 +143,8 @@ enum Program {
     Cluster(&'static str),
     /// A subcommand of `benches/peers`.
     Peers(&'static str),
+    /// A script in `xtask/src/bench`, whose first arguments are the binary and a directory.
+    Script(&'static str),
     /// A package, with any flags for cargo, and one of its benchmarks.
     Criterion(&'static str, &'static str),
 }
@@ -152,7 +157,9 @@ impl Program {
                 "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/backup",
             ),
             // Some of its subcommands start the d-engine binary.
-            Self::Cluster(_) => cargo(target, "build --release --locked -p cluster-bench -p d-engine-cli"),
+            Self::Cluster(_) | Self::Script(_) => {
+                cargo(target, "build --release --locked -p cluster-bench -p d-engine-cli")
+            }
             Self::Peers(_) => cargo(target, "build --release --locked --manifest-path=benches/peers/Cargo.toml"),
             Self::Criterion(package, name) => {
                 cargo(target, &format!("bench --locked -p {package} --bench={name} --no-run"))
@@ -164,6 +171,11 @@ impl Program {
         let (program, subcommand) = match self {
             Self::Cluster(subcommand) => ("cluster-bench", subcommand),
             Self::Peers(subcommand) => ("d-engine-peers", subcommand),
+            Self::Script(name) => {
+                let mut command = Command::new(root().join("xtask/src/bench").join(name));
+                command.arg(target.join("release/d-engine")).arg(scratch).env("PATH", crate::etcd::path());
+                return command;
+            }
             Self::Criterion(package, name) => {
                 let mut command = cargo(target, &format!("bench --locked -p {package} --bench={name} -- --noplot"));
                 command.env("D_ENGINE_BENCH_DIR", scratch);
