@@ -17,17 +17,17 @@ services:
     build:
       context: ..
       dockerfile: deploy/container/Dockerfile
-    command: serve --id 1 --advertise n1:9081 --peers 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
+    command: serve --advertise n1:9081 --seeds 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
     ports: ["127.0.0.1:9081:9081"]
     volumes: ["n1:/data"]
   n2:
     <<: *node
-    command: serve --id 2 --advertise n2:9081 --peers 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
+    command: serve --advertise n2:9081 --seeds 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
     ports: ["127.0.0.1:9082:9081"]
     volumes: ["n2:/data"]
   n3:
     <<: *node
-    command: serve --id 3 --advertise n3:9081 --peers 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
+    command: serve --advertise n3:9081 --seeds 1=n1:9081,2=n2:9081,3=n3:9081 --set repair.automatic=true
     ports: ["127.0.0.1:9083:9081"]
     volumes: ["n3:/data"]
 

@@ -71,7 +71,7 @@ jobs:
         uses: actions/setup-node@v4
         with:
           node-version: 20
-      - if: contains(fromJSON('["backup", "clients", "msrv", "windows"]'), matrix.lane)
+      - if: contains(fromJSON('["backup", "clients", "msrv", "packages", "windows"]'), matrix.lane)
         uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal

@@ -57,7 +57,9 @@ spec:
             - --id=$(POD_INDEX)
             - --advertise=$(POD_NAME).d-engine:9081
             - --set=repair.automatic=true
-            - --peers=1=d-engine-1.d-engine:9081,2=d-engine-2.d-engine:9081,3=d-engine-3.d-engine:9081
+            # The initial members. Further pods join through them, so this list stays the same when you scale. Once the cluster runs,
+            # add --set=cluster.id=ID, or these three bootstrap a second cluster if they all lose their volumes; see docs/deploy.md.
+            - --seeds=1=d-engine-1.d-engine:9081,2=d-engine-2.d-engine:9081,3=d-engine-3.d-engine:9081
           env:
             - name: POD_NAME
               valueFrom:

@@ -15,11 +15,14 @@ use crate::{Failed, run};
 mod cluster;
 mod containers;
 mod kubernetes;
+mod manifests;
+mod migration;
 mod names;
 mod network;
 mod package;
 mod pod;
 mod runbook;
+mod stateful_set;
 
 /// Where everything lies; a file system in memory, which only this process sees.
 const PLACE: &str = "/run/d-engine";
@@ -31,13 +34,17 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) fn can_run() -> bool {
     let inside = "mount -t tmpfs tmpfs /run && ip netns add one && chroot / dpkg-deb --version && setpriv --version && curl --version";
     succeeds(Command::new("unshare").args(["--net", "--mount", "--pid", "--fork", "sh", "-euc", inside]))
+        && manifests::kustomize().is_some()
+        && succeeds(migration::program("etcd").arg("--version"))
+        && succeeds(migration::program("etcdctl").arg("version"))
 }
 
 /// Runs the check in namespaces of its own.
 pub(super) fn check_in_namespaces() -> Result<(), Failed> {
     if !can_run() {
         return Err(Failed::Because(
-            "cannot create network namespaces; run .ci/install packages, then retry as root".to_owned(),
+            "this requires network namespaces, kustomize and etcd; run .ci/install packages, then retry as root"
+                .to_owned(),
         ));
     }
     let program = std::env::current_exe().map_err(|error| format!("could not find this program: {error}"))?;

@@ -48,11 +48,9 @@ impl Unit {
 
 /// The shipped configuration, filled in as its comments say.
 fn configured(text: &str, host: usize) -> String {
-    let text = text
-        .replace("id = 1\n", &format!("id = {host}\n"))
-        .replace("127.0.0.1:9081", &format!("{}:9081", address(host)));
+    let text = text.replace("127.0.0.1:9081", &format!("{}:9081", address(host)));
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    for section in ["#[cluster.peers]", "#[backup]"] {
+    for section in ["#[cluster]", "#[backup]"] {
         let begin = lines.iter().position(|line| line == section).unwrap_or(lines.len());
         for line in lines.iter_mut().skip(begin).take_while(|line| !line.is_empty() && !line.starts_with("# ")) {
             *line = line.trim_start_matches('#').replace("10.0.0.", "10.81.0.");
@@ -156,7 +154,7 @@ fn follow(
     network: &Network,
     machines: &[(PathBuf, Receiver<()>)],
 ) -> Result<(), String> {
-    for block in runbook::blocks(procedure)? {
+    for block in runbook::blocks("disaster.md", procedure)? {
         let selected = match block[0].as_str() {
             "# On every machine" => hosts(),
             "# On one machine" | "# On machine 1" => 1..=1,
@@ -223,8 +221,8 @@ mod tests {
     fn the_comments_of_the_configuration_are_its_keys() {
         let text = configured(&read("debian/d-engine.toml").unwrap(), 2);
         let table: toml::Table = text.parse().unwrap();
-        assert_eq!(table["node"]["id"].as_integer(), Some(2));
-        assert_eq!(table["cluster"]["peers"]["3"].as_str(), Some("10.81.0.3:9081"));
+        assert_eq!(table["node"]["listen"].as_str(), Some("10.81.0.2:9081"));
+        assert_eq!(table["cluster"]["seeds"][2].as_str(), Some("3=10.81.0.3:9081"));
         assert_eq!(table["backup"]["url"].as_str(), Some("file:///mnt/backup/prod"));
     }
 }

@@ -23,9 +23,9 @@ struct Container {
     env: Vec<Variable>,
     ports: Vec<Port>,
     volume_mounts: Vec<Mount>,
-    startup_probe: Probe,
-    liveness_probe: Probe,
-    readiness_probe: Probe,
+    startup_probe: Option<Probe>,
+    liveness_probe: Option<Probe>,
+    readiness_probe: Option<Probe>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -84,14 +84,18 @@ struct Item {
 }
 
 impl Pod {
-    pub(super) fn of(set: &Value) -> Result<Self, String> {
-        let pod = Self::deserialize(&set["spec"]["template"]["spec"]);
+    pub(super) fn of(template: &Value) -> Result<Self, String> {
+        let pod = Self::deserialize(&template["spec"]);
         let pod = pod.map_err(|error| format!("the pod of the stateful set: {error}"))?;
-        let Container { ports, volume_mounts, .. } = &pod.containers.0;
-        if ports.iter().any(|port| port.container_port != 9081) || volume_mounts[0].mount_path != "/data" {
+        if pod.port("node")? != 9081 || pod.containers.0.volume_mounts[0].mount_path != "/data" {
             return Err(format!("the pod's port or volume differs from the image's: {pod:?}"));
         }
         Ok(pod)
+    }
+
+    pub(super) fn port(&self, name: &str) -> Result<u16, String> {
+        let port = self.containers.0.ports.iter().find(|port| port.name == name);
+        port.map(|port| port.container_port).ok_or_else(|| format!("no port is called {name}"))
     }
 
     pub(super) fn arguments(&self, host: usize) -> Result<Vec<String>, String> {
@@ -132,18 +136,17 @@ impl Pod {
     }
 
     pub(super) fn probe_liveness(&self, address: IpAddr) -> Result<(), String> {
-        self.probe(&self.containers.0.startup_probe, address)?;
-        self.probe(&self.containers.0.liveness_probe, address)
+        self.probe(self.containers.0.startup_probe.as_ref(), address)?;
+        self.probe(self.containers.0.liveness_probe.as_ref(), address)
     }
 
     pub(super) fn probe_readiness(&self, address: IpAddr) -> Result<(), String> {
-        self.probe(&self.containers.0.readiness_probe, address)
+        self.probe(self.containers.0.readiness_probe.as_ref(), address)
     }
 
-    fn probe(&self, probe: &Probe, address: IpAddr) -> Result<(), String> {
-        let Page { path, port } = &probe.http_get;
-        let named = self.containers.0.ports.iter().find(|known| known.name == *port);
-        let port = named.ok_or_else(|| format!("no port is called {port}"))?.container_port;
+    fn probe(&self, probe: Option<&Probe>, address: IpAddr) -> Result<(), String> {
+        let Page { path, port } = &probe.ok_or("the pod lacks a probe")?.http_get;
+        let port = self.port(port)?;
         let ask = || {
             let mut pod = TcpStream::connect((address, port))?;
             pod.write_all(format!("GET {path} HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n").as_bytes())?;

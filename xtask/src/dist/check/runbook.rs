@@ -1,14 +1,14 @@
-//! Reads the commands of `docs/disaster.md`, and checks the cluster that they leave.
+//! Reads the manual's procedures, and checks the cluster that a restore or recovery leaves.
 
 use super::cluster::Cluster;
 use super::network::hosts;
 use super::read;
 
 /// The shell blocks under a heading, each as its lines. Continued lines are joined.
-pub(super) fn blocks(heading: &str) -> Result<Vec<Vec<String>>, String> {
-    let page = read("../docs/disaster.md")?.replace("\\\n", "");
+pub(super) fn blocks(file: &str, heading: &str) -> Result<Vec<Vec<String>>, String> {
+    let page = read(&format!("../docs/{file}"))?.replace("\\\n", "");
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
-    let section = section.ok_or_else(|| format!("docs/disaster.md has no section {heading:?}"))?;
+    let section = section.ok_or_else(|| format!("docs/{file} has no section {heading:?}"))?;
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     Ok(blocks.map(|block| block.lines().map(str::to_owned).collect()).collect())
 }

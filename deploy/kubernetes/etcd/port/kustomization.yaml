@@ -1,0 +1,22 @@
+# Adds the etcd port to the pods and to both Services. The probes stay on the native port, because a node keeps its etcd port closed
+# until it has joined the cluster.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+patches:
+  - target:
+      kind: StatefulSet
+      name: d-engine
+    patch: |
+      - op: add
+        path: /spec/template/spec/containers/0/args/-
+        value: --etcd-listen=[::]:2379
+      - op: add
+        path: /spec/template/spec/containers/0/ports/-
+        value: { name: etcd, containerPort: 2379 }
+  - target:
+      kind: Service
+      labelSelector: app.kubernetes.io/name=d-engine
+    patch: |
+      - op: add
+        path: /spec/ports/-
+        value: { name: etcd, port: 2379 }

@@ -1,0 +1,175 @@
+//! Emulates Kubernetes for the StatefulSet of one overlay: its pods, volumes and DNS names, and the manual's `kubectl` commands.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::cluster::Cluster;
+use super::containers::{Image, resolve, root_of};
+use super::manifests::{CLIENT_SERVICE, render};
+use super::names::Names;
+use super::network::{HOSTS_MAX, Network, hosts};
+use super::pod::Pod;
+use super::{PLACE, eventually, output, shell};
+
+/// The resolver options of a pod in the namespace `default`.
+const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
+const DOMAIN: &str = "default.svc.cluster.local";
+
+/// Replaces `kubectl exec [-i] POD -- d-engine` with the function that has the pod's name.
+const KUBECTL_EXEC: &str = r#"kubectl() {
+    [ "$1" = exec ]; shift
+    if [ "$1" = -i ]; then shift; "$1" "${@:4}"; else "$1" "${@:4}" </dev/null; fi
+}"#;
+
+pub(super) struct StatefulSet<'a> {
+    pub(super) overlay: &'a str,
+    pub(super) network: &'a Network,
+    pub(super) pod: Pod,
+    names: &'a Names,
+    image: Image,
+    entry: Vec<String>,
+    /// Each pod's arguments in the overlay that was applied last.
+    arguments: RefCell<Vec<Vec<String>>>,
+    /// The root of a client in another pod.
+    application: PathBuf,
+    /// The root of a user of `kubectl port-forward`, who reaches one pod on loopback and cannot resolve the others' names.
+    workstation: PathBuf,
+}
+
+impl<'a> StatefulSet<'a> {
+    pub(super) fn new(overlay: &'a str, binary: &Path, network: &'a Network, names: &'a Names) -> Result<Self, String> {
+        let (image, pod) = (Image::read()?, render(overlay)?);
+        let (entry, arguments) = (image.list("ENTRYPOINT")?, RefCell::new(arguments(&pod)?));
+        let [application, workstation] =
+            ["application", "workstation"].map(|name| root_of(&format!("{overlay}-{name}"), 0));
+        let set = Self { overlay, network, pod, names, image, entry, arguments, application, workstation };
+        for host in 1..=HOSTS_MAX {
+            let root = set.root(host);
+            set.image.unpack(binary, &root)?;
+            resolve(&root, network, RESOLVER)?;
+            set.delete_claim(host)?;
+            set.pod.mount_secrets(host, &Path::new(PLACE).join("secrets"), &root)?;
+            // The volume is a mount point, and the root is read-only.
+            let mounts = "mount --bind $r $r && mount --bind $r/data $r/data && mount -o remount,bind,ro $r";
+            shell(&format!("r={}; {mounts}", root.display()))?;
+            names.set(&format!("d-engine-{host}.d-engine.{DOMAIN}"), network.address(host));
+        }
+        for root in [&set.application, &set.workstation] {
+            set.image.unpack(binary, root)?;
+            if let Some(secret) = set.client_secret() {
+                shell(&format!("cp -R {secret} {0}/client && chown -R 65532 {0}/client", root.display()))?;
+            }
+        }
+        resolve(&set.application, network, RESOLVER)?;
+        Ok(set)
+    }
+
+    /// The pods, none of which runs yet. The cluster's client is the workstation.
+    pub(super) fn cluster(&self) -> Cluster<'_> {
+        let start = |host: usize| {
+            let mut command = self.exec(host, &self.root(host));
+            command.args(&self.arguments.borrow()[host - 1]);
+            command
+        };
+        Cluster::new(self.overlay, start, |host| self.exec(host, &self.workstation))
+    }
+
+    /// Runs the lines of a procedure in the manual.
+    pub(super) fn follow(&self, cluster: &mut Cluster<'_>, lines: &[String]) -> Result<(), String> {
+        let pods = hosts().map(|host| shell_function(host, &self.exec(host, &self.root(host))));
+        let mut script = format!("cd {PLACE}\n{KUBECTL_EXEC}\n{}", pods.collect::<String>());
+        let mut is_idle = false;
+        for line in lines {
+            let words: Vec<&str> = line.split(' ').collect();
+            match words[..] {
+                ["kubectl", "scale", "statefulset", "d-engine", "--replicas=0"] => {
+                    hosts().try_for_each(|host| cluster.stop(host))?;
+                }
+                // The pods have stopped already, and etcd listens on loopback.
+                ["kubectl", "wait", "--for=delete", ..] | ["kubectl", "port-forward", "etcd-0", "2379", "&"] => {}
+                ["kubectl", "delete", "pvc", ..] => hosts()
+                    .filter(|host| line.contains(&format!(" data-d-engine-{host}")))
+                    .try_for_each(|host| self.delete_claim(host))?,
+                ["kubectl", "apply", "-k", path] => {
+                    let overlay = path.trim_start_matches("deploy/kubernetes/");
+                    is_idle = overlay == "maintenance";
+                    self.arguments.replace(arguments(&render(overlay)?)?);
+                    hosts().try_for_each(|host| cluster.start(host))?;
+                }
+                ["kubectl", "rollout", "status", ..] if is_idle => {
+                    for host in hosts() {
+                        let status = ["status", "--endpoints=127.0.0.1:9099"];
+                        eventually(|| output(self.exec(host, &self.root(host)).args(status)))
+                            .map_err(|why| cluster.report(&why))?;
+                    }
+                }
+                ["kubectl", "rollout", "status", ..] => {
+                    hosts().try_for_each(|host| self.wait_until_ready(cluster, host))?;
+                }
+                [_assignment] => script += &format!("{line}\n"),
+                _ => {
+                    let mut bash = Command::new("bash");
+                    bash.env_clear().env("PATH", crate::etcd::path()).args(["-euc", &format!("{script}{line}")]);
+                    output(&mut bash).map_err(|why| cluster.report(&why))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the pod's probes to pass, and then points the Service for applications at it.
+    pub(super) fn wait_until_ready(&self, cluster: &Cluster<'_>, host: usize) -> Result<(), String> {
+        let address = self.network.address(host);
+        let probe = || self.pod.probe_liveness(address).and_then(|()| self.pod.probe_readiness(address));
+        eventually(probe).map_err(|why| cluster.report(&why))?;
+        self.names.set(&format!("{CLIENT_SERVICE}.{DOMAIN}"), address);
+        Ok(())
+    }
+
+    /// Gives the pod a new volume, which on ext4 is not quite empty.
+    pub(super) fn delete_claim(&self, host: usize) -> Result<(), String> {
+        let data = self.root(host).join("data");
+        shell(&format!("find {0} -mindepth 1 -delete && mkdir {0}/lost+found", data.display())).map(drop)
+    }
+
+    /// The binary in another pod, which connects through the Service.
+    pub(super) fn application(&self) -> Command {
+        let mut command = self.exec(HOSTS_MAX, &self.application);
+        command.env("D_ENGINE_ENDPOINTS", format!("{CLIENT_SERVICE}:9081"));
+        command
+    }
+
+    /// The directory with the files that a client needs, if the overlay uses TLS.
+    pub(super) fn client_secret(&self) -> Option<String> {
+        self.overlay.ends_with("tls").then(|| format!("{PLACE}/secrets/d-engine-client-tls"))
+    }
+
+    pub(super) fn root(&self, host: usize) -> PathBuf {
+        root_of(self.overlay, host)
+    }
+
+    fn exec(&self, host: usize, root: &Path) -> Command {
+        let mut command = self.image.on(self.network, host, root).unwrap_or_else(|_| Command::new("false"));
+        if root.join("client").exists() {
+            let files = [("CA", "nodes-ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key")];
+            command.envs(files.map(|(name, file)| (format!("D_ENGINE_TLS_{name}"), format!("/client/{file}"))));
+        }
+        command.args(&self.entry);
+        command
+    }
+}
+
+fn arguments(pod: &Pod) -> Result<Vec<Vec<String>>, String> {
+    (1..=HOSTS_MAX).map(|host| pod.arguments(host)).collect()
+}
+
+/// Defines a shell function that is named like a pod and runs `command`.
+fn shell_function(host: usize, command: &Command) -> String {
+    let variables = command
+        .get_envs()
+        .map(|(name, value)| format!("'{}={}' ", name.display(), value.unwrap_or_default().display()));
+    let words =
+        [command.get_program()].into_iter().chain(command.get_args()).map(|word| format!("'{}' ", word.display()));
+    format!("d-engine-{host}() {{ env -i {}\"$@\"; }}\n", variables.chain(words).collect::<String>())
+}
