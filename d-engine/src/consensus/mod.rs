@@ -36,6 +36,7 @@ use crate::event_loop::{Apply, Committed, Event, EventLoop, LoopBody, Pruning, R
 use crate::metrics::Work;
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::Transport;
+use crate::transport::retries::Retries;
 use crate::transport::snapshots::Sending;
 use crate::util::clock::Clock;
 use crate::util::trace;
@@ -82,8 +83,9 @@ pub(crate) struct Consensus {
     has_committed: bool,
     sends: Vec<(NodeId, Message)>,
     log_reads: Vec<JoinHandle<()>>,
-    /// Snapshots on their way, at most one to each replica.
+    /// The snapshot transfers in flight, one per replica.
     sendings: BTreeMap<NodeId, JoinHandle<()>>,
+    snapshot_retries: BTreeMap<NodeId, Arc<Mutex<Retries>>>,
     /// The hold that the core was last given.
     retain_from: Option<u64>,
     pruning: Pruning,
@@ -113,6 +115,7 @@ impl Consensus {
             sends: Vec::new(),
             log_reads: Vec::new(),
             sendings: BTreeMap::new(),
+            snapshot_retries: BTreeMap::new(),
             retain_from: None,
             pruning: Pruning::new(),
             status_age: StatusAge::new(),
@@ -417,7 +420,7 @@ impl Consensus {
         }
     }
 
-    /// Sends the newest snapshot, on the application's runtime; an older transfer to the same replica ends.
+    /// Sends the newest snapshot on the application's runtime, and cancels an older transfer to the same replica.
     fn send_snapshot(&mut self, to: NodeId, session: u64, term: u64) {
         let Parts { events, view, transport, snapshots, transfer_bytes_per_s, tokio, work, .. } = &self.parts;
         let sending = Sending {
@@ -430,6 +433,7 @@ impl Consensus {
             view: Arc::clone(view),
             events: Arc::clone(events),
             work: Arc::clone(work),
+            retries: Arc::clone(self.snapshot_retries.entry(to).or_default()),
         };
         let events = Arc::clone(events);
         let task = tokio.spawn(async move {

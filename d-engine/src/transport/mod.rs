@@ -6,6 +6,7 @@ mod deposed;
 pub(crate) mod finding;
 pub(crate) mod in_process;
 pub(crate) mod others;
+pub(crate) mod retries;
 pub(crate) mod snapshots;
 #[cfg(feature = "server")]
 pub(crate) mod tcp;

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,6 +22,8 @@ use crate::event_loop::EventLoop;
 use crate::metrics::Work;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Transport;
+use crate::transport::retries::Retries;
+use crate::util::sync::lock;
 use crate::view::View;
 
 /// One transfer to a replica.
@@ -33,9 +35,11 @@ pub(crate) struct Sending {
     pub(crate) store: Arc<SnapshotStore>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) view: Arc<View>,
-    /// Takes the request for another snapshot.
+    /// Receives the request for a new snapshot.
     pub(crate) events: Arc<EventLoop>,
     pub(crate) work: Arc<Work>,
+    /// Shared by successive transfers to this replica.
+    pub(crate) retries: Arc<Mutex<Retries>>,
 }
 
 /// Why a snapshot was not sent.
@@ -56,19 +60,27 @@ fn suspect(why: String) -> NotSent {
 }
 
 impl Sending {
-    /// Sends the newest snapshot. Gives its last entry if the replica holds that state afterwards.
+    /// Sends the newest snapshot. Returns its last entry if the replica holds that state afterwards.
     pub(crate) async fn run(self) -> Option<LogId> {
-        let to = self.to;
+        let (to, not_before) = (self.to, lock(&self.retries).not_before());
+        if let Some(time) = not_before {
+            tokio::time::sleep_until(time).await;
+        }
         let mut result = self.send().await;
         if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) && self.has_repaired().await {
             result = self.send().await;
         }
         self.view.note_transfer(to, None);
         match result {
-            Ok(installed) => installed,
+            Ok(installed) => {
+                *lock(&self.retries) = Retries::default();
+                installed
+            }
             Err(NotSent { why, .. }) => {
                 self.work.snapshots_not_sent.add(1);
-                tracing::warn!(node = self.node, to, why, "the snapshot was not sent; will retry");
+                if lock(&self.retries).fail(Instant::now()) {
+                    tracing::warn!(node = self.node, to, why, "the snapshot was not sent; will retry");
+                }
                 None
             }
         }
