@@ -4,7 +4,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use object_store::{Error, Result};
@@ -14,9 +14,14 @@ use crate::location::http_status;
 
 /// The longest time without progress.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// The HTTP client does not report the progress of an upload, which therefore gets the time that it needs at this rate. On Linux, the
-/// kernel closes a connection on which no data is acknowledged for 30 s.
-const UPLOAD_BYTES_PER_S_MIN: usize = 8 << 10;
+/// Only the kernel sees the progress of an upload; on Linux, it closes a connection on which no data is acknowledged for 30 s. To
+/// detect a store that accepts the data and never responds, an upload gets the time that it needs at this rate, or at a lower one if
+/// the link has proved to be slower.
+const BYTES_PER_S: u64 = 8 << 10;
+/// After an outage, the limits must still be short enough to detect the next one.
+const BYTES_PER_S_MIN: u64 = 256;
+/// The time of a smaller upload says more about latency than about throughput.
+const MEASURABLE_LEN: u64 = 64 << 10;
 /// How long a patient request is retried.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -31,12 +36,33 @@ pub(crate) struct Requests {
     #[allow(clippy::redundant_allocation, reason = "clones of this struct must not change the inner count")]
     pub(crate) overdue: Option<Arc<Arc<()>>>,
     has_succeeded: Arc<AtomicBool>,
+    /// How far the expected rate is below `BYTES_PER_S`.
+    rate_shortfall: Arc<AtomicU64>,
 }
 
 impl Requests {
     /// Runs one step of a request.
     pub(crate) async fn step<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
         self.long_step(Duration::ZERO, step).await
+    }
+
+    /// Runs a step that moves `len` bytes without showing its progress. If it runs out of time, the next one gets more, so that no link is too slow.
+    pub(crate) async fn transfer<T>(
+        &self,
+        len: usize,
+        extra: Duration,
+        step: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let (len, started) = (len as u64, Instant::now());
+        let expected = BYTES_PER_S - self.rate_shortfall.load(Ordering::Relaxed);
+        let extra = extra + Duration::from_secs(len / expected);
+        let result = self.long_step(extra, step).await;
+        if len >= MEASURABLE_LEN && (result.is_ok() || started.elapsed() >= STALL_MAX + extra) {
+            // The margin covers a base and the log sharing the link.
+            let rate = (len / started.elapsed().as_secs().max(1) / 4).clamp(BYTES_PER_S_MIN, BYTES_PER_S);
+            self.rate_shortfall.store(BYTES_PER_S - rate, Ordering::Relaxed);
+        }
+        result
     }
 
     pub(crate) async fn long_step<T>(&self, extra: Duration, step: impl Future<Output = Result<T>>) -> Result<T> {
@@ -103,10 +129,42 @@ impl Failures {
     }
 }
 
-pub(crate) fn transfer_time(len: usize) -> Duration {
-    Duration::from_secs((len / UPLOAD_BYTES_PER_S_MIN) as u64)
-}
-
 fn stalled(limit: Duration) -> Error {
     Error::Generic { store: "backup", source: format!("no progress for {} s", limit.as_secs()).into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PART: usize = 5 << 20;
+
+    /// Returns whether the upload finished, and after how many seconds it ended.
+    async fn upload(requests: &Requests, len: usize, bytes_per_s: usize) -> (bool, u64) {
+        let started = Instant::now();
+        let transfer = async {
+            sleep(Duration::from_secs((len / bytes_per_s) as u64)).await;
+            Ok(())
+        };
+        (requests.transfer(len, Duration::ZERO, transfer).await.is_ok(), started.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_of_8_kbit_per_second_gets_the_time_that_it_needs() {
+        let requests = Requests::default();
+        assert!(!upload(&requests, PART, 1 << 10).await.0);
+        assert!(!upload(&requests, PART, 1 << 10).await.0);
+        for len in [PART, 0, 100, 256 << 10, PART] {
+            assert!(upload(&requests, len, 1 << 10).await.0, "{len} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_hangs_again_is_detected_as_quickly_as_the_first_time() {
+        let requests = Requests::default();
+        assert_eq!(upload(&requests, 256 << 10, 1).await, (false, 62));
+        assert!(!upload(&requests, 256 << 10, 1).await.0);
+        assert!(upload(&requests, 256 << 10, 1 << 20).await.0);
+        assert_eq!(upload(&requests, 256 << 10, 1).await, (false, 62));
+    }
 }

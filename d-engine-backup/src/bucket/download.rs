@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use d_engine::Error;
@@ -14,7 +15,7 @@ use super::Bucket;
 use crate::encryption::{Cipher, HEADER_LEN};
 use crate::log_object::LogObject;
 use crate::name::Object;
-use crate::requests::{Failures, transfer_time};
+use crate::requests::Failures;
 use crate::{BackupError, blocking};
 
 /// The size of one request for a base, and the number of requests in flight.
@@ -155,8 +156,8 @@ impl Bucket {
             GetResultPayload::Stream(chunks) => chunks,
             // As a stream, a file would be read in very small chunks.
             GetResultPayload::File(..) => {
-                let time = transfer_time((got.range.end - got.range.start) as usize);
-                stream::iter([self.requests.long_step(time, got.bytes()).await]).boxed()
+                let len = (got.range.end - got.range.start) as usize;
+                stream::iter([self.requests.transfer(len, Duration::ZERO, got.bytes()).await]).boxed()
             }
         };
         while let Some(chunk) = self.requests.step(chunks.try_next()).await? {

@@ -14,13 +14,15 @@ use super::Bucket;
 use crate::encryption::Cipher;
 use crate::name::{Kind, Object, claims_directory};
 use crate::record::Record;
-use crate::requests::{PATIENCE, transfer_time};
+use crate::requests::PATIENCE;
 use crate::{BackupError, blocking, directory};
 
 /// The size of one request for a base, which is the least that S3 allows for a part.
 const PART_LEN: u64 = 5 << 20;
 /// S3 allows 10,000 parts.
 const PARTS_MAX: u64 = 9000;
+/// A store can need minutes to join the parts of a large object.
+const ASSEMBLY_TIME: Duration = Duration::from_secs(1000);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Bucket {
@@ -71,7 +73,7 @@ impl Bucket {
         let failed = |error| self.failed("upload", self.name(&object), &error);
         // Some stores require parts of equal size.
         let part_len = PART_LEN.max(total / PARTS_MAX) as usize;
-        let (requests, limit) = (&self.requests, PATIENCE + transfer_time(part_len));
+        let requests = &self.requests;
         let (sender, mut chunks) = mpsc::channel(1);
         let (mut part, mut sent, mut logged) = (Vec::new(), 0, Instant::now());
         let mut cipher = self.keys.as_ref().map(|keys| Cipher::sealing(keys, path.as_ref(), &mut part)).transpose()?;
@@ -102,10 +104,8 @@ impl Bucket {
                             none.insert(requests.long_step(PATIENCE, begin).await.map_err(failed)?)
                         }
                     };
-                    requests
-                        .long_step(limit, upload.put_part(std::mem::replace(&mut part, rest).into()))
-                        .await
-                        .map_err(failed)?;
+                    let put = upload.put_part(std::mem::replace(&mut part, rest).into());
+                    requests.transfer(part_len, PATIENCE, put).await.map_err(failed)?;
                     sent += part_len as u64;
                     if logged.elapsed() >= PROGRESS_INTERVAL {
                         logged = Instant::now();
@@ -121,11 +121,11 @@ impl Bucket {
         }
         let Some(upload) = multipart else { return self.put_whole(object, part).await };
         let part = Bytes::from(part);
-        for start in (0..part.len()).step_by(part_len) {
-            let put = upload.put_part(part.slice(start..part.len().min(start + part_len)).into());
-            requests.long_step(limit, put).await.map_err(failed)?;
+        for piece in part.chunks(part_len) {
+            let put = upload.put_part(part.slice_ref(piece).into());
+            requests.transfer(piece.len(), PATIENCE, put).await.map_err(failed)?;
         }
-        let put = requests.long_step(limit, upload.complete()).await.map_err(failed)?;
+        let put = requests.long_step(ASSEMBLY_TIME, upload.complete()).await.map_err(failed)?;
         self.close_to_others(path).await;
         Ok(object.stored(sent + part.len() as u64, put.e_tag.as_deref()))
     }
@@ -138,7 +138,7 @@ impl Bucket {
     async fn put(&self, cluster: u128, path: Path, bytes: Vec<u8>) -> Result<PutResult, BackupError> {
         let failed = |error| self.failed("upload", format!("{}/{path}", self.url()), &error);
         self.prepare(cluster).await.map_err(failed)?;
-        let put = self.requests.long_step(transfer_time(bytes.len()), self.location.store.put(&path, bytes.into()));
+        let put = self.requests.transfer(bytes.len(), Duration::ZERO, self.location.store.put(&path, bytes.into()));
         let put = put.await.map_err(failed)?;
         self.close_to_others(path).await;
         Ok(put)
