@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use d_engine_core::LogId;
+use d_engine_core::{LogId, MemberKind, Membership};
 
 use crate::leader::Leader;
 use crate::log::Log;
@@ -29,7 +29,7 @@ impl Raft {
             commit: self.commit,
             round: *round,
         };
-        for (to, progress) in peers.iter_mut() {
+        for (to, progress) in peers.iter_mut().filter(|(to, progress)| !feed.is_unconfirmed_learner(**to, progress)) {
             feed.serve(*to, progress, &mut self.actions);
         }
         self.confirm_reads();
@@ -48,6 +48,20 @@ struct Feed<'a> {
 }
 
 impl Feed<'_> {
+    /// Whether the entry that adds this learner may still be lost. A welcome is permanent, so the node would then belong to a cluster
+    /// that does not list it, and would never ask to join again.
+    fn is_unconfirmed_learner(&self, node: NodeId, progress: &Progress) -> bool {
+        let member = |membership: &'_ Membership| {
+            membership
+                .member(node)
+                .filter(|member| member.incarnation == progress.incarnation)
+                .map(|member| member.kind)
+        };
+        !progress.has_answered
+            && self.log.membership().and_then(member) == Some(MemberKind::Learner)
+            && self.log.possible_memberships(self.commit).any(|(_, membership)| member(membership).is_none())
+    }
+
     fn serve(&self, to: NodeId, progress: &mut Progress, actions: &mut VecDeque<Action>) {
         while let Some(action) = self.next_entries(to, progress) {
             actions.push_back(action);

@@ -235,6 +235,25 @@ fn a_learner_that_forgot_its_welcome_in_a_crash_is_welcomed_again() {
 }
 
 #[test]
+fn a_learner_whose_entry_is_lost_stays_empty_and_can_be_added_again() {
+    for seed in 0..10 {
+        let (mut world, leader) = formed(seed, 3);
+        let node = world.join().unwrap();
+        assert!(world.run_until(MINUTE, |world| world.incarnation(node).is_some()).unwrap());
+        let learner = learner(&world, node);
+        world.split(&[leader, node]);
+        world.change(leader, learner.clone()).unwrap();
+        assert!(world.run_until(MINUTE, |world| world.leader().is_some_and(|new| new != leader)).unwrap());
+        assert_eq!(world.status(node).unwrap().identity.cluster, 0, "seed {seed}");
+        world.heal();
+        write(&mut world, MINUTE).unwrap();
+        change(&mut world, &learner);
+        assert!(world.run_until(MINUTE, |world| world.applied(node) > 0).unwrap(), "seed {seed}");
+        world.settle().unwrap();
+    }
+}
+
+#[test]
 fn a_voter_whose_log_is_fully_purged_compares_with_its_snapshot() {
     for seed in 0..10 {
         let (mut world, leader) = formed(seed, 3);

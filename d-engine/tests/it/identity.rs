@@ -245,6 +245,7 @@ async fn a_voter_that_is_emptied_while_it_rejoins_votes_again_after_all_nodes_ha
     fs::remove_dir_all(three.places.directory(3)).unwrap();
     nodes.push(start(three.config(3)).await);
     until("the node is a learner", || nodes[..2].iter().all(|at| lists(at, &nodes[2], "learner"))).await;
+    until("the node is welcomed", || nodes[2].status().cluster != 0).await;
     shut_down(nodes.pop()).await;
     fs::remove_dir_all(three.places.directory(3)).unwrap();
     purge(&nodes).await;

@@ -301,6 +301,7 @@ fn a_learner_holds_nothing(mut world: World) -> Checked {
 fn voters_are_replaced_behind_their_backs(mut world: World) -> Checked {
     form(&mut world);
     let learners = [add_learner(&mut world), add_learner(&mut world)];
+    world.run_for(millis(200))?;
     let Some(leader) = world.leader() else { return Ok(()) };
     let leaving: Vec<NodeId> = (1..=3).filter(|node| *node != leader).collect();
     world.split(&leaving);

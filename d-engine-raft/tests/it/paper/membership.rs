@@ -27,9 +27,21 @@ fn configure(prev: d_engine_core::LogId, term: u64, members: &Membership, commit
 #[test]
 fn a_configuration_takes_effect_when_it_is_appended() {
     let mut node = leader_of(&voters(3));
+    let out = node.change(1, Change::Remove { node: 3 });
+    assert!(out.messages().iter().all(|(to, _)| *to != 3) && out.entries().iter().all(|(to, ..)| *to != 3), "{out:?}");
+    assert!(node.status().membership.member(3).is_none() && node.status().commit == 2);
+}
+
+/// Unlike in §4.1, because a welcome binds the node to the cluster even if the entry is lost.
+#[test]
+fn a_new_learner_is_contacted_as_soon_as_its_entry_commits() {
+    let mut node = leader_of(&voters(3));
     let out = node.change(1, learner(4));
-    assert!(out.heartbeats().iter().any(|(to, _)| *to == 4), "it is sent to at once: {out:?}");
     assert!(node.status().membership.member(4).is_some() && node.status().commit == 2);
+    assert!(out.messages().iter().all(|(to, _)| *to != 4), "{out:?}");
+    node.persist();
+    let out = node.accepts(2, 3);
+    assert!(out.heartbeats().iter().any(|(to, _)| *to == 4), "{out:?}");
 }
 
 /// §4.1: if the newest configuration is overwritten, the previous one is in force again.
