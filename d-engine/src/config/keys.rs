@@ -27,7 +27,7 @@ sections! {
     node: NodeSection {
         /// Id of this node, which must be unique within the cluster.
         ///
-        /// With `cluster.seeds`, leave it unset: the node then chooses its id.
+        /// With `cluster.seeds`, leave it unset: the node then chooses its id. A program that wants id 1 must call `NodeConfig::id`.
         id: NodeId = 1, PLAIN.from(1);
         /// Directory in which the node stores its data.
         ///

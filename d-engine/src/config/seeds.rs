@@ -89,7 +89,7 @@ impl NodeConfig {
         }
     }
 
-    fn explicit_id(&self) -> Option<NodeId> {
+    pub(super) fn explicit_id(&self) -> Option<NodeId> {
         let is_implicit = self.id_reason().is_some()
             || matches!((self.node.id, self.unlisted.id_origin), (0, _) | (1, IdOrigin::Unknown));
         (!is_implicit || !self.has_seeds()).then_some(self.node.id)
@@ -147,6 +147,14 @@ mod tests {
             |text: &str| NodeConfig::from_toml("x", &format!("cluster.seeds = ['a:1']\n{text}")).unwrap().node.id;
         assert_eq!([load(""), load("node.id = 1")], [0, 1]);
         assert_eq!(toml::from_str::<NodeConfig>("cluster.seeds = ['a:1']").unwrap().given_id(), None);
+    }
+
+    #[test]
+    fn a_written_file_keeps_a_given_id_and_adds_none() {
+        for (config, id) in [(NodeConfig::for_dir("x"), None), (NodeConfig::new(1, "x"), Some(1))] {
+            let text = config.advertise("a:1").seeds(["a:1"]).to_commented_toml();
+            assert_eq!(NodeConfig::from_toml("x", &text).unwrap().given_id(), id);
+        }
     }
 
     #[test]

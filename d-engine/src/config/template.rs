@@ -30,8 +30,13 @@ impl NodeConfig {
             file += &format!("\n{}{}", comment(&meaning(key)), comment(&format!("[{}]", takes(key))));
             let (value, default) = (key.in_file(self), key.in_file(&Self::default()));
             let name = key.name_in_section();
+            // With seeds, setting the id to its default differs from leaving it unset.
+            let is_set = match key.name() {
+                "node.id" if self.has_seeds() => self.explicit_id().is_some(),
+                _ => value != default,
+            };
             file += &match value {
-                Some(value) if Some(&value) != default.as_ref() => format!("{name} = {value}\n"),
+                Some(value) if is_set => format!("{name} = {value}\n"),
                 _ => format!("#{name} = {}\n", shown(key)),
             };
         }
