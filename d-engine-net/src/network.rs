@@ -15,7 +15,9 @@ use tokio::time::timeout;
 
 use crate::sync::lock;
 
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum time for [`Dialer::dial`].
+#[doc(hidden)]
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Streams that the node has yet to accept. Further calls of `serve` wait.
 const BACKLOG: usize = 128;
 
@@ -89,7 +91,9 @@ impl Network {
         let node = lock(&self.node).clone().ok_or_else(detached)?;
         let (open, closed) = oneshot::channel();
         node.send((Supplied::new(Box::new(stream), Some(open)), from)).await.map_err(|_| detached())?;
-        // The sender is dropped with the stream.
+        // A stream that is queued while the node stops is dropped only with the last sender.
+        drop(node);
+        // `open` is dropped with the stream.
         let _ = closed.await;
         Ok(())
     }

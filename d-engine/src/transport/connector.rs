@@ -1,11 +1,17 @@
 //! Selects how a node connects to others: by plain TCP, by TLS, or through the application's network.
 
+use std::time::Duration;
+
 use d_engine_api::{Hello, Result};
-use d_engine_net::network::Network;
+use d_engine_net::network::{DIAL_TIMEOUT, Network};
 use d_engine_net::{Client, ClientOptions, Connection, NodeTls, PeerSink, Peers};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::{NodeConfig, StartupError};
+
+/// A running node returns its status within this time.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Connector {
     /// With a network, this secures only the port for clients.
@@ -37,6 +43,11 @@ impl Connector {
             (None, Some(tls)) => Connection::between_nodes(address, tls),
             (None, None) => Connection::of_node(address),
         }
+    }
+
+    /// The deadline for a request for a node's status or report, which may first have to open its connection.
+    pub(super) fn status_deadline(&self) -> Instant {
+        Instant::now() + STATUS_TIMEOUT + self.network.as_ref().map_or(Duration::ZERO, |_| DIAL_TIMEOUT)
     }
 
     pub(super) fn client(&self, addresses: Vec<String>, options: ClientOptions) -> Result<Client> {

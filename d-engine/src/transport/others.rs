@@ -19,9 +19,6 @@ use super::connector::Connector;
 use super::in_process::LocalRouter;
 use crate::{NodeConfig, StartupError};
 
-#[cfg(feature = "server")]
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The nodes that a replica can ask for help.
 pub(crate) struct Others {
     config: NodeConfig,
@@ -131,7 +128,7 @@ impl Others {
     async fn ask(&self, address: &str) -> Vec<Other> {
         let connection = self.connector.connection(address);
         let ask = |connection: Connection| async move {
-            let report = connection.report(Instant::now() + REPORT_TIMEOUT).await;
+            let report = connection.report(self.connector.status_deadline()).await;
             let report = report.inspect_err(|error| tracing::debug!(address, %error, "a node did not respond")).ok()?;
             let link = Link::Remote { connection, timeout: self.config.request_timeout() };
             Some(Other { report, address: address.to_owned(), link })

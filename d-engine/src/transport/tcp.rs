@@ -30,9 +30,6 @@ use crate::util::sync::lock;
 use crate::util::trace;
 use crate::view::View;
 
-/// A node that is asked for its status answers within this time.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub(crate) struct Tcp {
     node: NodeId,
     view: Arc<View>,
@@ -95,6 +92,14 @@ impl Tcp {
             Some((_, socket)) => self.connector.connection(address).only_at(socket),
             None => self.connector.connection(address),
         }
+    }
+
+    async fn status_on(&self, connection: &Connection) -> Result<NodeStatus, String> {
+        connection.status(self.connector.status_deadline()).await.map_err(cause)
+    }
+
+    async fn report_on(&self, connection: &Connection) -> Result<NodeReport, String> {
+        connection.report(self.connector.status_deadline()).await.map_err(cause)
     }
 
     /// The connection for calls to the leader; `None` if its address is not known.
@@ -228,30 +233,30 @@ impl Transport for Tcp {
     }
 
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
-        status_on(&self.connection_of(node, address)).await
+        self.status_on(&self.connection_of(node, address)).await
     }
 
     async fn reach(&self, node: NodeId, address: &str) -> Result<(NodeStatus, Duration), String> {
         let connection = self.connection_of(node, address);
         // The first question also waits until the connection is open.
-        status_on(&connection).await?;
+        self.status_on(&connection).await?;
         let asked = Instant::now();
-        let status = status_on(&connection).await?;
+        let status = self.status_on(&connection).await?;
         Ok((status, asked.elapsed()))
     }
 
     async fn ask_report(&self, node: NodeId, address: &str) -> Result<NodeReport, String> {
-        let report = report_on(&self.connection_of(node, address)).await?;
+        let report = self.report_on(&self.connection_of(node, address)).await?;
         if node == 0 || report.status.node == node {
             return Ok(report);
         }
         // Another address of the host name may lead to the node.
-        let reports = join_all(self.connections_at(address).await.iter().map(report_on)).await;
+        let reports = join_all(self.connections_at(address).await.iter().map(|one| self.report_on(one))).await;
         Ok(reports.into_iter().flatten().find(|other| other.status.node == node).unwrap_or(report))
     }
 
     async fn confirmed_status(&self, node: NodeId, address: &str) -> Option<NodeStatus> {
-        self.connection_of(node, address).confirmed_status(Instant::now() + STATUS_TIMEOUT).await.ok()
+        self.connection_of(node, address).confirmed_status(self.connector.status_deadline()).await.ok()
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {
@@ -295,14 +300,6 @@ impl Transport for Tcp {
             server.abort();
         }
     }
-}
-
-async fn status_on(connection: &Connection) -> Result<NodeStatus, String> {
-    connection.status(Instant::now() + STATUS_TIMEOUT).await.map_err(cause)
-}
-
-async fn report_on(connection: &Connection) -> Result<NodeReport, String> {
-    connection.report(Instant::now() + STATUS_TIMEOUT).await.map_err(cause)
 }
 
 fn cause(error: ClientError) -> String {
