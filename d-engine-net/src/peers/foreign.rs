@@ -10,26 +10,36 @@ use crate::wire::Hello;
 
 /// Longer than the longest pause between two attempts of a peer to connect.
 const KEPT_FOR: Duration = Duration::from_secs(3);
-const CALLERS_MAX: usize = 8;
+const CALLS_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct ForeignCallers(Mutex<Vec<(Instant, Hello)>>);
+pub(super) struct ForeignCallers(Mutex<Vec<Call>>);
+
+struct Call {
+    at: Instant,
+    hello: Hello,
+    has_asked_for_this_node: bool,
+}
 
 impl ForeignCallers {
-    /// Remembers `remote` if it belongs to another cluster, and has asked for this node's ID with `to`.
+    /// Remembers `remote` if it belongs to another cluster. `to` is the ID that it has asked for.
     pub(super) fn note(&self, remote: &Hello, to: u64, local: &Hello) {
-        if to != local.node || remote.cluster == 0 || remote.cluster == local.cluster {
+        if remote.cluster == 0 || remote.cluster == local.cluster {
             return;
         }
-        let mut callers = lock(&self.0);
-        callers.retain(|(_, known)| (known.cluster, known.node) != (remote.cluster, remote.node));
-        if callers.len() == CALLERS_MAX {
-            callers.remove(0);
+        let call = Call { at: Instant::now(), hello: remote.clone(), has_asked_for_this_node: to == local.node };
+        let key = |call: &Call| (call.hello.cluster, call.hello.node, call.has_asked_for_this_node);
+        let mut calls = lock(&self.0);
+        calls.retain(|known| key(known) != key(&call));
+        if calls.len() == CALLS_MAX {
+            calls.remove(0);
         }
-        callers.push((Instant::now(), remote.clone()));
+        calls.push(call);
     }
 
-    pub(super) fn recent(&self) -> Vec<Hello> {
-        lock(&self.0).iter().filter(|(at, _)| at.elapsed() < KEPT_FOR).map(|(_, hello)| hello.clone()).collect()
+    /// Returns the recent callers that have asked for this node's ID, or else those that have asked for another.
+    pub(super) fn recent(&self, for_this_node: bool) -> Vec<Hello> {
+        let is_wanted = |call: &&Call| call.has_asked_for_this_node == for_this_node && call.at.elapsed() < KEPT_FOR;
+        lock(&self.0).iter().filter(is_wanted).map(|call| call.hello.clone()).collect()
     }
 }

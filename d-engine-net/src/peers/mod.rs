@@ -270,7 +270,13 @@ impl Peers {
     /// Returns the Hellos of the members of other clusters that have asked for this node in the last few seconds.
     #[doc(hidden)]
     pub fn foreign_callers(&self) -> Vec<Hello> {
-        self.shared.foreign.recent()
+        self.shared.foreign.recent(true)
+    }
+
+    /// Like [`foreign_callers`](Self::foreign_callers), for those that expected another ID at this node's address.
+    #[doc(hidden)]
+    pub fn misdirected_callers(&self) -> Vec<Hello> {
+        self.shared.foreign.recent(false)
     }
 
     /// The address at which a peer is connected now.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use d_engine_api::{ClientError, FailureKind, Hello, NodeReport, NodeService, NodeStatus, ReadMode, Reply, Result};
 use d_engine_net::{PeerEvent, PeerSink, serve};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::RepairNotice;
 use crate::lifecycle::recovery::boot;
@@ -22,6 +23,9 @@ use crate::{NodeConfig, StartupError};
 
 /// Longer than the longest pause between two attempts of a peer to connect.
 const LISTEN_FOR: Duration = Duration::from_millis(2500);
+/// An application's stream may not close when this node dies. A peer then needs 6 s to notice the silence, and up to 5 s to dial.
+const LISTEN_ON_NETWORK_FOR: Duration = Duration::from_secs(12);
+const POLL: Duration = Duration::from_millis(20);
 const WHY: &str = "this node is starting, and is checking whether it belongs to an existing cluster";
 
 /// Returns the addresses of the members that connect to this node's port within a few seconds.
@@ -36,23 +40,35 @@ pub(crate) async fn listen(config: &NodeConfig, notice: &RepairNotice) -> Result
     let service = Arc::new(notice.service(config).unwrap_or_else(starting));
     notice.hide().await;
     let Some(listener) = open_listeners(&mut config.clone()).await? else { return Ok(Vec::new()) };
-    let (members, (heard, mut hearing)) = (Arc::new(Mutex::new(BTreeSet::new())), watch::channel(()));
-    let (noted, listed) = (Arc::clone(&members), config.cluster.peers.clone());
-    let sink: PeerSink = Arc::new(move |event| {
-        if let PeerEvent::Hello { hello } = event
-            && hello.cluster != 0
-            // Those are asked directly, and may be empty themselves: a node with `cluster.id` names that cluster from the start.
-            && !listed.iter().any(|(node, address)| (*node, address) == (hello.node, &hello.address))
+    let (members, listed) = (Arc::new(Mutex::new(BTreeSet::new())), config.cluster.peers.clone());
+    let noted = Arc::clone(&members);
+    let note = move |hello: Hello| {
+        // Listed nodes are asked directly, and may be empty themselves: a node with `cluster.id` names that cluster from the start.
+        if hello.cluster != 0 && !listed.iter().any(|(node, address)| (*node, address) == (hello.node, &hello.address))
         {
             lock(&noted).insert(hello.address);
-            heard.send_replace(());
+        }
+    };
+    let note_misdirected = note.clone();
+    let sink: PeerSink = Arc::new(move |event| {
+        if let PeerEvent::Hello { hello } = event {
+            note(hello);
         }
     });
     let own = watch::Sender::new(Hello { incarnation: boot()?.incarnation, ..hello(config) });
     let peers = Arc::new(connector.peers(own.subscribe(), sink));
+    let deadline = Instant::now() + if config.has_network() { LISTEN_ON_NETWORK_FOR } else { LISTEN_FOR };
+    // The members may know this address under an ID other than the derived one, and are then refused.
+    let is_id_uncertain = config.given_id().is_none();
+    let (heard, listening) = (Arc::clone(&members), Arc::clone(&peers));
     let until = async move {
         // One member suffices, because it reports the others.
-        let _ = tokio::time::timeout(LISTEN_FOR, hearing.changed()).await;
+        while lock(&heard).is_empty() && Instant::now() < deadline {
+            sleep(POLL).await;
+            if is_id_uncertain {
+                listening.misdirected_callers().into_iter().for_each(&note_misdirected);
+            }
+        }
     };
     let served = serve(listener, service, Arc::clone(&peers), until).await;
     peers.shutdown().await;

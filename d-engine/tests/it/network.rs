@@ -32,6 +32,7 @@ enum Quirk {
     OnlyOnFlush,
     Stalls,
     ClosesMidFrame,
+    SlowToDial,
 }
 
 struct Site {
@@ -40,6 +41,8 @@ struct Site {
     quirk: Quirk,
     /// The number of writes that have yet to stall or close their stream.
     faults: AtomicUsize,
+    /// Whether a stream stays open, and silent, after one end has closed it.
+    hides_ends: AtomicBool,
     /// The calls of `serve` that have not returned.
     served: AtomicUsize,
 }
@@ -51,6 +54,9 @@ impl Dialer for Tunnel {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
         let (site, remote) = (self.0.upgrade().ok_or(io::ErrorKind::NotConnected)?, self.1);
         let at = ADDRESSES.iter().position(|known| *known == address).unwrap();
+        if site.quirk == Quirk::SlowToDial {
+            sleep(Duration::from_secs(3)).await;
+        }
         let (near, far) = site.pair();
         site.served.fetch_add(1, SeqCst);
         tokio::spawn(async move {
@@ -68,6 +74,7 @@ impl Site {
             dir: tempfile::tempdir().unwrap(),
             quirk,
             faults: AtomicUsize::new(0),
+            hides_ends: AtomicBool::new(false),
             served: AtomicUsize::new(0),
         })
     }
@@ -87,7 +94,7 @@ impl Site {
         let (near, far) = duplex(64 << 10);
         match self.quirk {
             Quirk::SingleBytes => (Box::new(Trickle::wrap(near)), Box::new(Trickle::wrap(far))),
-            Quirk::None => (Box::new(near), Box::new(far)),
+            Quirk::None | Quirk::SlowToDial => (Box::new(near), Box::new(far)),
             Quirk::OnlyOnFlush => (Box::new(BufWriter::new(near)), Box::new(BufWriter::new(far))),
             Quirk::Stalls | Quirk::ClosesMidFrame => {
                 let ((middle, end), site) = (duplex(64 << 10), Arc::clone(self));
@@ -108,7 +115,12 @@ impl Site {
                 }
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            to.write_all(&bytes[..len]).await?;
+            if to.write_all(&bytes[..len]).await.is_err() {
+                break;
+            }
+        }
+        if self.hides_ends.load(SeqCst) {
+            std::future::pending::<()>().await;
         }
         to.shutdown().await
     }
@@ -220,6 +232,29 @@ async fn a_cluster_works_over_streams_that_stall_silently() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_works_over_streams_that_close_in_a_frame() {
     life_of_a_cluster(Quirk::ClosesMidFrame).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_joins_although_every_dial_takes_three_seconds() {
+    let site = Site::new(Quirk::SlowToDial);
+    let first = NodeConfig::for_dir(site.dir.path().join("0")).advertise(ADDRESSES[0]);
+    let first = ready(builder(first).network(&site.networks[0])).await;
+    let second = ready(builder(site.config(1).seeds([ADDRESSES[0]])).network(&site.networks[1])).await;
+    assert_eq!(second.status().cluster, first.status().cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_seed_waits_for_members_whose_streams_have_stalled() {
+    let site = Site::new(Quirk::Stalls);
+    let first = NodeConfig::for_dir(site.dir.path().join("0")).advertise(ADDRESSES[0]);
+    let first = ready(builder(first).network(&site.networks[0])).await;
+    let start = |at: usize| builder(site.config(at).seeds([ADDRESSES[0]])).network(&site.networks[at]);
+    let later = join_all([1, 2].map(|at| ready(start(at)))).await;
+    join_all(later.iter().map(until_it_votes)).await;
+    site.hides_ends.store(true, SeqCst);
+    shut_down([first]).await;
+    fs::remove_dir_all(site.config(0).node.data_dir).unwrap();
+    assert_eq!(ready(start(0)).await.status().cluster, later[0].status().cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -137,6 +137,17 @@ async fn the_only_seed_founds_nothing_while_a_later_member_calls_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_only_seed_founds_nothing_while_later_members_call_it_by_an_id_that_it_has_forgotten() {
+    let places = OverTcp::new(3);
+    let mut nodes = numbered(&places).await;
+    shut_down([nodes.remove(0)]).await;
+    fs::remove_dir_all(places.directory(1)).unwrap();
+    let emptied = start(config(&places, 1, &[1]).automatic_repair(true)).await;
+    assert_eq!(emptied.id(), 1);
+    votes_with_the_data(&emptied).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_seed_that_has_seen_a_cluster_no_longer_helps_to_found_one() {
     let places = OverTcp::new(3);
     shut_down(numbered(&places).await).await;
