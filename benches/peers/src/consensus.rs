@@ -10,17 +10,21 @@ use crate::cluster::Data;
 use crate::log::Result;
 use crate::subject::Measure;
 
+mod core;
 #[cfg(feature = "openraft")]
 mod openraft;
 mod ours;
 
 /// In the order of the report.
-const SYSTEMS: &[&str] = &["consensus", "openraft"];
+const SYSTEMS: &[&str] = &["consensus", "core", "openraft"];
+/// Every system takes a snapshot after this many entries, as in openraft's own benchmark, so that logs stay bounded.
+const SNAPSHOT_ENTRIES: u64 = 500_000;
 
 /// Starts the system with this name in this process; `None` if there is no such system.
 pub async fn start(name: &str) -> Option<Result<Vec<Box<dyn Measure>>>> {
     Some(match name {
         "consensus" => ours::start().await,
+        "core" => core::start(),
         #[cfg(feature = "openraft")]
         "openraft" => openraft::start().await,
         _ => return None,

@@ -1,5 +1,4 @@
-//! openraft: three nodes that call each other's functions, logs in memory, a state machine that counts. Snapshots every 500,000
-//! entries, as in its own benchmark, so that logs stay bounded.
+//! openraft: three nodes that call each other's functions, logs in memory, a state machine that counts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -295,7 +294,7 @@ pub async fn start() -> Result<Vec<Box<dyn Measure>>> {
         election_timeout_max: 2000,
         purge_batch_size: 1024,
         max_payload_entries: 1024,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(500_000),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(super::SNAPSHOT_ENTRIES),
         ..Config::default()
     };
     let config = Arc::new(config.validate()?);

@@ -1,5 +1,4 @@
-//! d-engine: three nodes on the memory engine, connected by a router in memory, with a state machine that counts. Snapshots every
-//! 500,000 entries, as for openraft, so that logs stay bounded.
+//! d-engine's whole `Node`: three on the memory engine, connected by a router in memory, with a state machine that counts.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -104,7 +103,7 @@ pub async fn start() -> Result<Vec<Box<dyn Measure>>> {
             .peers((1..=3).map(|node| (node, format!("in-process:{node}"))))
             .advertise(format!("in-process:{id}"))
             .allow_unsafe_voters(true);
-        config.snapshot.entries = 500_000;
+        config.snapshot.entries = super::SNAPSHOT_ENTRIES;
         let node = NodeBuilder::new(config, shutdown.clone())
             .storage_engine(Arc::new(MemStorageEngine::new()))
             .state_machine(Arc::new(Counter::default()))
