@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use os_disk::OsDisk;
+pub(crate) use os_disk::volume_bytes;
 pub(crate) use pinned_disk::PinnedDisk;
 pub use read_only::ReadOnlyDisk;
 

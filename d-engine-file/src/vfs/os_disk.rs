@@ -58,6 +58,18 @@ impl Vfs for OsDisk {
     }
 }
 
+/// The size of the file system that holds `path`, or will hold it once it is created. `None` if it reports no size.
+#[cfg(unix)]
+pub(crate) fn volume_bytes(path: &Path) -> Option<u64> {
+    let space = std::path::absolute(path).ok()?.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    Some(space.f_blocks.saturating_mul(space.f_frsize)).filter(|bytes| *bytes > 0)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn volume_bytes(_: &Path) -> Option<u64> {
+    None
+}
+
 #[derive(Debug)]
 pub(super) struct OsFile {
     file: File,

@@ -202,6 +202,7 @@ sections! {
         /// Maximum size of a log segment.
         ///
         /// The log is purged in whole segments, so smaller segments save disk space but require more frequent file rotation.
+        /// On a small disk, the maximum is 1/32 of its size.
         segment_bytes_max: u64 = 64 << 20, BYTES;
     }
 

@@ -100,6 +100,25 @@ async fn deleting_the_data_that_has_filled_the_disk_makes_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_preallocated_log_leaves_a_small_disk_room_to_resume() {
+    let Some(disk) = disk() else { return };
+    let node = ready(builder(NodeConfig::for_dir(disk.dir())).backend::<d_engine_redb::Redb>()).await;
+    for key in 0.. {
+        let write = node.put(format!("key {key}"), vec![7; 1_000_000]).await;
+        if write.is_err() {
+            assert_refused(write);
+            break;
+        }
+    }
+    let files = fs::read_dir(disk.dir().join("log/wal")).unwrap();
+    let largest = files.filter_map(|file| file.unwrap().metadata().ok()).map(|file| file.len()).max().unwrap();
+    assert!(largest <= 10 << 20, "{largest} bytes");
+    eventually(|| node.delete_range(Delete::prefix("key"))).await;
+    eventually(|| node.put("key", "value")).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_restores_its_state_from_a_snapshot_without_space_for_a_checkpoint() {
     let Some(disk) = disk() else { return };
     let start = || ready(builder(NodeConfig::for_dir(disk.dir())));
