@@ -42,9 +42,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of deferred-deletion steps per tick.
 const SWEEPS_PER_TICK: usize = 16;
-/// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state. Ticks are
-/// 100 ms apart, and a smaller budget would keep a node over its quota for minutes after a large deletion.
+/// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state.
 const TICK_BUDGET: Duration = Duration::from_millis(8);
+/// Ticks are 100 ms apart, so that budget alone would keep a node over its quota for minutes after a large deletion. A tick that
+/// follows at most `QUIET_ENTRIES_MAX` entries delays few writes, and gets this multiple.
+const QUIET_BUDGET_FACTOR: u32 = 8;
+const QUIET_ENTRIES_MAX: u64 = 2;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
@@ -112,6 +115,15 @@ struct Clock {
     leases: LeaseClock,
     history: HistoryClock,
     progress_sent_at: Duration,
+    applied_at_tick: u64,
+}
+
+impl Clock {
+    /// Begins a tick, and returns the time for its background work.
+    fn tick_budget(&mut self, usual: Duration, applied: u64) -> Duration {
+        let is_quiet = applied.abs_diff(std::mem::replace(&mut self.applied_at_tick, applied)) <= QUIET_ENTRIES_MAX;
+        if is_quiet { usual.saturating_mul(QUIET_BUDGET_FACTOR) } else { usual }
+    }
 }
 
 impl KvStateMachine {
@@ -614,8 +626,9 @@ impl StateMachine for KvStateMachine {
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
-        let started = Instant::now();
-        let has_time = || started.elapsed() < self.tick_budget;
+        let (started, applied) = (Instant::now(), self.book.now().last_applied.index);
+        let budget = self.clock().tick_budget(self.tick_budget, applied);
+        let has_time = || started.elapsed() < budget;
         // After an error, the next tick tries again. If the store has failed, the next chunk reports that.
         let _ = (0..SWEEPS_PER_TICK).all(|_| matches!(self.sweep(), Ok(true)) && has_time());
         self.maintain_history(&has_time);
@@ -710,4 +723,16 @@ fn load_history(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
 
 fn view_not_run() -> Error {
     Error::backend("KvStore::with_view returned true without calling its closure")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn background_work_gets_more_time_only_while_there_are_hardly_any_writes() {
+        let mut clock = Clock::default();
+        let budgets = [100, 100, 102, 105, 105].map(|applied| clock.tick_budget(TICK_BUDGET, applied).as_millis());
+        assert_eq!(budgets, [8, 64, 64, 8, 64]);
+    }
 }
