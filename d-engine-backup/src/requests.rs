@@ -46,7 +46,7 @@ impl Requests {
         self.long_step(Duration::ZERO, step).await
     }
 
-    /// Runs a step that moves `len` bytes without showing its progress. If it runs out of time, the next one gets more, so that no link is too slow.
+    /// Runs a step that moves `len` bytes without showing its progress. If it runs out of time, the next one gets more.
     pub(crate) async fn transfer<T>(
         &self,
         len: usize,
