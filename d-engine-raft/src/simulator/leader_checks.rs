@@ -1,6 +1,6 @@
 //! Checks that a leader hears from a quorum, sends to every peer, rejects what it must, and ignores stale responses.
 
-use d_engine_core::Membership;
+use d_engine_core::{Member, MemberKind, Membership};
 
 use super::Breach;
 use super::network::MAX_NODES;
@@ -148,7 +148,16 @@ impl LeaderChecks {
         }
         let members = membership.map_or(&[][..], |membership| &membership.members);
         let is_told = |node: NodeId| self.told[node as usize].max(self.awake_since) + limit >= now;
-        if let Some(member) = members.iter().find(|member| member.node != id && !is_told(member.node)) {
+        // A new learner must hear nothing until the entry that adds it has committed.
+        let is_unconfirmed = |member: &Member| {
+            let lists = |membership: &Membership| {
+                membership.member(member.node).is_some_and(|listed| listed.incarnation == member.incarnation)
+            };
+            member.kind == MemberKind::Learner
+                && !raft.log.possible_memberships(raft.commit).all(|(_, membership)| lists(membership))
+        };
+        let is_neglected = |member: &&Member| member.node != id && !is_told(member.node) && !is_unconfirmed(member);
+        if let Some(member) = members.iter().find(is_neglected) {
             let detail = format!("leader {id} has sent nothing to node {} for {} ms", member.node, limit / 1000);
             return Err(Breach::new("Leaders Are Never Silent", detail));
         }
