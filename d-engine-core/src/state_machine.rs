@@ -437,6 +437,8 @@ pub struct KeyValueCounts {
     pub history_bytes: u64,
     /// Whether the state was restored, and its revision has yet to [jump](crate::KvCommand::Jump).
     pub awaits_jump: bool,
+    /// Whether the last call of [`StateMachine::leadership`] left background work. An idle node then repeats that call at once.
+    pub has_background_work: bool,
 }
 
 /// The result of applying one command, returned to the caller that proposed it.

@@ -44,10 +44,6 @@ const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEPS_PER_TICK: usize = 16;
 /// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state.
 const TICK_BUDGET: Duration = Duration::from_millis(8);
-/// Ticks are 100 ms apart, so that budget alone would keep a node over its quota for minutes after a large deletion. A tick that
-/// follows at most `QUIET_ENTRIES_MAX` entries delays few writes, and gets this multiple.
-const QUIET_BUDGET_FACTOR: u32 = 8;
-const QUIET_ENTRIES_MAX: u64 = 2;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
@@ -83,6 +79,7 @@ pub struct KvStateMachine {
     awaits_jump: AtomicBool,
     compression: SnapshotCompression,
     tick_budget: Duration,
+    has_background_work: AtomicBool,
     running: AtomicBool,
 }
 
@@ -115,15 +112,6 @@ struct Clock {
     leases: LeaseClock,
     history: HistoryClock,
     progress_sent_at: Duration,
-    applied_at_tick: u64,
-}
-
-impl Clock {
-    /// Begins a tick, and returns the time for its background work.
-    fn tick_budget(&mut self, usual: Duration, applied: u64) -> Duration {
-        let is_quiet = applied.abs_diff(std::mem::replace(&mut self.applied_at_tick, applied)) <= QUIET_ENTRIES_MAX;
-        if is_quiet { usual.saturating_mul(QUIET_BUDGET_FACTOR) } else { usual }
-    }
 }
 
 impl KvStateMachine {
@@ -172,6 +160,7 @@ impl KvStateMachine {
             access,
             compression: SnapshotCompression::None,
             tick_budget: TICK_BUDGET,
+            has_background_work: AtomicBool::new(false),
             running: AtomicBool::new(false),
         })
     }
@@ -270,13 +259,41 @@ impl KvStateMachine {
         Ok(evaluated.responses)
     }
 
-    /// Runs one step of the pending large deletions, and returns whether any work remains.
-    fn sweep(&self) -> Result<bool> {
-        if !self.store.has_pending() {
+    /// Does one tick's share of the work that does not change the replicated state.
+    fn work_in_background(&self) {
+        let started = Instant::now();
+        let has_time = || started.elapsed() < self.tick_budget;
+        // After an error, the next regular tick retries. If the store has failed, the next chunk reports that.
+        let has_more = match (self.sweep(&has_time), self.maintain_history(&has_time)) {
+            (Ok(has_deletions), Ok(has_history)) => has_deletions || has_history,
+            _ => false,
+        };
+        self.has_background_work.store(has_more, Ordering::Relaxed);
+    }
+
+    /// Runs some steps of the pending large deletions, and returns whether any work remains.
+    fn sweep(&self, has_time: &dyn Fn() -> bool) -> Result<bool> {
+        for _ in (0..SWEEPS_PER_TICK).take_while(|step| self.store.has_pending() && (*step == 0 || has_time())) {
+            let _only_writer = write_lock(&self.applying);
+            self.store.sweep()?;
+        }
+        Ok(self.store.has_pending())
+    }
+
+    /// Removes some compacted history, or measures some, and returns whether any work remains.
+    fn maintain_history(&self, has_time: &dyn Fn() -> bool) -> Result<bool> {
+        // Checked first, because the exclusive lock waits for the readers of a store without views.
+        if !read_lock(&self.applying).retention.has_work(&self.paging.holds) {
             return Ok(false);
         }
-        let _only_writer = write_lock(&self.applying);
-        self.store.sweep()
+        let mut live = write_lock(&self.applying);
+        // After a failed write or snapshot installation, the store's history is unknown.
+        if live.stale {
+            return Ok(false);
+        }
+        let result = live.retention.maintain(&*self.store, &self.paging.holds, has_time);
+        self.show_counts(&live);
+        result.map(|()| live.retention.has_work(&self.paging.holds))
     }
 
     /// Reverts the access settings that were published for a failed write. If the store is unreadable, the next chunk
@@ -284,21 +301,6 @@ impl KvStateMachine {
     fn show_stored_access(&self) {
         if let Ok(stored) = Tables::load(&Present(&*self.store)) {
             stored.access.show(&self.access);
-        }
-    }
-
-    /// Removes some compacted history, or measures some. After an error, the next tick tries again; the next chunk repeats a failed
-    /// removal and reports its error.
-    fn maintain_history(&self, has_time: &dyn Fn() -> bool) {
-        // Checked first, because the exclusive lock waits for the readers of a store without views.
-        if !read_lock(&self.applying).retention.has_work(&self.paging.holds) {
-            return;
-        }
-        let mut live = write_lock(&self.applying);
-        // After a failed write or snapshot installation, the store's history is unknown.
-        if !live.stale {
-            let _ = live.retention.maintain(&*self.store, &self.paging.holds, has_time);
-            self.show_counts(&live);
         }
     }
 
@@ -602,7 +604,7 @@ impl StateMachine for KvStateMachine {
 
     fn flush(&self) -> Result<(), Error> {
         // Released versions cannot open a store with pending deletions.
-        while self.sweep()? {}
+        while self.sweep(&|| true)? {}
         self.save_history();
         self.store.flush()
     }
@@ -626,12 +628,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn leadership(&self, leads: bool, now: Duration) {
-        let (started, applied) = (Instant::now(), self.book.now().last_applied.index);
-        let budget = self.clock().tick_budget(self.tick_budget, applied);
-        let has_time = || started.elapsed() < budget;
-        // After an error, the next tick tries again. If the store has failed, the next chunk reports that.
-        let _ = (0..SWEEPS_PER_TICK).all(|_| matches!(self.sweep(), Ok(true)) && has_time());
-        self.maintain_history(&has_time);
+        self.work_in_background();
         let live = read_lock(&self.applying);
         let mut clock = self.clock();
         match (leads, clock.leases.leads()) {
@@ -681,6 +678,7 @@ impl StateMachine for KvStateMachine {
         counts.sessions = self.sessions_count.load(Ordering::Relaxed);
         counts.history_bytes = self.history_bytes.load(Ordering::Relaxed);
         counts.awaits_jump = self.awaits_jump.load(Ordering::Acquire);
+        counts.has_background_work = self.has_background_work.load(Ordering::Relaxed);
         counts.watchers = self.watches.count();
         counts.memory_bytes = self.store.memory_bytes();
         Some(counts)
@@ -723,16 +721,4 @@ fn load_history(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
 
 fn view_not_run() -> Error {
     Error::backend("KvStore::with_view returned true without calling its closure")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn background_work_gets_more_time_only_while_there_are_hardly_any_writes() {
-        let mut clock = Clock::default();
-        let budgets = [100, 100, 102, 105, 105].map(|applied| clock.tick_budget(TICK_BUDGET, applied).as_millis());
-        assert_eq!(budgets, [8, 64, 64, 8, 64]);
-    }
 }

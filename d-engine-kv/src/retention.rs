@@ -19,7 +19,7 @@ use crate::tables::Kept;
 
 /// Changes that one background step removes. Readers of an in-memory store wait for one step at most.
 const REMOVED_PER_STEP: usize = 1_024;
-/// With a tick every 100 ms, an idle replica removes up to 250,000 changes per second.
+/// The maximum number of steps per tick.
 const STEPS_PER_TICK: usize = 24;
 /// Changes that a chunk removes at most.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;

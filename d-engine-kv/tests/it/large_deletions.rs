@@ -85,6 +85,26 @@ fn a_large_deletion_writes_small_batches_and_ends_in_the_same_bytes() {
 }
 
 #[test]
+fn a_tick_reports_the_work_that_it_leaves_unless_the_store_fails() {
+    let store = TestStore::with_views();
+    let machine = filled(&store, history(), b"v").with_tick_budget(Duration::ZERO);
+    let tick = || {
+        machine.leadership(false, Duration::ZERO);
+        machine.key_value_counts().unwrap().has_background_work
+    };
+    assert!(!tick());
+    run(&machine, KvCommand::DeleteRange(delete_all()));
+    assert!(tick());
+    store.fail(true);
+    assert!(!tick(), "retrying at once would only burn CPU time");
+    store.fail(false);
+    assert!(tick());
+    run(&machine, KvCommand::Compact { revision: KEYS as u64 + 1 });
+    assert!((0..100).any(|_| !tick()));
+    assert_eq!(store.scan(KeyRange::from(&[1]), 1, Direction::Forward).unwrap(), []);
+}
+
+#[test]
 fn the_history_of_a_large_deletion_is_counted_held_and_removed_like_any_other() {
     let machines = [TestStore::default(), TestStore::with_views()].map(|store| filled(&store, history(), b"v"));
     let history_bytes = |machine: &KvStateMachine| machine.key_value_counts().unwrap().history_bytes;

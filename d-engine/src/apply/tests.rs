@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use d_engine_core::command::{KeySpan, KvDelete};
 use d_engine_core::{Entry, EntryKind, KvCommand, StorageEngine as _};
 use d_engine_mem::MemStorageEngine;
 use tokio::sync::watch;
@@ -108,4 +109,33 @@ fn a_long_tick_is_followed_by_a_whole_interval_without_one() {
     ticks.applied(1);
     assert!(ticks.maybe_tick(Some(&*machine), &events));
     assert_eq!(ticks.wait(), Duration::from_millis(100));
+}
+
+#[tokio::test]
+async fn background_work_gets_extra_ticks_only_while_no_entries_are_applied() {
+    let store = d_engine_mem::MemKvStore::new();
+    // Each tick sweeps one key.
+    let machine = d_engine_kv::KvStateMachine::new(store).unwrap();
+    let machine = machine.with_direct_deletions_max(0).with_tick_budget(Duration::ZERO);
+    let puts = (1..=3).map(|key| KvCommand::Put { key: vec![key].into(), value: "v".into() });
+    let delete = KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, false));
+    for (index, command) in (1..).zip(puts.chain([delete])) {
+        machine.apply(vec![Entry::new(index, 1, EntryKind::Command, command.encode())]).await.unwrap();
+    }
+    let clock = Arc::new(WorkClock::default());
+    let events = EventLoop::new(Bounds { calls: 10, bytes: 100, messages: 10 });
+    let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: None });
+    let mut ticks = Ticks::new(1, clock.clone(), leadership);
+    assert!(ticks.maybe_tick(Some(&machine), &events));
+
+    let mut waits = Vec::new();
+    for is_busy in [true, true, true, false, false] {
+        clock.0.fetch_add(ticks.wait().as_millis() as u64, Ordering::Relaxed);
+        if is_busy {
+            ticks.applied(1);
+        }
+        assert!(!ticks.maybe_tick(Some(&machine), &events));
+        waits.push(ticks.wait().as_millis());
+    }
+    assert_eq!(waits, [2, 2, 2, 2, 90]);
 }

@@ -14,6 +14,9 @@ use crate::view::Leadership;
 
 /// The interval between ticks.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// While the state machine has background work, it gets an extra tick whenever no entry has been applied for this long. Otherwise, a
+/// node would stay over its quota for minutes after a large deletion.
+const IDLE_TIME: Duration = Duration::from_millis(2);
 /// The pause after a tick that panicked, which keeps the log readable.
 const INTERVAL_AFTER_PANIC: Duration = Duration::from_secs(1);
 
@@ -25,16 +28,20 @@ pub(crate) struct Ticks {
     /// The term of the last applied entry.
     applied_term: u64,
     next: Duration,
+    /// When to consider an extra tick; `None` without background work.
+    next_extra: Option<Duration>,
+    /// Whether no entry has been applied since `next_extra` was set.
+    is_idle: bool,
 }
 
 impl Ticks {
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, leadership: watch::Receiver<Leadership>) -> Self {
-        Self { node, clock, leadership, applied_term: 0, next: Duration::ZERO }
+        Self { node, clock, leadership, applied_term: 0, next: Duration::ZERO, next_extra: None, is_idle: true }
     }
 
     /// How long the apply thread may sleep.
     pub(crate) fn wait(&self) -> Duration {
-        self.next.saturating_sub(self.clock.now())
+        self.next_extra.map_or(self.next, |extra| extra.min(self.next)).saturating_sub(self.clock.now())
     }
 
     /// Whether this node is the leader, according to the status published to callers.
@@ -44,32 +51,44 @@ impl Ticks {
 
     /// Records that an entry of `term` has been applied.
     pub(crate) fn applied(&mut self, term: u64) {
-        self.applied_term = term;
+        (self.applied_term, self.is_idle) = (term, false);
     }
 
     /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. The state machine
-    /// itself reissues commands that were rejected or lost. Returns whether it got a tick.
+    /// itself reissues commands that were rejected or lost. Returns whether it got a regular tick.
     pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
-        if now < self.next {
+        let is_regular = now >= self.next;
+        if !is_regular && !self.is_extra_due(now) {
             return false;
         }
-        self.next = now + INTERVAL;
+        self.next_extra = None;
         // `None` means that the state machine has failed.
-        let Some(machine) = machine else { return false };
+        let Some(machine) = machine else {
+            self.next = now + INTERVAL;
+            return false;
+        };
         let Leadership { term, leader } = *self.leadership.borrow();
         // Once an entry of this leader's term is applied, so is every committed entry of earlier leaders.
         let leads = leader == Some(self.node) && term == self.applied_term;
-        // Neither call changes the replicated state. If a panic stopped this node, it would stop every later leader too.
-        let due = catch(|| {
+        // No call changes the replicated state. If a panic stopped this node, it would stop every later leader too.
+        let ticked = catch(|| {
             machine.leadership(leads, now);
-            if leads { machine.due(now) } else { Vec::new() }
+            let due = if leads && is_regular { machine.due(now) } else { Vec::new() };
+            (due, machine.key_value_counts().is_some_and(|counts| counts.has_background_work))
         });
-        let interval = match due {
-            Ok(commands) => {
+        // The intervals start now. Otherwise, after a tick that outlasts them, every chunk would wait for another tick.
+        let now = self.clock.now().max(now);
+        match ticked {
+            Ok((due, has_background_work)) => {
                 // No caller waits for the replies.
-                commands.into_iter().for_each(|command| drop(events.propose_unbounded(command)));
-                INTERVAL
+                due.into_iter().for_each(|command| drop(events.propose_unbounded(command)));
+                if is_regular {
+                    self.next = now + INTERVAL;
+                }
+                if has_background_work {
+                    self.watch_for_idle_time(now);
+                }
             }
             Err(what) => {
                 tracing::error!(
@@ -77,11 +96,22 @@ impl Ticks {
                     what,
                     "the state machine panicked in `leadership` or `due`; will retry"
                 );
-                INTERVAL_AFTER_PANIC
+                self.next = now + INTERVAL_AFTER_PANIC;
             }
-        };
-        // The interval starts now. Otherwise, after a tick that outlasts it, every chunk would wait for another tick.
-        self.next = self.clock.now().max(now) + interval;
-        true
+        }
+        is_regular
+    }
+
+    fn is_extra_due(&mut self, now: Duration) -> bool {
+        if self.next_extra.is_none_or(|extra| now < extra) {
+            return false;
+        }
+        let was_idle = self.is_idle;
+        self.watch_for_idle_time(now);
+        was_idle
+    }
+
+    fn watch_for_idle_time(&mut self, now: Duration) {
+        (self.next_extra, self.is_idle) = (Some(now + IDLE_TIME), true);
     }
 }
