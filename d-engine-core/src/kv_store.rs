@@ -223,4 +223,10 @@ pub trait KvView {
     fn count_keys(&self, _range: KeyRange<'_>) -> Option<u64> {
         None
     }
+
+    /// Calls `f` with each key and value of the range in ascending order, and returns true. This is for a store that has the pairs
+    /// in memory and need not copy them. Any other returns false without calling `f`, and the caller falls back to a scan.
+    fn visit_pairs(&self, _range: KeyRange<'_>, _f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
+        false
+    }
 }

@@ -18,6 +18,7 @@ pub(crate) struct Deferred {
     /// The total length of the keys, and of their records.
     key_bytes: u64,
     record_bytes: u64,
+    last_key: Vec<u8>,
     /// Deleted records that the chunk's own batch removes, because other commands of the chunk name their keys.
     pub(crate) touched: Vec<(Bytes, Record)>,
     /// How many of the chunk's other changes precede it.
@@ -35,7 +36,7 @@ pub(crate) struct Deferred {
 }
 
 impl Deferred {
-    /// Starts to collect. [`add`](Deferred::add) fills in the range of `removal`.
+    /// Starts to collect. The range of `removal` is filled in later.
     pub(crate) fn new(removal: Removal, at: usize, expected: usize, room: Room) -> Self {
         let may_fit = expected.saturating_mul(size_of::<Change>()) <= room.without_prevs;
         Self {
@@ -43,6 +44,7 @@ impl Deferred {
             count: 0,
             key_bytes: 0,
             record_bytes: 0,
+            last_key: Vec::new(),
             touched: Vec::new(),
             at,
             expected,
@@ -55,14 +57,14 @@ impl Deferred {
         }
     }
 
-    /// Adds the next deleted record. Keys are user keys, in ascending order.
-    pub(crate) fn add(&mut self, key: Bytes, record: Record) {
+    /// Adds the next deleted record. Keys are user keys, in ascending order. `shared` returns the record for watchers.
+    pub(crate) fn add(&mut self, key: &[u8], record_len: usize, shared: impl FnOnce() -> Bytes) {
         if self.count == 0 {
-            self.removal.first = key.clone();
+            self.removal.first = Bytes::copy_from_slice(key);
         }
         self.count += 1;
         self.key_bytes += key.len() as u64;
-        self.record_bytes += record.bytes().len() as u64;
+        self.record_bytes += record_len as u64;
         if self.removal.keeps_history {
             if self.keys.capacity() - self.keys.len() < 4 + key.len() {
                 // Doubling would reserve up to twice the memory, at the moment when it is scarcest.
@@ -70,17 +72,22 @@ impl Deferred {
                 let estimate = left * (self.keys.len() + 4) / self.count as usize;
                 self.keys.reserve_exact(4 + key.len() + estimate.max(self.keys.len() / 8));
             }
-            list_key(&key, &mut self.keys);
+            list_key(key, &mut self.keys);
         }
-        self.add_change(&key, record);
-        self.removal.last = key;
+        self.add_change(key, shared);
+        key.clone_into(&mut self.last_key);
     }
 
-    fn add_change(&mut self, user_key: &[u8], record: Record) {
+    /// Completes the range of `removal` after the last record.
+    pub(crate) fn finish(&mut self) {
+        self.removal.last = std::mem::take(&mut self.last_key).into();
+    }
+
+    fn add_change(&mut self, user_key: &[u8], record: impl FnOnce() -> Bytes) {
         let Some(changes) = &mut self.changes else { return };
         // A copy, because a stored key may share its allocation with the value.
         let key = self.change_keys.make(user_key);
-        let prev = self.has_prevs.then(|| record.into_bytes());
+        let prev = self.has_prevs.then(record);
         let change = Change { revision: self.removal.revision, key, record: None, prev };
         self.changes_bytes += change.size();
         changes.push(change);

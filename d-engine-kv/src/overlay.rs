@@ -299,19 +299,32 @@ impl<'a> Overlay<'a> {
         let removal = Removal { revision, lease, keeps_history, ..Removal::default() };
         let room = self.deferred.last().map_or_else(|| (self.deferral.room)(keeps_history), Deferred::room_left);
         let mut deletion = Deferred::new(removal, self.changes.len(), expected as usize, room);
-        walk.each(&mut |mut key, record| {
-            if lease == 0 || record.lease == lease {
-                key.advance(1);
-                leases.move_key(record.lease, 0);
-                if let Some(prevs) = &mut prevs {
-                    prevs.push(record.clone().with_key(key.clone()));
+        // Other writes wait for this loop, and copying the records would take most of its time.
+        let is_visited = prevs.is_none()
+            && walk.visit(|key, record| {
+                let own_lease = Record::lease_of(record)?;
+                if lease == 0 || own_lease == lease {
+                    leases.move_key(own_lease, 0);
+                    deletion.add(&key[1..], record.len(), || Bytes::copy_from_slice(record));
                 }
-                deletion.add(key, record);
-            }
-            Ok(true)
-        })?;
+                Ok(())
+            })?;
+        if !is_visited {
+            walk.each(&mut |mut key, record| {
+                if lease == 0 || record.lease == lease {
+                    key.advance(1);
+                    leases.move_key(record.lease, 0);
+                    if let Some(prevs) = &mut prevs {
+                        prevs.push(record.clone().with_key(key.clone()));
+                    }
+                    deletion.add(&key, record.bytes().len(), || record.into_bytes());
+                }
+                Ok(true)
+            })?;
+        }
         let count = deletion.count;
         if count > 0 {
+            deletion.finish();
             self.revision();
             self.book.keys -= count;
             self.deferred.push(deletion);
@@ -481,6 +494,35 @@ pub(crate) struct Walk<'a> {
 }
 
 impl Walk<'_> {
+    /// Calls `f` with each key and encoded record of a forward walk, without copying them. Returns false without calling it if
+    /// that is not possible.
+    fn visit(&self, mut f: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool> {
+        if self.is_index || !self.deferred.is_empty() {
+            return Ok(false);
+        }
+        let (mut changed, mut is_visited, mut result) = (self.changed.clone(), false, Ok(()));
+        let mut emit = |key: &[u8], record: Option<&[u8]>| {
+            if let Some(record) = record.filter(|_| result.is_ok()) {
+                result = f(key, record);
+            }
+        };
+        self.store.with_view(&mut |view| {
+            is_visited = view.visit_pairs(self.range.behind(None, Direction::Forward), &mut |key, stored| {
+                let mut is_replaced = false;
+                while let Some((next, record)) = changed.next_if(|(next, _)| next[..] <= *key) {
+                    is_replaced = next == key;
+                    emit(&next, record.map(Record::into_bytes).as_deref());
+                }
+                emit(key, (!is_replaced).then_some(stored));
+            });
+            Ok(())
+        })?;
+        if is_visited {
+            changed.for_each(|(key, record)| emit(&key, record.map(Record::into_bytes).as_deref()));
+        }
+        result.map(|()| is_visited)
+    }
+
     /// Calls `f` with each existing key of the store, and its record, until it returns false.
     pub(crate) fn each(mut self, f: &mut dyn FnMut(Bytes, Record) -> Result<bool>) -> Result<()> {
         let view = Present(self.store);

@@ -78,6 +78,17 @@ impl Record {
 
     /// Reads what [`bytes`](Record::bytes) gave to the store; the value is a slice of it.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self> {
+        let ([create_revision, mod_revision, version, lease], value_at) = Self::decode_header(&bytes)?;
+        Ok(Self { create_revision, mod_revision, version, lease, bytes, value_at })
+    }
+
+    /// Returns the lease of a stored record.
+    pub(crate) fn lease_of(bytes: &[u8]) -> Result<u64> {
+        Self::decode_header(bytes).map(|([.., lease], _)| lease)
+    }
+
+    /// Returns the four numbers, and the offset of the value.
+    fn decode_header(bytes: &[u8]) -> Result<([u64; 4], usize)> {
         match bytes.first() {
             Some(&VERSION) => {}
             Some(&newer) => {
@@ -88,12 +99,12 @@ impl Record {
             None => return Err(damaged()),
         }
         let mut at = 1;
-        let create_revision = read_varint(&bytes, &mut at)?;
-        let changed = read_varint(&bytes, &mut at)?;
+        let create_revision = read_varint(bytes, &mut at)?;
+        let changed = read_varint(bytes, &mut at)?;
         let mod_revision = create_revision.checked_add(changed).ok_or_else(damaged)?;
-        let version = read_varint(&bytes, &mut at)?;
-        let lease = read_varint(&bytes, &mut at)?;
-        Ok(Self { create_revision, mod_revision, version, lease, bytes, value_at: at })
+        let version = read_varint(bytes, &mut at)?;
+        let lease = read_varint(bytes, &mut at)?;
+        Ok(([create_revision, mod_revision, version, lease], at))
     }
 
     /// The record as a query answers it.

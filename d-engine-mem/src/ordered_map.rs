@@ -328,6 +328,11 @@ impl KvView for OrderedMap {
     fn count_keys(&self, range: KeyRange<'_>) -> Option<u64> {
         Some(Cursor::new(&self.chunks, range).remaining() as u64)
     }
+
+    fn visit_pairs(&self, range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
+        self.slices(range).for_each(|(key, value)| f(key, value));
+        true
+    }
 }
 
 #[cfg(test)]

@@ -133,6 +133,11 @@ impl StateMap {
         self.undo.take_if(|undo| undo.is_empty());
         (from_map, from_log)
     }
+
+    /// The map, unless the log may hold a part of the range.
+    fn map_with_all_of(&self, range: KeyRange<'_>) -> Option<&OrderedMap> {
+        (self.undo.is_none() || !keys::overlap(range)).then_some(&self.map)
+    }
 }
 
 impl Contents for StateMap {
@@ -155,6 +160,10 @@ impl KvView for StateMap {
     }
 
     fn count_keys(&self, range: KeyRange<'_>) -> Option<u64> {
-        if self.undo.is_some() && keys::overlap(range) { None } else { self.map.count_keys(range) }
+        self.map_with_all_of(range)?.count_keys(range)
+    }
+
+    fn visit_pairs(&self, range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
+        self.map_with_all_of(range).is_some_and(|map| map.visit_pairs(range, f))
     }
 }

@@ -116,6 +116,14 @@ impl<'a> SweptView<'a> {
         }
         Ok(())
     }
+
+    /// Whether the range is stored as readers see it.
+    fn is_unaffected(&self, range: KeyRange<'_>) -> bool {
+        let [start, end] = bounds(range);
+        let overlaps = |removal: &Removal| start <= store_key(&removal.last) && store_key(&removal.first) < end;
+        let [users_start, users_end] = bounds(StoreRange::users().behind(None, Direction::Forward));
+        users_start <= start && end <= users_end && !self.removals.iter().any(overlaps)
+    }
 }
 
 /// What a scan may still return.
@@ -213,10 +221,10 @@ impl KvView for SweptView<'_> {
     }
 
     fn count_keys(&self, range: KeyRange<'_>) -> Option<u64> {
-        let [start, end] = bounds(range);
-        let overlaps = |removal: &Removal| start <= store_key(&removal.last) && store_key(&removal.first) < end;
-        let [users_start, users_end] = bounds(StoreRange::users().behind(None, Direction::Forward));
-        let is_unaffected = users_start <= start && end <= users_end && !self.removals.iter().any(overlaps);
-        is_unaffected.then(|| self.stored.count_keys(range))?
+        self.is_unaffected(range).then(|| self.stored.count_keys(range))?
+    }
+
+    fn visit_pairs(&self, range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
+        self.is_unaffected(range) && self.stored.visit_pairs(range, f)
     }
 }

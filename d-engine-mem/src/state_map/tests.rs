@@ -68,6 +68,10 @@ fn compare(map: &StateMap, model: &Model, range: KeyRange<'_>, limit: usize) {
     assert!(map.scan(range, limit, Direction::Forward).iter().eq(all.iter().take(limit)), "{range:?}");
     assert!(map.scan(range, limit, Direction::Backward).iter().eq(all.iter().rev().take(limit)), "{range:?}");
     assert!(map.count_keys(range).is_none_or(|count| count == all.len() as u64));
+    let mut visited = Vec::new();
+    let is_visited =
+        map.visit_pairs(range, &mut |key, value| visited.push((key.to_vec().into(), value.to_vec().into())));
+    assert_eq!(visited, if is_visited { all } else { Vec::new() });
 }
 
 proptest! {

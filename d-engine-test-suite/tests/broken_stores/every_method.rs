@@ -111,6 +111,7 @@ spy! { KvView on &dyn KvView {
     scan(range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>>;
     scan_within(range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>>;
     count_keys(range: KeyRange<'_>) -> Option<u64>;
+    visit_pairs(range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool;
 } {} }
 
 spy! { KvStore on MemKvStore {

@@ -118,6 +118,16 @@ fn expect_scan(why: Why, place: &str, view: &dyn KvView, map: &Map, scan: (&Span
         false => map.range::<[u8], _>((range.start, range.end)).collect(),
     };
     let (count, shown) = (expected.len() as u64, range.show());
+    let mut visited = Vec::new();
+    let is_visited = view.visit_pairs(range, &mut |key, value| {
+        visited.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+    });
+    let visited = visited.iter().map(|(key, value)| (key, value)).collect();
+    why.equal(
+        &format!("{place}visit_pairs({shown})"),
+        visited,
+        if is_visited { expected.clone() } else { Vec::new() },
+    )?;
     if direction == Direction::Backward {
         expected.reverse();
     }
