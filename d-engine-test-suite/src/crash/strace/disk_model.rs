@@ -6,7 +6,7 @@
 //! file, the directory or the file must be synced again.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -228,17 +228,27 @@ impl DiskModel {
         let Some(path) = self.inside(Path::new(path)) else { return };
         let Some(id) = self.find(&path) else { return };
         self.settle(id, call.began);
-        // The names by which it is reached, where they are older than the sync.
         let mut directory = ROOT;
         for name in path.iter() {
-            let Node { synced: names_of, unsynced, .. } = &mut self.nodes[directory];
-            let named = |change: &Change| matches!(change, Change::Name { name: new, .. } if new == name);
-            if let Some(at) = unsynced.iter().position(|one| one.line < call.began && named(&one.change)) {
-                unsynced.remove(at).change.apply(names_of);
-            }
+            self.settle_name(directory, name, call.began);
             let Some(next) = self.names_now(directory).get(name).copied() else { return };
             directory = next;
         }
+    }
+
+    /// Syncs the changes of one name that ended before a line, and the earlier changes that they depend on. Any of those that stayed
+    /// behind would later undo them: an unlink, for example, would remove the file that has reused the name.
+    fn settle_name(&mut self, directory: Id, name: &OsStr, line: usize) {
+        let Node { synced, unsynced, .. } = &mut self.nodes[directory];
+        let (mut names, mut settled) = (vec![name.to_owned()], Vec::new());
+        for at in (0..unsynced.len()).rev() {
+            let own = unsynced[at].change.names();
+            if unsynced[at].line < line && own.iter().any(|own| names.contains(own)) {
+                names.extend(own);
+                settled.push(unsynced.remove(at));
+            }
+        }
+        settled.into_iter().rev().for_each(|one| one.change.apply(synced));
     }
 
     fn name(&mut self, call: &Call<'_>) {
@@ -414,6 +424,15 @@ fn write_sparsely(place: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 impl Change {
+    /// The entries of a directory that it adds or removes.
+    fn names(&self) -> Vec<OsString> {
+        match self {
+            Self::Name { name, instead_of, .. } => [name].into_iter().chain(instead_of).cloned().collect(),
+            Self::Removal(name) => vec![name.clone()],
+            Self::Write { .. } | Self::Length { .. } => Vec::new(),
+        }
+    }
+
     fn apply(self, content: &mut Content) {
         match (self, content) {
             (Self::Write { at, data }, Content::File(bytes)) => {
@@ -486,6 +505,29 @@ mod tests {
         );
         assert_eq!(power, files(&[("a", "one")]));
         assert_eq!(kill, files(&[("a", "onetwo"), ("b", "three")]));
+    }
+
+    #[test]
+    fn a_synced_file_survives_earlier_changes_of_its_name() {
+        let old = r#"1  openat(AT_FDCWD</>, "/d/a", O_RDWR|O_CREAT, 0666) = 3</d/a>
+1  write(3</d/a>, "old", 3) = 3
+1  fsync(3</d/a>) = 0
+"#;
+        let created = r#"1  openat(AT_FDCWD</>, "/d/a", O_RDWR|O_CREAT, 0666) = 4</d/a>"#;
+        let renamed = r#"1  openat(AT_FDCWD</>, "/d/tmp", O_RDWR|O_CREAT, 0666) = 4</d/tmp>
+1  rename("/d/tmp", "/d/a") = 0"#;
+        let synced = r#"1  write(4</d/a>, "new", 3) = 3
+1  fsync(4</d/a>) = 0
+"#;
+        for (freed, expected) in [
+            (r#"unlink("/d/a")"#, files(&[("a", "new")])),
+            (r#"rename("/d/a", "/d/b")"#, files(&[("a", "new"), ("b", "old")])),
+        ] {
+            for reused in [created, renamed, &format!("{created}\n{renamed}")] {
+                let trace = format!("{old}1  {freed} = 0\n{reused}\n{synced}");
+                assert_eq!(after(&trace), [expected.clone(), expected.clone()], "{trace}");
+            }
+        }
     }
 
     #[test]
