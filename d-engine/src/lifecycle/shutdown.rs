@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, Once, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use d_engine_raft::Status;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::AbortHandle;
 
@@ -13,6 +14,8 @@ use crate::util::threads::{join_all, join_all_blocking};
 
 /// How long calls in flight may take to finish once the node ends.
 const DRAIN_MAX: Duration = Duration::from_millis(1000);
+/// How long a leader that was just elected waits for the first acknowledgement, without which it cannot choose a successor.
+const FIRST_ACKNOWLEDGEMENT_MAX: Duration = Duration::from_millis(1000);
 /// How long a backup may delay the shutdown. Its own limit is lower.
 const BACKUP_MAX: Duration = Duration::from_secs(8);
 /// How long a thread may take to end: the disk finishes what it has begun.
@@ -146,6 +149,12 @@ impl Shutdown {
 
     /// A leader lets another voter take over first, so that the cluster needs no election.
     async fn hand_over(&self) {
+        let acknowledged = async {
+            while is_unacknowledged_leader(&self.node.view.status()) {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let _ = tokio::time::timeout(FIRST_ACKNOWLEDGEMENT_MAX, acknowledged).await;
         let Some(to) = self.node.successor() else { return };
         let within = Duration::from_millis(self.node.config.raft.election_timeout_max_ms);
         let transferred = self.node.transfer(to, tokio::time::Instant::now() + within).await;
@@ -155,6 +164,12 @@ impl Shutdown {
             Err(error) => tracing::info!(node = self.node.id(), to, %error, "leadership transfer failed"),
         }
     }
+}
+
+/// Whether the node leads other voters, and its published status shows no acknowledgement from any of them.
+fn is_unacknowledged_leader(status: &Status) -> bool {
+    let voters = status.peers.iter().filter(|peer| status.membership.is_voter(peer.node));
+    status.leader == Some(status.node) && voters.map(|peer| peer.matched).max() == Some(0)
 }
 
 impl Drop for Shutdown {

@@ -317,6 +317,27 @@ async fn a_leader_that_shuts_down_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_was_just_elected_hands_over_too() {
+    let cluster = Cluster::of_three().await;
+    let leader = cluster.leader().await;
+    let next = cluster.nodes.values().find(|node| node.id() != leader.id()).unwrap();
+    let mut leadership = next.watch_leadership();
+    let shut_down_at_once = async {
+        leadership.wait_for(|now| now.leader == Some(next.id())).await.unwrap();
+        next.shutdown().await.unwrap();
+    };
+    let transfer = async {
+        make_leader(&leader, next.id()).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = shut_down_at_once => {}
+        () = transfer => {}
+    }
+    assert_ne!(next.status().role, "leader");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_learner_without_promotion_stays_one_until_it_is_promoted() {
     let mut cluster = Cluster::alone().await;
     let two = cluster.newcomer(2).await;
