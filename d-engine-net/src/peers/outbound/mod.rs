@@ -222,23 +222,25 @@ impl Link {
                 }
                 Err(why) => why,
             };
-            if wanted.borrow().is_none() && peers.withdrawal.reason().is_some() {
+            let is_closed = wanted.borrow().is_none();
+            if is_closed && peers.withdrawal.reason().is_some() {
                 return;
             }
-            self.report(&peers, &target, why, &mut logged);
+            // Nothing is wrong with a peer that this node no longer needs.
+            if !is_closed && logged.len() < LOGGED_MAX && !logged.contains(&why) {
+                tracing::warn!(peer = self.to, address = target.addresses.join(","), "peer unreachable: {why}");
+                logged.push(why.clone());
+            }
+            self.report(&peers, why);
             self.back_off(&peers, &mut wanted, failures).await;
             failures += 1;
         }
     }
 
     /// Empties the queue, since Raft sends again what still matters, and reports the failure.
-    fn report(&self, peers: &PeersInner, target: &Wanted, why: String, logged: &mut Vec<String>) {
+    fn report(&self, peers: &PeersInner, why: String) {
         *lock(&self.queue) = Queue::default();
         self.traffic.send_failures.add(1);
-        if logged.len() < LOGGED_MAX && !logged.contains(&why) {
-            tracing::warn!(peer = self.to, address = target.addresses.join(","), "peer unreachable: {why}");
-            logged.push(why.clone());
-        }
         (peers.sink)(PeerEvent::Unreachable { to: self.to, why });
     }
 
