@@ -578,6 +578,7 @@ impl ClientInner {
         F: Future<Output = Result<T>>,
     {
         let mut search = Search::new(may_forward);
+        search.note(connection.address(), &error);
         while !matches!(error, ClientError::Rejected { .. }) {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
@@ -613,10 +614,13 @@ impl ClientInner {
                 {
                     error
                 }
-                Err(error) => error,
+                Err(error) => {
+                    search.note(connection.address(), &error);
+                    error
+                }
             };
         }
-        Err(error)
+        Err(search.explain(error))
     }
 
     fn prefer(&self, connection: &Connection) {

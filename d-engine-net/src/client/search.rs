@@ -6,6 +6,8 @@ use crate::api::{ClientError, LeaderHint};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The maximum number of other nodes that an error describes.
+const CAUSES_MAX: usize = 4;
 
 /// The attempts of one call so far.
 #[derive(Default)]
@@ -13,6 +15,8 @@ pub(super) struct Search {
     attempts: usize,
     hints: usize,
     followed_hint: bool,
+    /// The address and the latest error of each node that was tried, the most recent last.
+    errors: Vec<(String, ClientError)>,
     /// The named leader cannot be reached from here: the next node may forward the request to it.
     pub(super) may_forward: bool,
 }
@@ -31,6 +35,23 @@ pub(super) enum Next {
 impl Search {
     pub(super) fn new(may_forward: bool) -> Self {
         Self { may_forward, ..Self::default() }
+    }
+
+    /// Records why the node at `address` did not serve the call.
+    pub(super) fn note(&mut self, address: &str, error: &ClientError) {
+        self.errors.retain(|(other, _)| other != address);
+        self.errors.push((address.to_owned(), error.clone()));
+    }
+
+    /// Adds the other nodes' causes to the last error. That one may only say that a node is down, while another node has
+    /// reported that the quorum is lost.
+    pub(super) fn explain(self, last: ClientError) -> ClientError {
+        let ClientError::Unavailable { mut why } = last else { return last };
+        for (address, error) in self.errors.into_iter().rev().skip(1).take(CAUSES_MAX) {
+            let cause = if let ClientError::Unavailable { why } = error { why } else { error.to_string() };
+            why += &if cause.contains(&address) { format!("; {cause}") } else { format!("; at {address}: {cause}") };
+        }
+        ClientError::Unavailable { why }
     }
 
     /// What to try after `error`.

@@ -64,6 +64,16 @@ async fn the_last_of_three_names_those_it_cannot_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_reports_the_cause_from_the_last_of_three_whichever_node_it_tried_last() {
+    let cluster = OverTcp::new(3);
+    let node = on_files(cluster.founder(1).request_timeout_ms(100)).await.start().await.unwrap();
+    let client = Client::new([1, 2, 3].map(|id| cluster.address(id))).unwrap();
+    let error = client.get("a").await.unwrap_err().to_string();
+    assert!(error.contains("node 2 is unreachable") && error.contains("connecting to"), "{error}");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_about_its_machine_and_how_it_reaches_the_others() {
     let cluster = OverTcp::new(3);
     let mut nodes = cluster.start().await;
