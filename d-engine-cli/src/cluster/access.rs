@@ -50,8 +50,8 @@ pub(crate) enum Access {
         #[command(flatten)]
         out: TokenOutput,
     },
-    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. If no permission flag is given, the user
-    /// is removed
+    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. --write leaves read access, and --read
+    /// revokes both. If no permission flag is given, the user is removed
     Revoke(OfUser),
     /// Issues a new token for a user. The old token stops working once the new one has been written, or after --overlap
     Token {
@@ -136,6 +136,7 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
         Access::List(client) => list(&client).await,
         Access::Grant { of, ttl, out } => grant(of, ttl, &out).await,
         Access::Revoke(mut of) => {
+            let may_leave_read_access = of.write.iter().any(|prefix| !of.read.contains(prefix));
             // Revoking read permission also revokes write permission, but not the other way round.
             let rights = of.rights((true, true), (false, true))?;
             let client = of.client.connect()?;
@@ -149,6 +150,9 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
             } else {
                 client.access_revoke(&of.name, rights).await.or_check(CHECK)?;
                 done(of.client.output, &format!("revoked permissions from user {}", shown_name(&of.name)));
+                if may_leave_read_access && of.client.output == Format::Table {
+                    print_error("note: --write does not revoke read access; to revoke that too, use --read");
+                }
             }
             Ok(())
         }

@@ -39,7 +39,9 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
 
     let listed = server.run_as(&admin, &["access", "list", "-o", "json"]).ok();
     assert!(listed.contains(r#""name":"app""#) && !listed.contains(&app[10..]), "{listed}");
-    server.run_as(&admin, &["access", "revoke", "app", "--write=app/k"]).ok();
+    let revoked = server.run_as(&admin, &["access", "revoke", "app", "--write=app/k"]);
+    assert!(revoked.err.contains("does not revoke read access"), "{}", revoked.err);
+    revoked.ok();
     server.run_as(&app, &["put", "app/k", "x"]).failed(1, "requires write");
     server.run_as(&admin, &["access", "revoke", "admin"]).failed(1, "the last admin");
     let renewed = server.run_as(&admin, &["access", "token", "app"]).ok();
