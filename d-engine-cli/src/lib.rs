@@ -52,9 +52,9 @@ Try it with three nodes on this machine:
   d-engine get colour
 
 Start a three-node cluster manually (in production, run each node on its own machine):
-  d-engine serve --data n1 --id 1 --listen 127.0.0.1:9081 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
-  d-engine serve --data n2 --id 2 --listen 127.0.0.1:9082 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
-  d-engine serve --data n3 --id 3 --listen 127.0.0.1:9083 --peers 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
+  d-engine serve --data n1 --listen 127.0.0.1:9081 --seeds 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
+  d-engine serve --data n2 --listen 127.0.0.1:9082 --seeds 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
+  d-engine serve --data n3 --listen 127.0.0.1:9083 --seeds 1=127.0.0.1:9081,2=127.0.0.1:9082,3=127.0.0.1:9083
 
 Exit codes:
   0  success

@@ -104,7 +104,7 @@ fn warning(survivor: &Survivor) -> Vec<String> {
         ));
     }
     lines.push(
-        "  - The new cluster rejects the other members until they rejoin with empty data directories (serve --join). \
+        "  - The new cluster rejects the other members until they rejoin with empty data directories. \
          If a majority of the voters can still be restarted, restart them instead to avoid losing writes."
             .to_owned(),
     );

@@ -93,39 +93,54 @@ pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
     next_commands(&set, &hosts, joins).iter().for_each(print);
     print("to connect from another terminal:");
     set.exports().iter().for_each(|line| print(format_args!("  {line}")));
-    if hosts[0] != LOCAL && !joins {
-        let endpoints: Vec<_> = hosts.iter().map(|host| address(host)).collect();
+    if hosts != [LOCAL] && !joins {
+        let endpoints: Vec<_> = nodes(&hosts).map(|(host, port)| address(host, port)).collect();
         print(format_args!("  export D_ENGINE_ENDPOINTS={}", endpoints.join(",")));
     }
     print("  d-engine status");
     Ok(())
 }
 
-fn address(host: &str) -> String {
-    host.parse::<IpAddr>().map_or_else(|_| format!("{host}:{PORT}"), |ip| SocketAddr::new(ip, PORT).to_string())
+/// The host and the port of each node. Nodes on the same host get consecutive ports.
+fn nodes(hosts: &[String]) -> impl Iterator<Item = (&str, u16)> {
+    hosts.iter().enumerate().map(|(at, host)| {
+        let earlier = hosts[..at].iter().filter(|other| *other == host);
+        (host.as_str(), earlier.fold(PORT, |port, _| port.saturating_add(1)))
+    })
+}
+
+fn address(host: &str, port: u16) -> String {
+    host.parse::<IpAddr>().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
 }
 
 /// The line that starts each node.
 fn next_commands(set: &CertificateSet, hosts: &[String], joins: bool) -> Vec<String> {
-    let members = peers((1..).zip(hosts.iter().map(|host| address(host))));
-    let line = |(id, host): (u64, &String)| {
+    let members = peers((1..).zip(nodes(hosts).map(|(host, port)| address(host, port))));
+    let line = |(id, (host, port)): (u64, (&str, u16))| {
+        let own = address(host, port);
         let place = match host.parse::<IpAddr>() {
-            _ if host == LOCAL => format!("--listen 127.0.0.1:{PORT} --advertise {}", address(host)),
-            Ok(_) => format!("--listen {}", address(host)),
-            Err(_) => format!("--listen 0.0.0.0:{PORT} --advertise {}", address(host)),
+            _ if host == LOCAL => format!("--listen 127.0.0.1:{port} --advertise {own}"),
+            Ok(_) => format!("--listen {own}"),
+            Err(_) => format!("--listen 0.0.0.0:{port} --advertise {own}"),
         };
         let (id, cluster) = match joins {
             true => ("N".to_owned(), "--join HOST:PORT".to_owned()),
-            false => (id.to_string(), format!("--peers {members}")),
+            false => (id.to_string(), format!("--seeds {members}")),
         };
         format!("  d-engine serve --data n{id} --id {id} {place} {cluster} {}", set.serve_flags(host).join(" "))
     };
-    (1..).zip(hosts).map(line).collect()
+    (1..).zip(nodes(hosts)).map(line).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_on_one_host_get_different_ports() {
+        let hosts = ["a", "b", "a", "a"].map(String::from);
+        assert!(nodes(&hosts).eq([("a", 9081), ("b", 9081), ("a", 9082), ("a", 9083)]));
+    }
 
     #[test]
     fn hosts_are_names_or_addresses_without_ports() {
