@@ -10,7 +10,8 @@ cd "$TMPDIR" || exit
 each() {
     local line program
     while IFS= read -r line; do
-        program=etcdctl
+        # `get` and `put` start their timeout before they read the environment, and a first login is slow on a busy machine.
+        program="env -u ETCDCTL_COMMAND_TIMEOUT etcdctl --command-timeout=20s"
         if declare -F -- "${line%% *}" >/dev/null; then program=; fi
         echo "\$ $section: $line"
         eval "$program $line" >printed 2>&1 </dev/null
