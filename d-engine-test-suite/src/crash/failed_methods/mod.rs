@@ -85,7 +85,7 @@ fn failures(trace: &str, dir: &Path, reopening: u64) -> (Vec<Failure>, Vec<Failu
     let (mut ends, mut others) = (Vec::new(), Vec::new());
     for ((call, syscall, file), counts) in groups {
         let errnos: &[_] = match syscall {
-            "read" | "pread64" => &["EIO", "ENOMEM"],
+            "openat" | "read" | "pread64" => &["EIO", "ENOMEM"],
             _ if WRITES.contains(syscall) => &["EIO", "ENOSPC"],
             _ => &["EIO"],
         };

@@ -1,8 +1,12 @@
 //! Laws of a clean close and reopen. The kill and power-cut laws cover what a crash may lose.
 
+use std::sync::Arc;
+
 use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch};
 
 use super::{KvStoreBuilder, Pair, expect_content, fresh, numbered, of_every_kind, pair, puts, reopen};
+use crate::model::data::MANY;
+use crate::model::{Checked, is_quick};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the store is volatile";
@@ -67,7 +71,24 @@ pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &
             &after(shown),
         )?;
     }
+    if !is_quick() {
+        close_while_busy(builder, why, store).await?;
+    }
     held()
+}
+
+/// Closes the store right after writes that are large enough to start background work.
+async fn close_while_busy<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B::Store>) -> Checked {
+    why.ok("calling replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
+    let content = numbered(MANY as u64 + 1, "value");
+    for batch in content.chunks(MANY) {
+        why.ok("write()", store.write(puts(batch)))?;
+    }
+    let store = reopen(builder, why, store).await?;
+    let found = why.ok("scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?.len();
+    let whole = if found < MANY { 0 } else { found.min(content.len()) };
+    let when = format!("after batches of {MANY} pairs and of 1 pair, and a reopen without a flush");
+    expect_content(&*store, why, &when, &content[..whole])
 }
 
 /// `replace_all` is durable without a flush.
