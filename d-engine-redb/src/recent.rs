@@ -107,3 +107,20 @@ pub(crate) fn next<I: DoubleEndedIterator>(items: &mut I, direction: Direction) 
         Direction::Backward => items.next_back(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_many_keys_or_many_bytes_make_the_buffer_overfull() {
+        for (keys, value) in [(4 * KEYS_MAX, Bytes::new()), (4, vec![0; BYTES_MAX].into())] {
+            let mut recent = Recent::default();
+            for key in 0..keys {
+                assert!(!recent.is_overfull());
+                recent.add(WriteBatch { ops: vec![WriteOp::Put(key.to_string().into(), value.clone())] });
+            }
+            assert!(recent.is_overfull());
+        }
+    }
+}
