@@ -1,8 +1,11 @@
 //! The child's part: calls each method that writes, and continues after an error as a node would.
 
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
 use d_engine_core::Error;
+use d_engine_core::platform::FileExt as _;
 
 use crate::crash::failed_calls::try_on;
 use crate::crash::process::say_to_parent;
@@ -13,6 +16,9 @@ use crate::reopen::open_patiently;
 
 /// strace injects one error per thread, so a retry can meet another.
 const RETRIES: usize = 8;
+/// The dynamic loader looks for each library in many directories.
+const STARTUP_OPENS_MAX: usize = 256;
+const STARTUP_TRANSFERS_MAX: usize = 64;
 
 /// Stops at the first durable call from call `last` on, because later calls could overwrite what a swallowed error has left. Call 0
 /// opens the store, and the call after the tour reopens and reads it.
@@ -20,6 +26,9 @@ pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64) {
     let Some(subject) = root.at(dir) else { return };
     if let Some(link) = redirect::link() {
         say_to_parent(&["link", &link.to_string_lossy()]);
+    }
+    if let Err(error) = outrun_the_main_thread() {
+        broken("the suite can read and write /dev/null", &error.to_string());
     }
     say_to_parent(&["call", "0"]);
     let Ok(store) = open_patiently(|| subject.open()).await else { return say_to_parent(&["failed"]) };
@@ -59,6 +68,20 @@ pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64) {
         Ok(_) => {}
     }
     exit()
+}
+
+/// strace fails a system call in every thread that reaches the given count, and a run is void if that hits the test harness. These
+/// calls make this thread's counts higher than any that the main thread has reached while starting.
+fn outrun_the_main_thread() -> io::Result<()> {
+    for round in 0..STARTUP_OPENS_MAX {
+        let mut null = File::options().read(true).write(true).open("/dev/null")?;
+        if round < STARTUP_TRANSFERS_MAX {
+            let _bytes = [null.read(&mut [0])?, null.write(&[0])?];
+            // Fails at the end of the file.
+            let _ = null.read_exact_at(&mut [0], 0);
+        }
+    }
+    Ok(())
 }
 
 fn report_if_corrupt(error: &Error) {

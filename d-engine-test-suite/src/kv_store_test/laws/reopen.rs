@@ -10,6 +10,8 @@ use crate::model::{Checked, is_quick};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the store is volatile";
+/// Whether the background work outlasts the close is a race.
+const BUSY_CLOSES: usize = 3;
 
 /// Flushed writes survive a reopen.
 pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> LawResult {
@@ -71,14 +73,14 @@ pub async fn a_reopen_shows_a_prefix_of_the_writes<B: KvStoreBuilder>(builder: &
             &after(shown),
         )?;
     }
-    if !is_quick() {
-        close_while_busy(builder, why, store).await?;
+    for _ in 0..if is_quick() { 0 } else { BUSY_CLOSES } {
+        store = close_while_busy(builder, why, store).await?;
     }
     held()
 }
 
 /// Closes the store right after writes that are large enough to start background work.
-async fn close_while_busy<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B::Store>) -> Checked {
+async fn close_while_busy<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B::Store>) -> Checked<Arc<B::Store>> {
     why.ok("calling replace_all() with no pairs", store.replace_all(&mut std::iter::empty()))?;
     let content = numbered(MANY as u64 + 1, "value");
     for batch in content.chunks(MANY) {
@@ -88,7 +90,7 @@ async fn close_while_busy<B: KvStoreBuilder>(builder: &B, why: Why, store: Arc<B
     let found = why.ok("scan()", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?.len();
     let whole = if found < MANY { 0 } else { found.min(content.len()) };
     let when = format!("after batches of {MANY} pairs and of 1 pair, and a reopen without a flush");
-    expect_content(&*store, why, &when, &content[..whole])
+    expect_content(&*store, why, &when, &content[..whole]).map(|()| store)
 }
 
 /// `replace_all` is durable without a flush.
