@@ -437,7 +437,7 @@ pub struct KeyValueCounts {
     pub history_bytes: u64,
     /// Whether the state was restored, and its revision has yet to [jump](crate::KvCommand::Jump).
     pub awaits_jump: bool,
-    /// Whether the last call of [`StateMachine::leadership`] left background work. An idle node then repeats that call at once.
+    /// Whether the last call of [`StateMachine::leadership`] left background work. An idle node then calls it more often.
     pub has_background_work: bool,
 }
 

@@ -21,14 +21,19 @@ const PARTS: u32 = 10;
 /// The minimum time between two records, and between two proposals of the same compaction.
 const PROPOSAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Requests that are in flight may still read the newest revisions, so compaction by size spares them for this long.
+const GRACE: Duration = Duration::from_millis(100);
 
 /// Empty unless history is kept for a limited time.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryClock {
     /// Revisions that are not compacted yet, oldest first.
     marks: Vec<Mark>,
-    /// The time and the store's revision at the last tick.
-    last_tick: Option<(Duration, u64)>,
+    last_tick: Option<Duration>,
+    /// The time and the store's revision at the tick that began the current grace period.
+    in_grace: Option<(Duration, u64)>,
+    /// The newest revision whose grace period has ended.
+    past_grace: u64,
     /// The last record that was seen.
     record: Bytes,
     /// When the next record is due; `None`: there are no ages to record.
@@ -62,7 +67,7 @@ impl HistoryClock {
             return;
         };
         let keep = Duration::from_millis(keep_ms);
-        let (before, revision_before) = self.last_tick.replace((now, revision)).unwrap_or((now, 0));
+        let before = self.last_tick.replace(now).unwrap_or(now);
         self.marks.iter_mut().for_each(|mark| mark.age += now.saturating_sub(before));
         if let Some(record) = record().filter(|record| *record != self.record) {
             self.merge(decode(&record).filter(|mark| mark.revision <= revision));
@@ -75,8 +80,11 @@ impl HistoryClock {
         self.record_interval = (keep / PARTS).clamp(PROPOSAL_INTERVAL_MIN, RECORD_INTERVAL_MAX);
         self.record_at = (!self.marks.is_empty()).then(|| self.record_at.unwrap_or(now + self.record_interval));
         let too_old = self.marks.iter().rfind(|mark| mark.age >= keep).map(|mark| mark.revision);
-        // Requests that are in flight may still read the newest revisions.
-        let too_large = excess.map(|excess| excess.min(revision_before));
+        if let Some((_, revision)) = self.in_grace.take_if(|(since, _)| now >= *since + GRACE) {
+            self.past_grace = revision;
+        }
+        self.in_grace.get_or_insert((now, revision));
+        let too_large = excess.map(|excess| excess.min(self.past_grace));
         self.expired = too_old.max(too_large).filter(|revision| *revision > compacted);
     }
 
@@ -123,6 +131,17 @@ fn decode(record: &[u8]) -> impl Iterator<Item = Mark> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn frequent_ticks_do_not_shorten_the_grace_period() {
+        let mut clock = HistoryClock::default();
+        let expired = [0, 10, 20, 99, 100, 110, 200].map(|ms| {
+            let (kept, revision) = (Kept { keep_ms: 60_000, compacted: 0 }, 1_000 + ms);
+            clock.tick(Duration::from_millis(ms), Some(kept), revision, Some(revision), || None);
+            clock.expired.unwrap_or(0)
+        });
+        assert_eq!(expired, [0, 0, 0, 0, 1_000, 1_000, 1_100]);
+    }
 
     #[test]
     fn revisions_are_compacted_once_they_are_old_enough() {

@@ -129,7 +129,7 @@ async fn background_work_gets_extra_ticks_only_while_no_entries_are_applied() {
     assert!(ticks.maybe_tick(Some(&machine), &events));
 
     let mut waits = Vec::new();
-    for is_busy in [true, true, true, false, false] {
+    for is_busy in [true, true, false, false] {
         clock.0.fetch_add(ticks.wait().as_millis() as u64, Ordering::Relaxed);
         if is_busy {
             ticks.applied(1);
@@ -137,5 +137,5 @@ async fn background_work_gets_extra_ticks_only_while_no_entries_are_applied() {
         assert!(!ticks.maybe_tick(Some(&machine), &events));
         waits.push(ticks.wait().as_millis());
     }
-    assert_eq!(waits, [2, 2, 2, 2, 90]);
+    assert_eq!(waits, [30, 30, 2, 8]);
 }

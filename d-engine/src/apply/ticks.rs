@@ -14,9 +14,11 @@ use crate::view::Leadership;
 
 /// The interval between ticks.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// While the state machine has background work, it gets an extra tick whenever no entry has been applied for this long. Otherwise, a
-/// node would stay over its quota for minutes after a large deletion.
-const IDLE_TIME: Duration = Duration::from_millis(2);
+/// While the state machine has background work, it gets extra ticks once no entry has been applied for this long. Otherwise, a node
+/// would stay over its quota for minutes after a large deletion. It is longer than a commit, so a client that keeps writing is not slowed.
+const IDLE_TIME: Duration = Duration::from_millis(30);
+/// The pause before an extra tick.
+const EXTRA_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a tick that panicked, which keeps the log readable.
 const INTERVAL_AFTER_PANIC: Duration = Duration::from_secs(1);
 
@@ -28,15 +30,15 @@ pub(crate) struct Ticks {
     /// The term of the last applied entry.
     applied_term: u64,
     next: Duration,
-    /// When to consider an extra tick; `None` without background work.
+    /// The earliest time for an extra tick; `None` without background work.
     next_extra: Option<Duration>,
-    /// Whether no entry has been applied since `next_extra` was set.
-    is_idle: bool,
+    /// When the node counts as idle; `None` if an entry has been applied since the clock was last read.
+    idle_at: Option<Duration>,
 }
 
 impl Ticks {
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, leadership: watch::Receiver<Leadership>) -> Self {
-        Self { node, clock, leadership, applied_term: 0, next: Duration::ZERO, next_extra: None, is_idle: true }
+        Self { node, clock, leadership, applied_term: 0, next: Duration::ZERO, next_extra: None, idle_at: None }
     }
 
     /// How long the apply thread may sleep.
@@ -51,15 +53,17 @@ impl Ticks {
 
     /// Records that an entry of `term` has been applied.
     pub(crate) fn applied(&mut self, term: u64) {
-        (self.applied_term, self.is_idle) = (term, false);
+        (self.applied_term, self.idle_at) = (term, None);
     }
 
     /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. The state machine
     /// itself reissues commands that were rejected or lost. Returns whether it got a regular tick.
     pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
+        let idle_at = *self.idle_at.get_or_insert(now + IDLE_TIME);
+        self.next_extra = self.next_extra.map(|extra| extra.max(idle_at));
         let is_regular = now >= self.next;
-        if !is_regular && !self.is_extra_due(now) {
+        if !is_regular && self.next_extra.is_none_or(|extra| now < extra) {
             return false;
         }
         self.next_extra = None;
@@ -86,9 +90,7 @@ impl Ticks {
                 if is_regular {
                     self.next = now + INTERVAL;
                 }
-                if has_background_work {
-                    self.watch_for_idle_time(now);
-                }
+                self.next_extra = has_background_work.then(|| idle_at.max(now + EXTRA_INTERVAL));
             }
             Err(what) => {
                 tracing::error!(
@@ -100,18 +102,5 @@ impl Ticks {
             }
         }
         is_regular
-    }
-
-    fn is_extra_due(&mut self, now: Duration) -> bool {
-        if self.next_extra.is_none_or(|extra| now < extra) {
-            return false;
-        }
-        let was_idle = self.is_idle;
-        self.watch_for_idle_time(now);
-        was_idle
-    }
-
-    fn watch_for_idle_time(&mut self, now: Duration) {
-        (self.next_extra, self.is_idle) = (Some(now + IDLE_TIME), true);
     }
 }

@@ -322,18 +322,15 @@ async fn a_leader_that_was_just_elected_hands_over_too() {
     let leader = cluster.leader().await;
     let next = cluster.nodes.values().find(|node| node.id() != leader.id()).unwrap();
     let mut leadership = next.watch_leadership();
-    let shut_down_at_once = async {
-        leadership.wait_for(|now| now.leader == Some(next.id())).await.unwrap();
-        next.shutdown().await.unwrap();
-    };
     let transfer = async {
         make_leader(&leader, next.id()).await;
         std::future::pending().await
     };
     tokio::select! {
-        () = shut_down_at_once => {}
+        elected = leadership.wait_for(|now| now.leader == Some(next.id())) => drop(elected.unwrap()),
         () = transfer => {}
     }
+    next.shutdown().await.unwrap();
     assert_ne!(next.status().role, "leader");
 }
 
