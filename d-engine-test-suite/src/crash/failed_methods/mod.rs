@@ -40,13 +40,15 @@ struct Failure {
     /// strace counts each system call per thread.
     count: u64,
     errno: &'static str,
+    /// Whether the thread of the tour makes the call, instead of one of the store's own.
+    is_on_tour: bool,
 }
 
 pub(super) async fn check<S: Subject>(setup: &Setup<'_, S>) -> Result<(), Violation> {
     let scratch = setup.why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
     let root = setup.why.ok("resolving a directory path", fs::canonicalize(scratch.path()).map_err(Error::from))?;
     let trial = Trial { setup, dir: root.join("tour"), trace: root.join("strace") };
-    let run = trial.run(S::TOUR + 1, &[format!("--trace={WRITES},{OTHERS},{READS}")])?;
+    let run = trial.run(S::TOUR + 1, true, &[format!("--trace={WRITES},{OTHERS},{READS}")])?;
     let (mut ends, mut others) = failures(&run.trace, &trial.dir, S::TOUR + 1);
     if is_quick() {
         (ends, others) = (fastrand::Rng::with_seed(1).choose_multiple(ends, QUICK_FAILURES), Vec::new());
@@ -64,7 +66,8 @@ pub(super) async fn check<S: Subject>(setup: &Setup<'_, S>) -> Result<(), Violat
 
 /// Lists the first and last system calls of each kind, file and method, and then all others. Reads fail only while reopening.
 fn failures(trace: &str, dir: &Path, reopening: u64) -> (Vec<Failure>, Vec<Failure>) {
-    let (mut counts, mut groups, mut call) = (BTreeMap::new(), BTreeMap::<_, Vec<u64>>::new(), None);
+    let (mut counts, mut groups, mut call) = (BTreeMap::new(), BTreeMap::<_, Vec<(u64, bool)>>::new(), None);
+    let mut tour_thread = None;
     for line in trace.lines() {
         // 4711 fdatasync(7</place/records>) = 0
         let Some((thread, (syscall, _))) =
@@ -75,11 +78,12 @@ fn failures(trace: &str, dir: &Path, reopening: u64) -> (Vec<Failure>, Vec<Failu
         let count = *counts.entry((thread, syscall)).and_modify(|count| *count += 1).or_insert(1);
         if line.contains("\\2call") {
             call = Some(call.map_or(0, |call| call + 1));
+            tour_thread = Some(thread);
         } else if let Some((call, file)) = call.zip(file_of(line, dir))
             && !syscall.starts_with('<')
             && (call == reopening || !READS.contains(syscall))
         {
-            groups.entry((call, syscall, file)).or_default().push(count);
+            groups.entry((call, syscall, file)).or_default().push((count, tour_thread == Some(thread)));
         }
     }
     let (mut ends, mut others) = (Vec::new(), Vec::new());
@@ -89,8 +93,9 @@ fn failures(trace: &str, dir: &Path, reopening: u64) -> (Vec<Failure>, Vec<Failu
             _ if WRITES.contains(syscall) => &["EIO", "ENOSPC"],
             _ => &["EIO"],
         };
-        for (at, &count) in counts.iter().enumerate() {
-            let failure = |errno| Failure { call, syscall: syscall.into(), file: file.into(), count, errno };
+        for (at, &(count, is_on_tour)) in counts.iter().enumerate() {
+            let failure =
+                |errno| Failure { call, syscall: syscall.into(), file: file.into(), count, errno, is_on_tour };
             let list = if at == 0 || at + 1 == counts.len() { &mut ends } else { &mut others };
             list.extend(errnos.iter().copied().map(failure));
         }
@@ -142,9 +147,9 @@ impl<S: Subject> Trial<'_, S> {
         History::new(&self.setup.subject, self.setup.subject.empty(), SEED, self.setup.durable_writes)
     }
 
-    async fn inject(&self, Failure { call, syscall, count, errno, .. }: &Failure) -> Result<(), Violation> {
+    async fn inject(&self, Failure { call, syscall, count, errno, is_on_tour, .. }: &Failure) -> Result<(), Violation> {
         let inject = format!("--inject={syscall}:error={errno}:when={count}");
-        let run = self.run(*call, &[format!("--trace={syscall}"), inject.clone()])?;
+        let run = self.run(*call, *is_on_tour, &[format!("--trace={syscall}"), inject.clone()])?;
         let lines = syscalls::lines(&run.trace);
         if lines.iter().any(|(_, _, line)| line.ends_with("(INJECTED)") && file_of(line, &self.dir).is_none()) {
             // Another thread has reached the same count, and the error has hit the runtime or the test harness.
@@ -161,7 +166,7 @@ impl<S: Subject> Trial<'_, S> {
         let is_reported = run.lines.iter().any(|line| line == "failed");
         if syscall.ends_with("sync") && !is_reported && *call <= S::TOUR && self.setup.survives_power_loss {
             let options = [format!("--trace={}", syscalls::CALLS), format!("-s{}", syscalls::BYTES_SHOWN), inject];
-            self.judge_power_loss(&self.run(*call, &options)?).await?;
+            self.judge_power_loss(&self.run(*call, *is_on_tour, &options)?).await?;
         }
         Ok(())
     }
@@ -208,15 +213,15 @@ impl<S: Subject> Trial<'_, S> {
         Ok(())
     }
 
-    fn run(&self, last: u64, options: &[String]) -> Result<Run, Violation> {
+    fn run(&self, last: u64, is_on_tour: bool, options: &[String]) -> Result<Run, Violation> {
         let why = self.setup.why;
         let emptied = if self.dir.exists() { fs::remove_dir_all(&self.dir) } else { Ok(()) };
         why.ok("emptying a directory", emptied.and_then(|()| fs::create_dir(&self.dir)).map_err(Error::from))?;
         let mut strace: Vec<OsString> = ["strace", "-f", "--seccomp-bpf", "-qq", "-y", "-o"].map(OsString::from).into();
         strace.push(self.trace.clone().into());
         strace.extend(options.iter().map(OsString::from));
-        let last = last.to_string();
-        let job = ["tour".as_ref(), S::NAME.as_ref(), self.dir.as_os_str(), last.as_ref()];
+        let (last, is_on_tour) = (last.to_string(), is_on_tour.to_string());
+        let job = ["tour".as_ref(), S::NAME.as_ref(), self.dir.as_os_str(), last.as_ref(), is_on_tour.as_ref()];
         let (mut process, mut lines) = (self.setup.child.start(why, &job, &strace)?, Vec::new());
         let death = loop {
             match why.ok("reading the output of the child process", process.listen(SILENCE_MAX).map_err(Error::from))? {

@@ -21,13 +21,13 @@ const STARTUP_OPENS_MAX: usize = 256;
 const STARTUP_TRANSFERS_MAX: usize = 64;
 
 /// Stops at the first durable call from call `last` on, because later calls could overwrite what a swallowed error has left. Call 0
-/// opens the store, and the call after the tour reopens and reads it.
-pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64) {
+/// opens the store, and the call after the tour reopens and reads it. `is_target`: the error is meant for this thread.
+pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64, is_target: bool) {
     let Some(subject) = root.at(dir) else { return };
     if let Some(link) = redirect::link() {
         say_to_parent(&["link", &link.to_string_lossy()]);
     }
-    if let Err(error) = outrun_the_main_thread() {
+    if is_target && let Err(error) = outrun_the_main_thread() {
         broken("the suite can read and write /dev/null", &error.to_string());
     }
     say_to_parent(&["call", "0"]);
@@ -71,7 +71,8 @@ pub(crate) async fn run<S: Subject>(root: &S, dir: &Path, last: u64) {
 }
 
 /// strace fails a system call in every thread that reaches the given count, and a run is void if that hits the test harness. These
-/// calls make this thread's counts higher than any that the main thread has reached while starting.
+/// calls make this thread's counts higher than any that the main thread has reached while starting. They would attract the
+/// errors that are meant for a store's own threads, so those runs go without them.
 fn outrun_the_main_thread() -> io::Result<()> {
     for round in 0..STARTUP_OPENS_MAX {
         let mut null = File::options().read(true).write(true).open("/dev/null")?;

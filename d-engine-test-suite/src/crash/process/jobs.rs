@@ -25,7 +25,7 @@ pub(crate) async fn run_job<S: Subject>(root: &S, job: &[OsString]) {
         ("damage below", []) => answer(damage::judge(root, true).await),
         ("torn", [seed]) => answer(torn::judge(root, dir, number(seed)).await),
         ("full disk", []) => answer(full_disk::judge(root, dir).await),
-        ("tour", [calls]) => failed_methods::tour::run(root, dir, number(calls)).await,
+        ("tour", [calls, is_target]) => failed_methods::tour::run(root, dir, number(calls), *is_target == "true").await,
         ("failed calls", [seed]) => failed_calls::write_until_failure(root, dir, number(seed)).await,
         _ => say_to_parent(&["failed", "the child process received an unknown job"]),
     }
