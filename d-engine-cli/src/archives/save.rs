@@ -114,7 +114,7 @@ impl Write for StandardOutput {
 
 async fn download(connection: &Client, local: bool) -> Result<Download, Failure> {
     connection.download_snapshot(local).await.map_err(|error| match error {
-        ClientError::Unavailable { .. } if !local => {
+        ClientError::Unavailable { .. } if !local && Failure::of_tls(&error).is_none() => {
             let why = format!("{error}. Use --local to save one node's local state without a quorum");
             Failure::new(why).next("d-engine status")
         }

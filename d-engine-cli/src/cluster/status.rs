@@ -7,7 +7,7 @@ use d_engine::cluster::{FailureKind, NoteLevel};
 use d_engine_net::{ClientError, ClusterObserver, ClusterView, NodeView};
 
 use crate::common::client::ClientArguments;
-use crate::common::failure::{Failure, after_refused_connection, after_wrong_directory, awaits_repair};
+use crate::common::failure::{Failure, after_wrong_directory, awaits_repair};
 use crate::common::output::{Format, print, print_error, print_table};
 use crate::common::text::{readable, shortened};
 
@@ -77,14 +77,16 @@ pub(crate) async fn observe(client: &ClientArguments) -> Result<ClusterObserver,
         Err(error @ ClientError::Rejected { .. }) => Err(Failure::of_request(&error, "d-engine status")),
         Err(error) => {
             let endpoints = client.endpoints.join(", ");
-            if after_refused_connection(&error).is_none()
-                && let Some(address) = first_listening(&client.endpoints).await
-            {
+            if let Some(failure) = Failure::of_tls(&error) {
+                let why = format!("cannot get the status from {endpoints}: {}", failure.why);
+                return Err(Failure { why, ..failure });
+            }
+            if let Some(address) = first_listening(&client.endpoints).await {
                 // A node is running there, and its health check says what it waits for.
                 let why = format!("cannot get the status from {endpoints}: {error}");
                 return Err(Failure::new(why).next(format!("d-engine health {address}")));
             }
-            let next = after_refused_connection(&error).unwrap_or("d-engine serve --data DIR --id N --listen IP:PORT");
+            let next = "d-engine serve --data DIR --id N --listen IP:PORT";
             Err(Failure::new(format!("no response from {endpoints}: {error}")).next(next))
         }
     }

@@ -110,8 +110,26 @@ impl Failure {
                 Self { exit: Exit::Usage, ..failure.next("d-engine app status") }
             }
             ClientError::Rejected { .. } => Self { exit: Exit::Usage, ..failure.next("d-engine help") },
-            _ => failure.next(after_refused_connection(error).unwrap_or("d-engine status")),
+            _ => Self::of_tls(error).unwrap_or_else(|| failure.next("d-engine status")),
         }
+    }
+
+    /// A request that failed because of TLS on every node that the error names, so that a retry cannot help.
+    pub(crate) fn of_tls(error: &ClientError) -> Option<Self> {
+        let ClientError::Unavailable { why } = error else { return None };
+        // The error carries only text, in which the client has joined the causes of several nodes.
+        let kinds: Vec<FailureKind> = why.split("; at ").map(FailureKind::of_text).collect();
+        if !kinds.iter().all(|kind| kind.is_about_certificates()) {
+            return None;
+        }
+        let next = if kinds.contains(&FailureKind::TlsRequired) {
+            "d-engine status --tls-ca FILE"
+        } else if kinds.contains(&FailureKind::ClientCertificateRequired) {
+            "d-engine status --tls-cert FILE --tls-key FILE"
+        } else {
+            "d-engine doctor"
+        };
+        Some(Self::new(format!("the request failed and had no effect: {}", printable(why))).next(next))
     }
 
     /// Prints it as JSON or for people.
@@ -134,15 +152,6 @@ impl Failure {
 fn escaped(message: &str) -> String {
     let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
     message.split('\n').map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// What to try if a connection failed because a certificate is missing.
-pub(crate) fn after_refused_connection(error: &ClientError) -> Option<&'static str> {
-    match FailureKind::of_text(&error.to_string()) {
-        FailureKind::ClientCertificateRequired => Some("d-engine status --tls-cert FILE --tls-key FILE"),
-        FailureKind::TlsRequired => Some("d-engine status --tls-ca FILE"),
-        _ => None,
-    }
 }
 
 /// What to try after the leader has refused a change of the membership.

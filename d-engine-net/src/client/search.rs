@@ -44,12 +44,13 @@ impl Search {
     }
 
     /// Adds the other nodes' causes to the last error. That one may only say that a node is down, while another node has
-    /// reported that the quorum is lost.
+    /// reported that the quorum is lost. Each added cause starts with `; at `, where the CLI splits the message.
     pub(super) fn explain(self, last: ClientError) -> ClientError {
         let ClientError::Unavailable { mut why } = last else { return last };
         for (address, error) in self.errors.into_iter().rev().skip(1).take(CAUSES_MAX) {
             let cause = if let ClientError::Unavailable { why } = error { why } else { error.to_string() };
-            why += &if cause.contains(&address) { format!("; {cause}") } else { format!("; at {address}: {cause}") };
+            let cause = cause.replacen(&format!("connecting to {address}: "), "", 1);
+            why = format!("{why}; at {address}: {cause}");
         }
         ClientError::Unavailable { why }
     }
