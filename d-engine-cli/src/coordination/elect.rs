@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{Holding, Kind, connect, failed, hold, holder};
-use crate::common::failure::Failure;
+use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::Spelling;
 use crate::common::output::{Format, print, set_bytes};
 use crate::common::signals::until_ctrl_c;
@@ -49,7 +49,7 @@ pub(crate) async fn elect(Elect { name, value, spelling, holding }: Elect) -> Re
 
 async fn observe(name: &str, Holding { client, ttl, .. }: &Holding) -> Result<(), Failure> {
     let connection = connect(client, *ttl)?;
-    holder(&connection, Kind::Election, name).await?;
+    holder(&connection, Kind::Election, name).await.or_check("d-engine status")?;
     let look = |error| failed(error, "d-engine status");
     let mut observer = Observer::begin(&connection, name).await.map_err(look)?;
     show(observer.leader(), client.output);

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use d_engine::command::{AccessError, AccessNeed, AccessRights, KeySpan, Permissions};
 use d_engine::coordination::{Claim, CoordinationError, Elected, Lock};
 use d_engine::{KeyValue, KvRecord, Range};
-use d_engine_net::Client;
+use d_engine_net::{Client, ClientError, Reason};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -98,9 +99,10 @@ async fn claim_and_run(kind: Kind, name: &str, value: Bytes, holding: Holding) -
     let what = format!("{} {name}", kind.word());
     let look = format!("d-engine get --prefix {}", quoted(&kind.prefix(name)));
     let holder = tokio::select! {
-        holder = holder(&connection, kind, name) => holder?,
+        holder = holder(&connection, kind, name) => holder,
         signal = signals.end() => return Err(interrupted(&what, signal)),
     };
+    let holder = holder.map_err(|error| with_needed_grant(error, kind, name)).or_check("d-engine status")?;
     if let Some(holder) = holder.filter(|_| client.output == Format::Table) {
         print_error(format_args!("waiting for {what}, held by {}", shown(&holder.value)));
     }
@@ -111,7 +113,10 @@ async fn claim_and_run(kind: Kind, name: &str, value: Bytes, holding: Holding) -
             None => interrupt = Some(signals.end().await),
         }
     };
-    let claim = kind.claim(&connection, name, value, ttl, given_up).await.map_err(|error| failed(error, &look))?;
+    let claim = kind.claim(&connection, name, value, ttl, given_up).await.map_err(|error| match error {
+        CoordinationError::Store(error) => Failure::of_request(&with_needed_grant(error, kind, name), &look),
+        error => failed(error, &look),
+    })?;
     let Some(claim) = claim else {
         return Err(match interrupt {
             Some(signal) => interrupted(&what, signal),
@@ -145,9 +150,23 @@ fn connect(client: &ClientArguments, ttl: Duration) -> Result<Client, Failure> {
 }
 
 /// Who has it now. This is also how it shows soon that no node answers, or that the user may not do this.
-async fn holder(connection: &Client, kind: Kind, name: &str) -> Result<Option<KvRecord>, Failure> {
-    let claims = connection.range(Range::prefix(kind.prefix(name))).await.or_check("d-engine status")?;
+async fn holder(connection: &Client, kind: Kind, name: &str) -> Result<Option<KvRecord>, ClientError> {
+    let claims = connection.range(Range::prefix(kind.prefix(name))).await?;
     Ok(claims.records.into_iter().min_by_key(|claim| claim.create_revision))
+}
+
+/// Makes a denial name the permission that a claim requires. The node names only that of one request: reading the queue, or writing
+/// a key that differs on every run.
+fn with_needed_grant(error: ClientError, kind: Kind, name: &str) -> ClientError {
+    let ClientError::Rejected { why: Reason::Access(AccessError::Denied { user, has, .. }) } = error else {
+        return error;
+    };
+    let need = AccessNeed::Write(KeySpan::prefix(kind.prefix(name)));
+    let mut denial = Permissions::new(user, AccessRights::none()).denial(&need);
+    if let AccessError::Denied { has: listed, .. } = &mut denial {
+        *listed = has;
+    }
+    denial.into()
 }
 
 /// A lock or leadership that this process has.

@@ -54,6 +54,24 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
 }
 
 #[test]
+fn the_first_suggested_grant_suffices_for_a_command_that_reads_and_writes() {
+    let server = Server::temporary();
+    let admin = server.run(&["access", "on"]).ok();
+    let app = server.run_as(&admin, &["access", "grant", "app", "--read", "lock/readable/", "-o", "plain"]).ok();
+    let run_line = |token: &str, line: &str| {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        let mut command = d_engine(&arguments);
+        Ran::from(command.env("D_ENGINE_TOKEN", token).env("D_ENGINE_ENDPOINTS", &server.address).output().unwrap())
+    };
+    for (line, code) in [("cas k v --absent", 1), ("lock hidden true", 125), ("lock readable true", 125)] {
+        let denied = run_line(&app, line).failed(code, "requires write");
+        let suggested = denied.err.lines().find_map(|line| line.strip_prefix("try: d-engine ")).unwrap();
+        run_line(&admin, suggested).ok();
+        run_line(&app, line).ok();
+    }
+}
+
+#[test]
 fn a_token_file_is_read_however_it_was_saved_and_never_repeated() {
     let server = Server::temporary();
     let admin = server.run(&["access", "on", "--admin", "root"]).ok();

@@ -65,9 +65,16 @@ impl Permissions {
     /// the caller must look up the lease's keys.
     ///
     /// # Errors
-    /// Returns `Denied` for the first missing permission.
+    /// Returns `Denied` for the first missing permission. A missing write permission is reported before a read permission,
+    /// because the suggested grant includes read access.
     pub fn check(&self, needs: &[AccessNeed]) -> Result<(), AccessError> {
-        needs.iter().find(|need| !self.meets(need)).map_or(Ok(()), |need| Err(self.denial(need)))
+        let mut missing = needs.iter().filter(|need| !self.meets(need));
+        let Some(first) = missing.next() else { return Ok(()) };
+        let reported = match first {
+            AccessNeed::Read(_) => missing.find(|need| matches!(need, AccessNeed::Write(_))).unwrap_or(first),
+            _ => first,
+        };
+        Err(self.denial(reported))
     }
 
     fn meets(&self, need: &AccessNeed) -> bool {
