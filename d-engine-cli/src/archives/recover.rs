@@ -156,7 +156,9 @@ fn print_recovered(
 /// Why a stopped node's directory is not read or changed, and what to do.
 pub(super) fn refusal(error: &RebuildError) -> Failure {
     match error {
-        RebuildError::Startup(StartupError::Locked { .. }) => Failure::new(error).next("d-engine status"),
+        RebuildError::Startup(StartupError::Locked { path, .. }) => {
+            Failure::new(format!("{path} is in use by another process; stop the node first")).next("d-engine status")
+        }
         RebuildError::NotInPlace { made, .. } => Failure::new(error).next(format!("d-engine serve --data {made} …")),
         RebuildError::Startup(StartupError::HalfMade { .. }) => {
             Failure::new(error).next("d-engine snapshot restore --help")

@@ -101,7 +101,7 @@ fn a_stopped_nodes_directory_is_saved_and_left_as_it_is() {
     let save = |more: &[&str]| {
         run(&[&["snapshot", "save", "--dir", data.to_str().unwrap(), path.to_str().unwrap()], more].concat())
     };
-    save(&[]).failed(1, "in use by another process");
+    save(&[]).failed(1, "in use by another process; stop the node first");
     assert_eq!(server.terminate(), 0);
     save(&[]).ok();
     let view = json(&run(&["snapshot", "inspect", path.to_str().unwrap(), "-o", "json"]).ok());

@@ -214,7 +214,7 @@ fn the_survivor_of_three_becomes_a_cluster_with_all_data_and_grows_back() {
     cluster.servers.drain(..).for_each(Server::kill);
     let data = cluster.data(3);
     let flag = ["recover", "--force-new-cluster", text(&data)];
-    run(&[&flag[..], &["--yes"]].concat()).failed(1, "in use by another process");
+    run(&[&flag[..], &["--yes"]].concat()).failed(1, "in use by another process; stop the node first");
     let address = third.address.clone();
     third.kill();
     run(&flag).failed(2, "cannot ask for confirmation");
