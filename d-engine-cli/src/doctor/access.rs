@@ -1,4 +1,4 @@
-//! Checks that every port either requires TLS and authentication or listens on loopback.
+//! Checks that every port either requires TLS and authentication or listens on loopback, and that the user may run all checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,17 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
         };
         findings.push(Finding::ok(CHECK, found));
     }
+    let forbidden = evidence.nodes.iter().filter(|node| matches!(node.told, Err(Untold::Forbidden)));
+    findings.extend(forbidden.map(|node| missing_permission(node.node)));
     findings
+}
+
+fn missing_permission(node: u64) -> Finding {
+    let found = format!("node {node} reports host diagnostics only to admins and users with the monitor permission");
+    Finding::warning(CHECK, found)
+        .of([node])
+        .advice("pass such a user's token with --token-file or D_ENGINE_TOKEN:")
+        .next("d-engine doctor --token-file FILE")
 }
 
 /// Judges the ports of a node that has not started yet. Only a running cluster knows whether access control is on.

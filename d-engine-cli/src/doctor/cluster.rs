@@ -365,24 +365,17 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
         let version = &node.report.status.version;
         let id = node.node;
         let (found, advice) = match &node.told {
-            Ok(_) => continue,
+            // The check `access` reports a missing permission.
+            Ok(_) | Err(Untold::Forbidden) => continue,
             Err(Untold::Old) => (
                 format!("node {id} runs {version}, which does not report host diagnostics"),
                 "upgrade the node, or check its disk, clock, memory and file descriptors manually",
-            ),
-            Err(Untold::Forbidden) => (
-                format!("node {id} reports host diagnostics only to admins and users with the monitor permission"),
-                "pass such a user's token with --token-file or D_ENGINE_TOKEN:",
             ),
             Err(Untold::Lost(why)) => {
                 (format!("node {id} did not report host diagnostics: {why}"), "run `d-engine doctor` again")
             }
         };
-        let finding = Finding::warning(VERSIONS, found).of([id]).advice(advice);
-        findings.push(match node.told {
-            Err(Untold::Forbidden) => finding.next("d-engine doctor --token-file FILE"),
-            _ => finding,
-        });
+        findings.push(Finding::warning(VERSIONS, found).of([id]).advice(advice));
     }
     if let (true, Some(version)) = (findings.is_empty(), versions.keys().next()) {
         findings.push(Finding::ok(VERSIONS, format!("{} {version}", runs(&versions[version]))));

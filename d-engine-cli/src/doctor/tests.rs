@@ -239,7 +239,7 @@ fn nothing_is_guessed_about_a_node_that_does_not_tell() {
         "node 2 runs 0.3.0, which does not report host diagnostics",
     );
     nodes[1].1 = Err(Untold::Forbidden);
-    only(&evidence(nodes, &[]), Verdict::Warning, "versions", "node 2 reports host diagnostics only to admins");
+    only(&evidence(nodes, &[]), Verdict::Warning, "access", "node 2 reports host diagnostics only to admins");
     let mut nodes = healthy();
     nodes[1].0.status.version = "0.4.0".to_owned();
     only(&evidence(nodes, &[]), Verdict::Warning, "versions", "nodes 1 and 3 run 0.3.0, node 2 runs 0.4.0");
