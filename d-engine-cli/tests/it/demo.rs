@@ -16,7 +16,7 @@ fn a_small_demo_finds_everything_right() {
     assert_eq!((&found["nodes"], &found["lost_writes"], &found["wrong_reads"]), (&3.into(), &0.into(), &0.into()));
     assert_eq!((&found["digests_equal"], &found["wrong_events"]), (&true.into(), &0.into()), "{ran:?}");
     assert!(found["watched_events"].as_u64().unwrap() > 0, "{ran:?}");
-    assert!(found["history_operations"].as_u64().unwrap() > 0, "{ran:?}");
+    assert!(found["history_operations"].as_u64().unwrap() > 100, "{ran:?}");
     assert_eq!(found["not_linearizable"], 0, "{ran:?}");
     assert!(found["repaired_ms"].is_u64() && found["equal_after_repair"] == true, "{ran:?}");
     assert!(ran.err.contains("rejoined with a fresh copy") && !ran.err.contains("member replace"), "{ran:?}");

@@ -9,12 +9,16 @@ use std::time::{Duration, Instant};
 use d_engine_net::{Client, ClientError, GetResponse};
 use d_engine_test_suite::history::{Answer, Key, Operation, Seen, Value, judge};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+use super::DEADLINE;
 
 const CLIENTS: u32 = 6;
 const KEYS: Key = 4;
 /// Between two requests of a client: the search can handle about a thousand operations per key.
 const PAUSE: Duration = Duration::from_millis(10);
+/// Each client records at least this number of operations, so that the check is meaningful on a slow machine too.
+const OPERATIONS_MIN: usize = 20;
 /// Operations of one client, at most.
 const OPERATIONS_MAX: usize = 600;
 /// Steps of the search per key; more would take minutes.
@@ -47,11 +51,12 @@ impl History {
         Self { tasks, stop }
     }
 
-    /// Ends the clients and checks their answers.
+    /// Stops each client once it has recorded [`OPERATIONS_MIN`] operations, and checks the responses.
     pub(super) async fn end(mut self) -> Result<Checked, String> {
         self.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
-        while let Some(ended) = self.tasks.join_next().await {
+        let hung = || format!("a client of the linearizability check did not finish within {} s", DEADLINE.as_secs());
+        while let Some(ended) = timeout(DEADLINE, self.tasks.join_next()).await.map_err(|_| hung())? {
             operations
                 .extend(ended.map_err(|error| format!("a client task of the linearizability check failed: {error}"))??);
         }
@@ -76,7 +81,8 @@ impl Recorder {
     async fn run(self, stop: Arc<AtomicBool>) -> Result<Vec<Operation>, String> {
         let mut operations = Vec::new();
         let mut last_seen = None;
-        while operations.len() < OPERATIONS_MAX && !stop.load(Ordering::Relaxed) {
+        let wanted = || if stop.load(Ordering::Relaxed) { OPERATIONS_MIN } else { OPERATIONS_MAX };
+        while operations.len() < wanted() {
             let turn = operations.len();
             let key = (self.number + u32::try_from(turn).unwrap_or_default() / 3) % KEYS;
             let called = self.now();
