@@ -130,11 +130,11 @@ impl SweptStore {
 /// Removes the next records of the oldest removal, and returns whether it has more.
 fn advance(removal: &mut Removal, stored: &dyn KvView, mut left: usize, batch: &mut WriteBatch) -> Result<bool> {
     let mut records = removal.candidates(stored, &removal.first, &removal.last, Direction::Forward);
-    let mut bytes = 0;
+    let (start, mut bytes, mut has_more) = (batch.ops.len(), 0, false);
     while let Some((key, record)) = records.next()? {
         if left == 0 || bytes >= STEP_BYTES {
-            removal.first = user_key(&key);
-            return Ok(true);
+            (removal.first, has_more) = (user_key(&key), true);
+            break;
         }
         left -= 1;
         bytes += record.bytes().len();
@@ -142,7 +142,9 @@ fn advance(removal: &mut Removal, stored: &dyn KvView, mut left: usize, batch: &
             removal.remove(key, record, batch);
         }
     }
-    Ok(false)
+    // Separates the records, their history and the lease index, because stores write adjacent keys faster.
+    batch.ops[start..].sort_by_key(|(WriteOp::Put(key, _) | WriteOp::Delete(key))| key[0]);
+    Ok(has_more)
 }
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]

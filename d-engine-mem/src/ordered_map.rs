@@ -56,6 +56,8 @@ pub struct OrderedMap {
     /// See [`OrderedMap::memory_bytes`].
     bytes: usize,
     hashing: Hashing,
+    /// The chunk that the latest deletions have changed, until [`tidy`](Self::tidy). Always `None` between public calls.
+    untidy: Option<usize>,
 }
 
 impl OrderedMap {
@@ -90,7 +92,7 @@ impl OrderedMap {
         if !filling.is_empty() {
             chunks.push(chunk_of(&filling, &hashing, &mut bytes));
         }
-        Ok(Self { chunks: Arc::new(chunks), len, bytes, hashing })
+        Ok(Self { chunks: Arc::new(chunks), len, bytes, hashing, untidy: None })
     }
 
     /// Number of pairs.
@@ -159,7 +161,8 @@ impl OrderedMap {
     }
 
     fn put_pair(&mut self, pair: Pair<'_>, likely: Likely) -> Option<Handle> {
-        let (key, Likely { chunk: slot, head, hash }) = (pair.key(), likely);
+        let key = pair.key();
+        let Likely { chunk: slot, head, hash } = self.tidy_before(key, likely);
         let mut added = if let Pair::Long(handle) = pair { long_bytes(Some(handle)) } else { 0 };
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
@@ -202,31 +205,49 @@ impl OrderedMap {
     pub fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
         let old = self.value(key);
         self.delete(key, self.likely(key));
+        self.tidy();
         old
     }
 
+    /// The caller must [`tidy`](Self::tidy) the map after its last deletion.
     fn delete(&mut self, key: &[u8], likely: Likely) -> Option<Handle> {
+        let likely = if self.untidy == Some(likely.chunk) { likely } else { self.tidy_before(key, likely) };
         let Likely { chunk: slot, hash, .. } = likely;
-        // Looked up first: removing a key that is not there copies nothing.
+        // Looked up first, so that removing a missing key copies nothing.
         let (_, place) = self.find(key, likely)?;
         let chunks = Arc::make_mut(&mut self.chunks);
         let leaf = chunks.leaf_mut(slot);
-        let was_first = leaf.is_first(place);
-        let before = leaf.memory_bytes();
         let handle = leaf.remove(place, hash);
-        let (removed, added) = (before + long_bytes(handle.as_ref()), leaf.memory_bytes());
         self.len -= 1;
-        if leaf.len() == 0 {
-            chunks.remove(slot);
-            self.count_bytes(removed, 0);
-            return handle;
+        self.untidy = (leaf.len() > 0).then_some(slot);
+        let emptied = if leaf.len() == 0 { chunks.remove(slot).leaf.memory_bytes() } else { 0 };
+        self.count_bytes(emptied + long_bytes(handle.as_ref()), 0);
+        handle
+    }
+
+    /// Tidies the map, and returns where `key` belongs afterwards.
+    fn tidy_before(&mut self, key: &[u8], likely: Likely) -> Likely {
+        if self.untidy.is_none() {
+            return likely;
         }
-        if was_first {
+        self.tidy();
+        self.confirm(key, Some(likely))
+    }
+
+    /// Compacts or merges a chunk after consecutive deletions from it. Doing that after each one would copy a leaf about five times
+    /// while a range is deleted.
+    pub(crate) fn tidy(&mut self) {
+        let Some(slot) = self.untidy.take() else { return };
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let leaf = chunks.leaf_mut(slot);
+        let before = leaf.memory_bytes();
+        leaf.maybe_compact();
+        let after = leaf.memory_bytes();
+        if chunks[slot].first != chunks[slot].leaf.nth(0).key() {
             chunks.renew_first(slot);
         }
         let (unmerged, merged) = chunks.maybe_merge(slot, &self.hashing);
-        self.count_bytes(removed + unmerged, added + merged);
-        handle
+        self.count_bytes(before + unmerged, after + merged);
     }
 
     /// Applies the steps of a batch in order. Returns the long pairs that they took out of the map, so that a caller under a lock
@@ -244,6 +265,7 @@ impl OrderedMap {
                 taken.extend(self.write_one(op, likely.as_ref().map(|likely| likely[at])));
             }
         }
+        self.tidy();
     }
 
     /// A slower [`write`](OrderedMap::write) that leaves every pair that was taken out of the map in the batch, in place of its step.
@@ -258,6 +280,7 @@ impl OrderedMap {
                 None => {}
             }
         }
+        self.tidy();
     }
 
     /// Returns where `key` belongs now. `likely` is where it belonged before the latest writes.
@@ -330,7 +353,15 @@ impl KvView for OrderedMap {
     }
 
     fn visit_pairs(&self, range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
-        self.slices(range).for_each(|(key, value)| f(key, value));
+        let mut pairs = self.slices(range).peekable();
+        while pairs.peek().is_some() {
+            let group: [_; GROUP] = std::array::from_fn(|_| pairs.next());
+            // Loads the pairs back to back, so that their cache misses overlap.
+            for (key, value) in group.iter().flatten() {
+                std::hint::black_box((key.first().copied(), value.first().copied()));
+            }
+            group.into_iter().flatten().for_each(|(key, value)| f(key, value));
+        }
         true
     }
 }
@@ -392,6 +423,7 @@ mod tests {
     }
 
     fn check_shape(map: &OrderedMap) {
+        assert_eq!(map.untidy, None);
         assert_eq!(map.len(), map.chunks.iter().map(|chunk| chunk.leaf.len()).sum::<usize>());
         for (at, chunk) in map.chunks.iter().enumerate() {
             assert_eq!(map.chunks.head(at), chunks::head(&chunk.first));
@@ -511,6 +543,24 @@ mod tests {
                 map.remove(&key);
             }
             prop_assert_eq!(map.memory_bytes(), 0);
+        }
+
+        #[test]
+        fn consecutive_deletions_leave_a_tidy_map(
+            kept in prop::collection::vec(prop::bool::weighted(0.2), 0..120), is_descending: bool,
+        ) {
+            let mut model: Model = (0..kept.len() as u8).map(|n| (vec![n], vec![n; 510])).collect();
+            let mut map = OrderedMap::from_sorted(model.clone().into_iter().map(|(k, v)| Ok((k.into(), v.into())))).unwrap();
+            let (view, before, mut batch) = (map.clone(), model.clone(), WriteBatch::new());
+            model.retain(|key, _| kept[usize::from(key[0])]);
+            before.keys().filter(|key| !model.contains_key(*key)).for_each(|key| batch.delete(key.clone()));
+            if is_descending {
+                batch.ops.reverse();
+            }
+            map.write(&batch);
+            prop_assert_eq!(map.memory_bytes(), map.chunks.iter().map(|chunk| chunk.leaf.memory_bytes()).sum::<usize>());
+            same(&map, &model);
+            same(&view, &before);
         }
 
         #[test]

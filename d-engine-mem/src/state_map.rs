@@ -107,8 +107,10 @@ impl StateMap {
         let (ops, mut from_map, mut from_log) = (&batch.ops, Vec::new(), Vec::new());
         // The operations in `start..at` are for the map, which is faster with many at once.
         let (mut start, mut at) = (0, 0);
+        // A large deletion writes thousands of keys of one revision, which needs to be evicted only once.
+        let mut evicted: Option<u64> = None;
         while let Some(op) = ops.get(at) {
-            let Some((_, revision)) = keys::split(key_of(op)) else {
+            let Some((_, revision)) = keys::split(key_of(op)).filter(|(_, revision)| Some(*revision) != evicted) else {
                 at += 1;
                 continue;
             };
@@ -126,7 +128,7 @@ impl StateMap {
             for (key, value) in undo.evict(revision) {
                 self.map.insert(key, value);
             }
-            self.mapped_through = revision.max(self.mapped_through);
+            (self.mapped_through, evicted) = (revision.max(self.mapped_through), Some(revision));
             at += 1;
         }
         self.map.write_ops(&ops[start..], &mut from_map);

@@ -112,10 +112,6 @@ impl Leaf {
         (self.len() > 0).then(|| self.nth(0))
     }
 
-    pub(super) fn is_first(&self, place: usize) -> bool {
-        usize::from(self.order[0]) == place
-    }
-
     /// The rank of the first key that is not `before`, which holds for a leading part of the keys only.
     pub(super) fn partition_point(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         self.ranked().partition_point(|place| before(self.at(usize::from(*place)).key()))
@@ -248,13 +244,18 @@ impl Leaf {
         upper
     }
 
-    /// Takes out a pair that was found by its hash.
+    /// Removes a pair that was found by its hash. The leaf's memory stays the same until [`maybe_compact`](Leaf::maybe_compact).
     pub(super) fn remove(&mut self, place: usize, hash: u64) -> Option<Handle> {
         let (rank, len) = (self.ranked().iter().take_while(|other| usize::from(**other) != place).count(), self.len());
         self.order[rank..len].rotate_left(1);
         self.heads.remove(rank);
         self.places.remove(hash, place);
         self.pairs.clear(place)
+    }
+
+    /// Frees the space of removed pairs, if there is enough of it.
+    pub(super) fn maybe_compact(&mut self) {
+        self.pairs.maybe_rebuild();
     }
 
     /// Takes in the pairs of a leaf whose keys are above its own.

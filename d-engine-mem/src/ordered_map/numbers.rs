@@ -26,7 +26,8 @@ impl<'a> Numbers<'a> {
         })
     }
 
-    /// Replaces the number of `key`, which is at index `at` of the group. `None` stands for a missing key.
+    /// Replaces the number of `key`, which is at index `at` of the group. `None` stands for a missing key. After removing keys, call
+    /// [`OrderedMap::tidy`].
     pub(crate) fn update(&mut self, at: usize, key: &[u8], change: impl FnOnce(Option<u64>) -> Option<u64>) {
         let likely = self.map.confirm(key, Some(self.likely[at]));
         let old = self.map.number_at(key, likely);

@@ -151,8 +151,7 @@ impl Pairs {
     /// Puts a pair at a place. Returns the old handle, which may be slow to free.
     pub(super) fn set(&mut self, place: usize, pair: Pair<'_>) -> Option<Handle> {
         let old = self.slots[place];
-        let handle = self.handles.get_mut().and_then(|handles| handles[place].take());
-        self.needed -= old.needs();
+        let handle = self.clear(place);
         self.slots[place] = match pair {
             Pair::Short { key, value } => self.write(old, key, value),
             Pair::Long(handle) => {
@@ -164,9 +163,10 @@ impl Pairs {
         handle
     }
 
-    /// Frees a place; returns as [`set`](Pairs::set) does.
+    /// Frees a place without rebuilding the arena, and returns the old handle.
     pub(super) fn clear(&mut self, place: usize) -> Option<Handle> {
-        self.set(place, Pair::Short { key: &[], value: &[] })
+        self.needed -= std::mem::take(&mut self.slots[place]).needs();
+        self.handles.get_mut().and_then(|handles| handles[place].take())
     }
 
     /// Writes over the `old` pair if there is room and no view shares it, else at the end.
@@ -184,7 +184,7 @@ impl Pairs {
         Slot { at: self.arena.push([key, value], slot.needs()) as u32, ..slot }
     }
 
-    fn maybe_rebuild(&mut self) {
+    pub(super) fn maybe_rebuild(&mut self) {
         let len = self.arena.len();
         let unused = len.saturating_sub(self.needed);
         // Rebuilding frees nothing that a view holds, so under a view it waits until half is unused.

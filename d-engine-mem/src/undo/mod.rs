@@ -58,7 +58,7 @@ impl UndoLog {
         {
             (last, count) = (revision, count + len);
         }
-        let mut versions = Vec::with_capacity(count);
+        let mut versions = Vec::with_capacity(count / 2);
         versions.extend(ops[..count].iter().filter_map(Version::of));
         for group in versions.chunks(GROUP) {
             let mut newest = Numbers::prefetch(&mut self.newest, group.iter().map(|version| version.stem));
@@ -87,14 +87,15 @@ impl UndoLog {
             }
             rest.start += own.count() as u64;
         }
-        for start in (self.pages.positions().start..rest.start).step_by(GROUP) {
-            let group = start..rest.start.min(start + GROUP as u64);
-            let stem = |position: u64| self.pages.version(position).0;
-            let mut newest = Numbers::prefetch(&mut self.newest, group.clone().map(stem));
-            for (at, position) in group.enumerate() {
-                newest.update(at, stem(position), |newest| newest.filter(|newest| *newest != position));
-            }
+        // Only keys that lose their last version leave the index.
+        let newest: Vec<u64> =
+            (self.pages.positions().start..rest.start).filter(|at| self.pages.is_newest(*at)).collect();
+        for group in newest.chunks(GROUP) {
+            let stems = group.iter().map(|position| self.pages.version(*position).0);
+            let mut index = Numbers::prefetch(&mut self.newest, stems.clone());
+            stems.enumerate().for_each(|(at, stem)| index.update(at, stem, |_| None));
         }
+        self.newest.tidy();
         self.pages.remove_before(rest.start, taken);
         count
     }

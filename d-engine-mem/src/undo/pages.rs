@@ -17,12 +17,17 @@ pub(super) const STEM_LEN_MAX: usize = u8::MAX as usize;
 pub(super) const SPAN_MAX: u64 = 1 << 31;
 /// The reference count and allocator headers of a long value.
 const LONG_OVERHEAD: usize = 96;
+/// A page's bytes are allocated in multiples of this size, so that a new page fits where an old one was freed.
+const ALLOCATION_STEP: usize = 256;
 
+const _: () = assert!(PAGE_LEN <= u64::BITS as usize, "each version needs a bit");
 const _: () = assert!(PAGE_LEN * (STEM_LEN_MAX + SHORT_VALUE_MAX) <= u16::MAX as usize, "offsets must fit in a slot");
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pages {
     pages: VecDeque<Arc<Page>>,
+    /// For each page, one bit per version that is no longer its key's newest. Inside a page, setting one could copy the page.
+    superseded: VecDeque<u64>,
     positions: Range<u64>,
     last_revision: u64,
     bytes: usize,
@@ -76,10 +81,14 @@ impl Pages {
             Some((level, skipped_to)) if self.slot(skipped_to).level == level => (self.skip(skipped_to), level + 1),
             _ => (previous, 0),
         };
+        if let Some((number, at)) = previous.map(|previous| self.locate(previous)) {
+            self.superseded[number] |= 1 << at;
+        }
         let position = self.positions.end;
         let (number, at) = self.locate(position);
         if at == 0 {
-            let bytes = Vec::with_capacity(self.pages.back().map_or(0, |page| page.bytes.len() * 17 / 16));
+            let bytes = Vec::with_capacity(self.pages.back().map_or(0, |page| page.bytes.capacity()));
+            self.superseded.push_back(0);
             self.pages.push_back(Arc::new(Page { slots: [Slot::default(); PAGE_LEN], bytes, long: Vec::new() }));
             self.bytes += size_of::<Page>();
         }
@@ -96,7 +105,7 @@ impl Pages {
         let (end, stem_len) = (page.bytes.len() as u16, stem.len() as u8);
         page.slots[at] = Slot { revision: revision as u32, previous, skip, end, stem_len, level };
         if at + 1 == PAGE_LEN {
-            page.bytes.shrink_to_fit();
+            page.bytes.shrink_to(page.bytes.len().next_multiple_of(ALLOCATION_STEP));
         }
         self.bytes += stem.len() + value.len();
         (self.positions.end, self.last_revision) = (position + 1, revision);
@@ -115,9 +124,16 @@ impl Pages {
             if at + 1 == PAGE_LEN {
                 self.bytes -= size_of::<Page>() + page.bytes.len();
                 self.pages.pop_front();
+                self.superseded.pop_front();
             }
             self.positions.start += 1;
         }
+    }
+
+    /// Whether no later version has the same stem.
+    pub(super) fn is_newest(&self, position: u64) -> bool {
+        let (number, at) = self.locate(position);
+        self.superseded[number] & 1 << at == 0
     }
 
     pub(super) fn revision(&self, position: u64) -> u64 {

@@ -18,6 +18,13 @@ enum Found {
     List(Range<u64>),
 }
 
+impl Found {
+    fn position(&self) -> u64 {
+        let (Self::Version(position) | Self::List(Range { start: position, .. })) = self;
+        *position
+    }
+}
+
 impl UndoLog {
     pub(crate) fn value(&self, key: &[u8]) -> Option<Bytes> {
         let (prefix, revision) = keys::split(key).filter(|(_, revision)| !self.evicted.contains(revision))?;
@@ -104,8 +111,7 @@ impl UndoLog {
     }
 
     fn revision_of(&self, found: &Found) -> u64 {
-        let (Found::Version(position) | Found::List(Range { start: position, .. })) = found;
-        self.pages.revision(*position)
+        self.pages.revision(found.position())
     }
 
     fn append_list(&self, positions: Range<u64>, list: &mut Vec<u8>) {
@@ -117,6 +123,10 @@ impl UndoLog {
         let mut pairs = Vec::with_capacity(found.len());
         let (mut keys, mut values) = (Vec::<u8>::new(), Vec::<u8>::new());
         for group in found.chunks(GROUP) {
+            // Old pages are not cached, and loads that follow each other directly overlap.
+            for found in group {
+                std::hint::black_box(self.pages.version(found.position()).0.first().copied());
+            }
             let mut parts: [(usize, usize, Option<&Bytes>); GROUP] = [(0, 0, None); GROUP];
             for (found, (key_len, value_len, long)) in group.iter().zip(&mut parts) {
                 let before = (keys.len(), values.len());
