@@ -115,7 +115,8 @@ impl Deferred {
     }
 }
 
-fn list_key(user_key: &[u8], list: &mut Vec<u8>) {
+/// Appends a key to the list of a revision.
+pub(crate) fn list_key(user_key: &[u8], list: &mut Vec<u8>) {
     list.extend_from_slice(&(user_key.len() as u32).to_le_bytes());
     list.extend_from_slice(user_key);
 }

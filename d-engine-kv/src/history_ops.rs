@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use d_engine_core::{SHORT_VALUE_MAX, WriteBatch, WriteOp};
 
+use crate::deferred::list_key;
 use crate::layout::{put_revision_key, put_version_key};
 
 /// Operations that have not been added to a batch yet.
@@ -31,12 +32,7 @@ impl<'a> HistoryOps<'a> {
 
     pub(crate) fn put_list<'k>(&mut self, revision: u64, user_keys: impl Iterator<Item = &'k [u8]>) {
         let key_len = self.append(|out| put_revision_key(out, revision));
-        let len = self.append(|out| {
-            for key in user_keys {
-                out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-                out.extend_from_slice(key);
-            }
-        });
+        let len = self.append(|out| user_keys.for_each(|key| list_key(key, out)));
         self.ops.push((key_len, Op::PutList(len)));
     }
 
@@ -61,6 +57,8 @@ impl<'a> HistoryOps<'a> {
                 Bytes::copy_from_slice(&bytes)
             }
         };
+        // The spare room is for the tables and the bookkeeping, which follow.
+        batch.ops.reserve(self.ops.len() + 8);
         batch.ops.extend(self.ops.into_iter().map(|(key_len, op)| match op {
             Op::PutVersion(value) => {
                 WriteOp::Put(next(key_len, value.map_or(0, Bytes::len)), value.cloned().unwrap_or_default())

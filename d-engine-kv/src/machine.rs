@@ -231,7 +231,7 @@ impl KvStateMachine {
                 batch.put(key, value);
             }
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
-            let removal = live.retention.plan_with_chunk(&*self.store, holds, evaluated.changes.len(), &mut batch)?;
+            let removal = live.retention.plan_with_chunk(&*self.store, holds, &evaluated.changes, &mut batch)?;
             if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
                 holds.interrupt();
             }

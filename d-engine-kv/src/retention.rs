@@ -21,7 +21,9 @@ use crate::tables::Kept;
 const REMOVED_PER_STEP: usize = 1_024;
 /// The maximum number of steps per tick.
 const STEPS_PER_TICK: usize = 24;
-/// Changes that a chunk removes at most.
+/// Small chunks pool their shares of the removal until they reach this many changes, because each removal has a fixed cost.
+const REMOVED_PER_CHUNK_MIN: usize = 512;
+/// The maximum number of changes that a chunk removes.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
 /// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one step.
 /// Other changes do not count, so a node that is over its quota frees memory quickly.
@@ -36,8 +38,10 @@ pub(crate) struct Retention {
     revision: u64,
     removal: Removal,
     size: HistorySize,
-    /// The puts in the chunks that have removed history since the last tick.
+    /// The puts since the last tick, in chunks that had history to remove.
     puts: usize,
+    /// The number of changes that earlier chunks have left for the next one to remove.
+    owed: usize,
 }
 
 /// How far the removal has come.
@@ -58,7 +62,7 @@ impl Retention {
             holds.resume(kept.compacted);
         }
         let size = HistorySize::new(kept.map_or(revision, |kept| kept.compacted), revision);
-        Self { kept, revision, removal: Removal::default(), size, puts: 0 }
+        Self { kept, revision, removal: Removal::default(), size, puts: 0, owed: 0 }
     }
 
     pub(crate) fn kept(&self) -> Option<Kept> {
@@ -70,16 +74,23 @@ impl Retention {
         self.size.total()
     }
 
-    /// Adds the removal of some compacted history to the batch of a chunk. It removes more than the chunk adds, so that removal
+    /// Adds the removal of some compacted history to the batch of a chunk. Chunks remove more than they add, so that removal
     /// keeps up with any load. Pass the result to [`written`](Self::written) once the batch is written.
     pub(crate) fn plan_with_chunk(
-        &self,
+        &mut self,
         store: &dyn KvStore,
         holds: &Holds,
-        changes: usize,
+        changes: &[Change],
         batch: &mut WriteBatch,
     ) -> Result<Option<Removal>> {
-        self.plan(store, holds, (2 * changes + 16).min(REMOVED_PER_CHUNK_MAX), batch)
+        let Some(last) = self.removable_through(holds) else { return Ok(None) };
+        self.puts += changes.iter().filter(|change| change.record.is_some()).count();
+        self.owed += 2 * changes.len() + 16;
+        if self.owed < REMOVED_PER_CHUNK_MIN && (self.owed as u64) < last.saturating_sub(self.removal.through) {
+            return Ok(None);
+        }
+        let owed = std::mem::take(&mut self.owed);
+        self.plan(store, holds, owed.min(REMOVED_PER_CHUNK_MAX), batch)
     }
 
     /// Records a chunk that was written. `kept` and `revision` describe the state after it.
@@ -93,7 +104,6 @@ impl Retention {
         (self.kept, self.revision) = (kept, revision);
         if let Some(removal) = removal {
             self.removed(removal);
-            self.puts += changes.iter().filter(|change| change.record.is_some()).count();
         }
         let Some(kept) = kept else { return };
         holds.resume(kept.compacted);
