@@ -168,10 +168,15 @@ impl Leases {
         if let Some(lease) = self.leases.get_mut(&to) {
             lease.keys += 1;
         }
-        if let Some(lease) = self.leases.get_mut(&from) {
-            lease.keys -= 1;
+        self.remove_keys(from, 1);
+    }
+
+    /// Records that `count` keys no longer belong to lease `id`, which may be 0.
+    pub(crate) fn remove_keys(&mut self, id: u64, count: u64) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.keys -= count;
             if lease.keys == 0 && lease.owned {
-                self.emptied.push(from);
+                self.emptied.push(id);
             }
         }
     }

@@ -299,21 +299,28 @@ impl<'a> Overlay<'a> {
         let removal = Removal { revision, lease, keeps_history, ..Removal::default() };
         let room = self.deferred.last().map_or_else(|| (self.deferral.room)(keeps_history), Deferred::room_left);
         let mut deletion = Deferred::new(removal, self.changes.len(), expected as usize, room);
+        // Adjacent keys often share a lease, which is then looked up once.
+        let (mut run_lease, mut run_len): (u64, u64) = (0, 0);
+        let mut take = |own_lease: u64| {
+            let is_deleted = lease == 0 || own_lease == lease;
+            if is_deleted && own_lease != run_lease {
+                leases.remove_keys(std::mem::replace(&mut run_lease, own_lease), std::mem::take(&mut run_len));
+            }
+            run_len += u64::from(is_deleted);
+            is_deleted
+        };
         // Other writes wait for this loop, and copying the records would take most of its time.
         let is_visited = prevs.is_none()
             && walk.visit(|key, record| {
-                let own_lease = Record::lease_of(record)?;
-                if lease == 0 || own_lease == lease {
-                    leases.move_key(own_lease, 0);
+                if take(Record::lease_of(record)?) {
                     deletion.add(&key[1..], record.len(), || Bytes::copy_from_slice(record));
                 }
                 Ok(())
             })?;
         if !is_visited {
             walk.each(&mut |mut key, record| {
-                if lease == 0 || record.lease == lease {
+                if take(record.lease) {
                     key.advance(1);
-                    leases.move_key(record.lease, 0);
                     if let Some(prevs) = &mut prevs {
                         prevs.push(record.clone().with_key(key.clone()));
                     }
@@ -322,6 +329,7 @@ impl<'a> Overlay<'a> {
                 Ok(true)
             })?;
         }
+        leases.remove_keys(run_lease, run_len);
         let count = deletion.count;
         if count > 0 {
             deletion.finish();
@@ -502,14 +510,16 @@ impl Walk<'_> {
         }
         let (mut changed, mut is_visited, mut result) = (self.changed.clone(), false, Ok(()));
         let mut emit = |key: &[u8], record: Option<&[u8]>| {
-            if let Some(record) = record.filter(|_| result.is_ok()) {
-                result = f(key, record);
+            if let Some(Err(error)) = record.filter(|_| result.is_ok()).map(|record| f(key, record)) {
+                result = Err(error);
             }
         };
         self.store.with_view(&mut |view| {
             is_visited = view.visit_pairs(self.range.behind(None, Direction::Forward), &mut |key, stored| {
                 let mut is_replaced = false;
-                while let Some((next, record)) = changed.next_if(|(next, _)| next[..] <= *key) {
+                while changed.peek().is_some_and(|(next, _)| next[..] <= *key)
+                    && let Some((next, record)) = changed.next()
+                {
                     is_replaced = next == key;
                     emit(&next, record.map(Record::into_bytes).as_deref());
                 }

@@ -99,11 +99,12 @@ impl Record {
             None => return Err(damaged()),
         }
         let mut at = 1;
-        let create_revision = read_varint(bytes, &mut at)?;
-        let changed = read_varint(bytes, &mut at)?;
+        let mut next = || read_varint(bytes, &mut at);
+        let [Some(create_revision), Some(changed), Some(version), Some(lease)] = [next(), next(), next(), next()]
+        else {
+            return Err(damaged());
+        };
         let mod_revision = create_revision.checked_add(changed).ok_or_else(damaged)?;
-        let version = read_varint(bytes, &mut at)?;
-        let lease = read_varint(bytes, &mut at)?;
         Ok(([create_revision, mod_revision, version, lease], at))
     }
 
@@ -138,23 +139,24 @@ fn write_varint(out: &mut [u8], mut number: u64) -> usize {
     len + 1
 }
 
-fn read_varint(bytes: &[u8], at: &mut usize) -> Result<u64> {
+#[inline]
+fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let mut number = 0;
     for place in 0..LONGEST_VARINT {
-        let byte = *bytes.get(*at).ok_or_else(damaged)?;
+        let byte = *bytes.get(*at)?;
         *at += 1;
         let bits = u64::from(byte & 0x7f);
         let overflows = place == LONGEST_VARINT - 1 && byte > 1;
         let overlong = place > 0 && byte == 0;
         if overflows || overlong {
-            return Err(damaged());
+            return None;
         }
         number |= bits << (7 * place);
         if byte < 0x80 {
-            return Ok(number);
+            return Some(number);
         }
     }
-    Err(damaged())
+    None
 }
 
 #[cfg(test)]
