@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::large::Reply;
 use super::metrics::Counted;
 use crate::backend::{Backend, Call, Messages, Result, errors};
-use crate::services::{Extended, auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
+use crate::services::{Extended, WatchReply, auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
 
 pub(super) struct Method {
     pub(super) service: &'static str,
@@ -203,6 +203,12 @@ trait Response {
 impl<T: Message> Response for T {
     fn encoded(&self) -> Vec<u8> {
         self.encode_to_vec()
+    }
+}
+
+impl Response for WatchReply {
+    fn encoded(&self) -> Vec<u8> {
+        self.encode()
     }
 }
 

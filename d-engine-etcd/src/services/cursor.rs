@@ -10,16 +10,18 @@ use d_engine_net::admission::AdmittedWatch;
 use d_engine_net::{WatchProgress, WatchStream, watch_queue_with_progress};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
-use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::backend::convert::{etcd_revision, key_value, machine_revision};
+use super::events::Events;
+use crate::backend::convert::{etcd_revision, key_value};
 use crate::backend::{Backend, Call, Result, errors};
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 
 /// No further revision is read while events of this many bytes wait.
 const BATCH_BYTES: usize = 64 << 10;
+/// A revision counts as at least this many bytes, so that a batch also ends if the filters remove every event.
+const REVISION_BYTES_MIN: usize = 32;
 
 pub(super) struct Cursor {
     backend: Arc<Backend>,
@@ -28,11 +30,13 @@ pub(super) struct Cursor {
     progress: WatchProgress,
     /// Completes when the right to watch is taken away.
     refused: BoxFuture<'static, ClientError>,
-    /// Whole revisions that were not taken yet, and their bytes.
-    events: Vec<Event>,
+    /// The types of events to leave out.
+    filters: Vec<i32>,
+    /// Whole revisions that were not taken yet, and their size.
+    events: Vec<Events>,
     bytes: usize,
     /// The beginning of the next revision.
-    partial: Vec<Event>,
+    partial: Vec<Events>,
     /// Every event up to this revision was taken or is in `events`.
     through: u64,
     /// Progress is requested until `through` reaches this.
@@ -68,6 +72,7 @@ impl Cursor {
             messages,
             progress,
             refused,
+            filters: Vec::new(),
             events: Vec::new(),
             bytes: 0,
             partial: Vec::new(),
@@ -76,6 +81,11 @@ impl Cursor {
             end: None,
             _counted: counted,
         })
+    }
+
+    /// Applies etcd's filters. Each has the number of the event type that it removes.
+    pub(super) fn with_filters(self, filters: Vec<i32>) -> Self {
+        Self { filters, ..self }
     }
 
     /// The revision up to which all events have been read.
@@ -118,17 +128,14 @@ impl Cursor {
                 self.advance_to(self.wanted);
             }
             WatchMessage::Changes { revision, changes, more } => {
-                self.partial.extend(changes.into_iter().filter_map(|change| event(change, revision)));
+                let events = changes.into_iter().filter_map(|change| event(change, revision));
+                let events: Vec<Event> = events.filter(|event| !self.filters.contains(&event.r#type)).collect();
+                if !events.is_empty() {
+                    self.partial.push(Events::new(revision, &events));
+                }
                 if !more {
-                    self.bytes += self.partial.iter().map(Event::encoded_len).sum::<usize>();
-                    // A revision can have a million events, so the earlier ones are moved in front of it instead of copying it.
-                    let mut events = std::mem::take(&mut self.partial);
-                    if events.len() > self.events.len() {
-                        events.splice(..0, self.events.drain(..));
-                        self.events = events;
-                    } else {
-                        self.events.append(&mut events);
-                    }
+                    self.bytes += self.partial.iter().map(Events::len).sum::<usize>().max(REVISION_BYTES_MIN);
+                    self.events.extend(std::mem::take(&mut self.partial));
                     (self.through, self.has_reopened) = (revision, false);
                 }
             }
@@ -146,9 +153,9 @@ impl Cursor {
     }
 
     /// Takes the events up to a revision.
-    pub(super) fn take(&mut self, last: u64) -> Vec<Event> {
-        let later = self.events.split_off(self.events.partition_point(|event| revision_of(event) <= last));
-        self.bytes = later.iter().map(Event::encoded_len).sum();
+    pub(super) fn take(&mut self, last: u64) -> Vec<Events> {
+        let later = self.events.split_off(self.events.partition_point(|events| events.revision <= last));
+        self.bytes = later.iter().map(Events::len).sum();
         std::mem::replace(&mut self.events, later)
     }
 
@@ -166,7 +173,9 @@ impl Cursor {
         poll_fn(|context| {
             self.fill(context);
             Poll::Ready(match self.end() {
-                None if self.has_events() => Ok(Some(self.take(u64::MAX))),
+                None if self.has_events() => {
+                    Ok(Some(self.take(u64::MAX).into_iter().flat_map(Events::decode).collect()))
+                }
                 None => return Poll::Pending,
                 Some(End::Compacted(_)) => Ok(None),
                 Some(End::Refused(status)) => Err(status),
@@ -175,10 +184,6 @@ impl Cursor {
         })
         .await
     }
-}
-
-pub(super) fn revision_of(event: &Event) -> u64 {
-    event.kv.as_ref().and_then(|kv| machine_revision(kv.mod_revision)).unwrap_or(0)
 }
 
 fn begin(watch: &mut AdmittedWatch, from_revision: u64) -> (WatchStream, WatchProgress) {

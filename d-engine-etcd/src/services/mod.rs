@@ -6,6 +6,7 @@ mod claim;
 pub(crate) mod cluster;
 pub(crate) mod coordination;
 mod cursor;
+mod events;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
@@ -17,6 +18,7 @@ pub(crate) mod txn;
 pub(crate) mod watch;
 
 pub(crate) use additions::Extended;
+pub(crate) use events::WatchReply;
 pub(crate) use selection::{Measured, RESPONSE_BYTES_MAX, Records};
 
 /// A response whose long lists of records are read while it is sent.

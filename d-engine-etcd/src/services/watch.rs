@@ -9,25 +9,24 @@ use std::time::Duration;
 use d_engine::ReadMode;
 use d_engine::command::KvWatch;
 use futures_util::{StreamExt as _, stream};
-use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 
-use super::cursor::{Cursor, End, revision_of};
+use super::cursor::{Cursor, End};
+use super::events::{Events, WatchReply, fragments};
 use crate::backend::convert::{ZERO, etcd_revision, machine_revision, span};
 use crate::backend::{Call, Messages, Result, errors};
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::proto::mvccpb::Event;
 
 /// Between two progress notifications to a quiet watch; what Kubernetes asks of etcd.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 /// The id of a response that is about no single watch.
 const NO_WATCH: i64 = -1;
 
-pub(crate) fn watch(call: Call, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+pub(crate) fn watch(call: Call, requests: Messages<WatchRequest>) -> Messages<WatchReply> {
     let (wake, woken) = mpsc::unbounded_channel();
     let mut ticks = interval_at(Instant::now() + NOTIFY_INTERVAL, NOTIFY_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -59,7 +58,7 @@ struct Watches {
     ticks: Interval,
     barrier: Option<Barrier>,
     /// The responses of one step.
-    outbox: VecDeque<WatchResponse>,
+    outbox: VecDeque<WatchReply>,
 }
 
 struct Watch {
@@ -82,7 +81,7 @@ struct Barrier {
 }
 
 impl Watches {
-    async fn next(&mut self) -> Result<WatchResponse> {
+    async fn next(&mut self) -> Result<WatchReply> {
         loop {
             self.maybe_answer_progress();
             if let Some(response) = self.outbox.pop_front() {
@@ -120,14 +119,14 @@ impl Watches {
         let created = WatchResponse { created: true, ..self.response(NO_WATCH, revisions.current) };
         let cursor = match open(&self.call, &request, from_revision, self.watches.contains_key(&request.watch_id)).await
         {
-            Ok(cursor) => cursor,
+            Ok(cursor) => cursor.with_filters(std::mem::take(&mut request.filters)),
             Err(cancel_reason) => {
-                self.outbox.push_back(WatchResponse { canceled: true, cancel_reason, ..created });
+                self.outbox.push_back(WatchResponse { canceled: true, cancel_reason, ..created }.into());
                 return Ok(());
             }
         };
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
-        self.outbox.push_back(WatchResponse { watch_id: id, ..created });
+        self.outbox.push_back(WatchResponse { watch_id: id, ..created }.into());
         // The machine may have compacted events in memory still; clients rely on the refusal.
         if from_revision < revisions.first {
             return self.end(id, End::Compacted(revisions.first), revisions.current);
@@ -152,7 +151,8 @@ impl Watches {
     async fn cancel(&mut self, watch_id: i64) -> Result<()> {
         if self.watches.remove(&watch_id).is_some() {
             let header = self.call.local_header().await?;
-            self.outbox.push_back(WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() });
+            self.outbox
+                .push_back(WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() }.into());
         }
         Ok(())
     }
@@ -163,31 +163,23 @@ impl Watches {
         watch.waker.is_queued.store(false, Ordering::SeqCst);
         let is_full = watch.cursor.fill(&mut Context::from_waker(&Waker::from(Arc::clone(&watch.waker))));
         let last = self.barrier.as_ref().map_or(u64::MAX, |barrier| barrier.revision);
-        let mut events = watch.cursor.take(last);
+        let events = watch.cursor.take(last);
         if is_full && !watch.cursor.has_events() {
             watch.waker.wake_by_ref();
         }
-        // A filter has the number of the type of event that it removes.
-        events.retain(|event| !watch.request.filters.contains(&event.r#type));
         watch.is_quiet &= events.is_empty();
         let (through, end, may_split) = (watch.cursor.through().min(last), watch.cursor.end(), watch.request.fragment);
         let notifies = end.is_none() && watch.notify_at.take_if(|revision| *revision <= through).is_some();
         // As in etcd, the past comes in batches and each later revision alone: some clients read only the first event of a response.
         let created_at = watch.created_at;
-        let batch_of = |event: &Event| revision_of(event).max(created_at).min(through);
+        let batch_of = |events: &Events| events.revision.max(created_at).min(through);
         let mut events = events.into_iter();
         while let Some(revision) = events.as_slice().first().map(batch_of) {
             let len = events.as_slice().partition_point(|event| batch_of(event) == revision);
-            // Collecting the whole iterator reuses its buffer.
-            let batch = if len == events.len() {
-                std::mem::take(&mut events).collect()
-            } else {
-                events.by_ref().take(len).collect()
-            };
-            self.send(id, revision, batch, may_split);
+            self.send(id, revision, events.by_ref().take(len).collect(), may_split);
         }
         if notifies {
-            self.outbox.push_back(self.response(id, through));
+            self.outbox.push_back(self.response(id, through).into());
         }
         if let Some(barrier) = self.barrier.as_mut().filter(|_| through == last || end.is_some()) {
             barrier.behind.remove(&id);
@@ -195,33 +187,23 @@ impl Watches {
         end.map_or(Ok(()), |end| self.end(id, end, through))
     }
 
-    fn send(&mut self, id: i64, revision: u64, events: Vec<Event>, may_split: bool) {
-        let mut response = self.response(id, revision);
-        if !may_split {
-            return self.outbox.push_back(WatchResponse { events, ..response });
+    fn send(&mut self, id: i64, revision: u64, events: Vec<Events>, may_split: bool) {
+        let parts = if may_split { fragments(events, self.call.request_bytes()) } else { vec![events] };
+        for (left, events) in (0..parts.len()).rev().zip(parts) {
+            let response = WatchResponse { fragment: left > 0, ..self.response(id, revision) };
+            self.outbox.push_back(WatchReply { response, events });
         }
-        let mut bytes = 0;
-        for event in events {
-            let len = event.encoded_len();
-            if bytes > 0 && bytes + len > self.call.request_bytes() {
-                let full = std::mem::replace(&mut response, self.response(id, revision));
-                self.outbox.push_back(WatchResponse { fragment: true, ..full });
-                bytes = 0;
-            }
-            bytes += len;
-            response.events.push(event);
-        }
-        self.outbox.push_back(response);
     }
 
     fn end(&mut self, id: i64, end: End, revision: u64) -> Result<()> {
         self.watches.remove(&id);
         let canceled = WatchResponse { canceled: true, ..self.response(id, revision) };
-        self.outbox.push_back(match end {
+        let response = match end {
             End::Compacted(first) => WatchResponse { compact_revision: etcd_revision(first), ..canceled },
             End::Refused(status) => WatchResponse { cancel_reason: reason(&status), ..canceled },
             End::Stopped => return Err(errors::STOPPED.into()),
-        });
+        };
+        self.outbox.push_back(response.into());
         Ok(())
     }
 
@@ -241,7 +223,7 @@ impl Watches {
         let is_over = |barrier: &mut Barrier| barrier.behind.is_empty() || barrier.since.elapsed() > NOTIFY_INTERVAL;
         let Some(barrier) = self.barrier.take_if(is_over) else { return };
         if barrier.behind.is_empty() {
-            self.outbox.push_back(self.response(NO_WATCH, barrier.revision));
+            self.outbox.push_back(self.response(NO_WATCH, barrier.revision).into());
         }
         self.watches.values().filter(|watch| watch.cursor.has_events()).for_each(|watch| watch.waker.wake_by_ref());
     }

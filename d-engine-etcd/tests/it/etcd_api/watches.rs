@@ -66,6 +66,25 @@ async fn a_client_that_pauses_gets_every_large_revision_whole_and_once() {
 }
 
 #[tokio::test]
+async fn a_large_revision_arrives_in_fragments_on_request() {
+    let (etcd, value) = (Etcd::start(1).await, "x".repeat(600_000));
+    for key in ["k1", "k2", "k3"] {
+        etcd.put(key, &value).await;
+    }
+    let mut watches = etcd.watches("").await;
+    watches.create(WatchCreateRequest { prev_kv: true, fragment: true, ..watch_all(0) }).await;
+    etcd.kv()
+        .delete_range(DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: false })
+        .await
+        .unwrap();
+    for (keys, is_continued) in [(&["k1", "k2"][..], true), (&["k3"], false)] {
+        let response = watches.next().await;
+        assert_eq!((response.fragment, response.header.unwrap().revision), (is_continued, 5));
+        assert_eq!(response.events.into_iter().map(|event| event.prev_kv.unwrap().key).collect::<Vec<_>>(), keys);
+    }
+}
+
+#[tokio::test]
 async fn a_watch_that_cannot_be_is_refused_and_the_stream_goes_on() {
     let etcd = Etcd::start(1).await;
     let mut watches = etcd.watches("").await;
