@@ -7,7 +7,7 @@ use d_engine_etcd::proto::etcdserverpb::{self as pb, RangeRequest};
 use d_engine_etcd::proto::{v3electionpb, v3lockpb};
 use prost::Message;
 use three_nodes::Result;
-use tokio_stream::{Stream, StreamExt as _};
+use tokio_stream::Stream;
 use tonic::Streaming;
 use tonic::client::Grpc;
 
@@ -75,7 +75,8 @@ pub(super) async fn watch(run: &Run, revision: u64) -> Result<()> {
         ..Default::default()
     };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut responses = open(run, "Watch/Watch", tokio_stream::once(request).chain(tokio_stream::pending())).await?;
+    // The request stream must end, or dropping the responses would not cancel the watch.
+    let mut responses = open(run, "Watch/Watch", tokio_stream::once(request)).await?;
     let mut received = 0;
     while received < run.keys {
         received += responses.message().await?.ok_or("the watch has ended")?.events.len() as u64;
