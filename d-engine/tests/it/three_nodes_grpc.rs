@@ -69,7 +69,8 @@ async fn a_client_reports_the_cause_from_the_last_of_three_whichever_node_it_tri
     let node = on_files(cluster.founder(1).request_timeout_ms(100)).await.start().await.unwrap();
     let client = Client::new([1, 2, 3].map(|id| cluster.address(id))).unwrap();
     let error = client.get("a").await.unwrap_err().to_string();
-    assert!(error.contains("node 2 is unreachable") && error.contains("connecting to"), "{error}");
+    assert!(error.contains("node 2 is unreachable"), "{error}");
+    assert!([2, 3].iter().all(|id| error.contains(&format!("{}: ", cluster.address(*id)))), "{error}");
     node.shutdown().await.unwrap();
 }
 
