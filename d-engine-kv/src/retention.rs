@@ -23,6 +23,8 @@ const REMOVED_PER_STEP: usize = 1_024;
 const STEPS_PER_TICK: usize = 24;
 /// Small chunks pool their shares of the removal until they reach this many changes, because each removal has a fixed cost.
 const REMOVED_PER_CHUNK_MIN: usize = 512;
+/// The maximum number of shares in a pool, so that a single put stays quick enough to be applied inline.
+const POOLED_SHARES_MAX: usize = 8;
 /// The maximum number of changes that a chunk removes.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
 /// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one step.
@@ -85,8 +87,10 @@ impl Retention {
     ) -> Result<Option<Removal>> {
         let Some(last) = self.removable_through(holds) else { return Ok(None) };
         self.puts += changes.iter().filter(|change| change.record.is_some()).count();
-        self.owed += 2 * changes.len() + 16;
-        if self.owed < REMOVED_PER_CHUNK_MIN && (self.owed as u64) < last.saturating_sub(self.removal.through) {
+        let share = 2 * changes.len() + 16;
+        self.owed += share;
+        let is_due = self.owed >= REMOVED_PER_CHUNK_MIN.min(POOLED_SHARES_MAX * share);
+        if !is_due && (self.owed as u64) < last.saturating_sub(self.removal.through) {
             return Ok(None);
         }
         let owed = std::mem::take(&mut self.owed);
