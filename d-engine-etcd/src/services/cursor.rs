@@ -37,7 +37,7 @@ pub(super) struct Cursor {
     bytes: usize,
     /// The beginning of the next revision.
     partial: Vec<Events>,
-    /// Every event up to this revision was taken or is in `events`.
+    /// Every event up to this revision was taken, was filtered out or is in `events`.
     through: u64,
     /// Progress is requested until `through` reaches this.
     wanted: u64,

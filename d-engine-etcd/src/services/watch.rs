@@ -225,7 +225,8 @@ impl Watches {
         if barrier.behind.is_empty() {
             self.outbox.push_back(self.response(NO_WATCH, barrier.revision).into());
         }
-        self.watches.values().filter(|watch| watch.cursor.has_events()).for_each(|watch| watch.waker.wake_by_ref());
+        let held_back = self.watches.values().filter(|watch| watch.cursor.has_events() || watch.notify_at.is_some());
+        held_back.for_each(|watch| watch.waker.wake_by_ref());
     }
 
     async fn tick(&mut self) -> Result<()> {
