@@ -9,7 +9,7 @@ use d_engine_core::compact_bytes;
 use super::leaf::{Hashing, Leaf};
 use super::{CHUNK_FILL, CHUNK_MAX, CHUNK_MIN, CHUNK_PACKED};
 
-/// Never without pairs; `first` is the first pair's key, kept here so that a search need not visit the leaf.
+/// Never empty. `first` is the first pair's key, so that a search need not visit the leaf. In an untidy chunk, it is a lower bound.
 #[derive(Debug, Clone)]
 pub(super) struct Chunk {
     pub(super) first: Bytes,

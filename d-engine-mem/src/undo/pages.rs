@@ -17,7 +17,7 @@ pub(super) const STEM_LEN_MAX: usize = u8::MAX as usize;
 pub(super) const SPAN_MAX: u64 = 1 << 31;
 /// The reference count and allocator headers of a long value.
 const LONG_OVERHEAD: usize = 96;
-/// A page's bytes are allocated in multiples of this size, so that a new page fits where an old one was freed.
+/// A full page shrinks only to a multiple of this size, so that a new page fits where an old one was freed.
 const ALLOCATION_STEP: usize = 256;
 
 const _: () = assert!(PAGE_LEN <= u64::BITS as usize, "each version needs a bit");
