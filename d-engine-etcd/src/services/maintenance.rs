@@ -12,6 +12,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::additions::{Extended, HashKvAdditions, SnapshotAdditions, StatusAdditions};
+use super::scratch::Scratch;
 use super::{cluster, lease};
 use crate::backend::convert::{etcd_revision, key_value, machine_revision};
 use crate::backend::{Backend, CLUSTER_VERSION, Call, Messages, Result, VERSION, blocking, errors};
@@ -151,9 +152,9 @@ pub(crate) fn snapshot(
     _: Messages<pb::SnapshotRequest>,
 ) -> Messages<Extended<pb::SnapshotResponse, SnapshotAdditions>> {
     let chunks = async move {
-        let (file, revision) = write_snapshot(&call).await?;
+        let (file, scratch, revision) = write_snapshot(&call).await?;
         let (header, len) = (call.header(revision), file.metadata().map_err(failed)?.len());
-        let next = move |(call, mut file, left): (Call, File, u64)| async move {
+        let next = move |(call, mut file, scratch, left): (Call, File, Scratch, u64)| async move {
             if left == 0 {
                 return Ok(None);
             }
@@ -163,16 +164,16 @@ pub(crate) fn snapshot(
             call.caller.continue_download().map_err(|error| call.status_of(error))?;
             Result::Ok(Some((
                 pb::SnapshotResponse { header, remaining_bytes, blob: blob.into() },
-                (call, file, remaining_bytes),
+                (call, file, scratch, remaining_bytes),
             )))
         };
-        Ok::<_, Status>(stream::try_unfold((call, file, len), next))
+        Ok::<_, Status>(stream::try_unfold((call, file, scratch, len), next))
     };
     let with_version = |chunk| Extended(chunk, SnapshotAdditions { version: CLUSTER_VERSION.to_owned() });
     stream::once(chunks).try_flatten().map_ok(with_version).boxed()
 }
 
-async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
+async fn write_snapshot(call: &Call) -> Result<(File, Scratch, u64)> {
     call.revisions(ReadMode::Linearizable).await?;
     let audited = call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     // The backup permission covers every key and lease, although it allows no other read.
@@ -182,9 +183,8 @@ async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
     let mut leases: BTreeMap<_, _> =
         leases.iter().map(|lease| (lease.id.cast_signed(), lease::seconds(lease.ttl_ms))).collect();
     let directory = call.node.config().node.data_dir.clone();
-    // A container may have no other place to write to; a node in memory has no directory.
-    let create = move || Writer::new(tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())?);
-    let mut writer = on_disk(call, create).await?;
+    let (file, scratch) = on_disk(call, move || Scratch::create(&directory)).await?;
+    let mut writer = on_disk(call, move || Writer::new(file)).await?;
     while let Some(page) = pages.next(call).await? {
         for kv in page.iter().filter(|kv| kv.lease != 0) {
             // The lease has ended since the revision; its keys must not live for ever after a restore.
@@ -195,7 +195,7 @@ async fn write_snapshot(call: &Call) -> Result<(File, u64)> {
     leases.into_iter().for_each(|(id, seconds)| writer.lease(id, seconds));
     let file = on_disk(call, move || writer.finish(etcd_revision(revision))).await?;
     audited.finish(&Ok(()));
-    Ok((file, revision))
+    Ok((file, scratch, revision))
 }
 
 async fn on_disk<T: Send + 'static>(call: &Call, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {

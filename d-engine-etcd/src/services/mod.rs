@@ -13,6 +13,7 @@ pub(crate) mod maintenance;
 mod order;
 mod password;
 pub(crate) mod range;
+mod scratch;
 mod selection;
 pub(crate) mod txn;
 pub(crate) mod watch;
