@@ -5,6 +5,7 @@ use bytes::Bytes;
 use d_engine_core::WriteBatch;
 
 use crate::change::{Change, Omission, Room};
+use crate::history_ops::list_key;
 use crate::history_size;
 use crate::layout::{StoreKeys, revision_key, version_key, version_stem};
 use crate::record::Record;
@@ -113,12 +114,6 @@ impl Deferred {
             without_prevs: self.room.without_prevs - self.changes_bytes,
         }
     }
-}
-
-/// Appends a key to the list of a revision.
-pub(crate) fn list_key(user_key: &[u8], list: &mut Vec<u8>) {
-    list.extend_from_slice(&(user_key.len() as u32).to_le_bytes());
-    list.extend_from_slice(user_key);
 }
 
 /// Adds the history of a chunk's large deletions to its batch, which already has that of the other `changes`. `has_history`:

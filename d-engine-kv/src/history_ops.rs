@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use d_engine_core::{SHORT_VALUE_MAX, WriteBatch, WriteOp};
 
-use crate::deferred::list_key;
 use crate::layout::{put_revision_key, put_version_key};
 
 /// Operations that have not been added to a batch yet.
@@ -74,4 +73,10 @@ impl<'a> HistoryOps<'a> {
         write(&mut self.buffer);
         self.buffer.len() - before
     }
+}
+
+/// Appends a key to the list of a revision.
+pub(crate) fn list_key(user_key: &[u8], list: &mut Vec<u8>) {
+    list.extend_from_slice(&(user_key.len() as u32).to_le_bytes());
+    list.extend_from_slice(user_key);
 }
