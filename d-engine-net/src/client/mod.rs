@@ -278,7 +278,7 @@ impl Client {
         self.with_login(Login { translate: Some(Arc::new(translate)), ..self.shared.login.clone() })
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     pub(crate) fn resolving(&self, names: &'static crate::wire::names::Names) -> Self {
         self.with_login(Login { names: Some(names), ..self.shared.login.clone() })
     }

@@ -9,8 +9,7 @@ use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
 use d_engine::recovery::{SalvageOptions, Survivor};
 use d_engine::storage::directory::OpenDirectory;
-use d_engine::storage::{KvStore as _, WriteBatch};
-use d_engine::{Backend, Node, NodeConfig, StartupError};
+use d_engine::{Node, NodeConfig, StartupError};
 use tokio::time::timeout;
 
 use crate::support::{OverTcp, WITHIN, builder, eventually, ready, shut_down, until, until_voter};
@@ -106,6 +105,9 @@ async fn a_node_stops_when_a_volume_is_mounted_over_it_and_never_writes_there() 
 #[cfg(target_os = "linux")]
 #[test]
 fn a_store_keeps_writing_into_the_directory_that_it_opened() {
+    use d_engine::Backend;
+    use d_engine::storage::{KvStore as _, WriteBatch};
+
     fn check<B: Backend>() {
         let root = tempfile::tempdir().unwrap();
         let (volume, dir) = (root.path().join("volume"), root.path().join("kv"));
