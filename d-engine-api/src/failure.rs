@@ -28,6 +28,8 @@ pub enum FailureKind {
     SecondCluster,
     /// The node requires TLS, and the client has no CA.
     TlsRequired,
+    /// The client uses TLS, and the node does not.
+    TlsUnavailable,
     /// The node requires a client certificate.
     ClientCertificateRequired,
     /// One side has rejected the other's certificate.
@@ -49,12 +51,13 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::DirectoryReplaced, "directory_replaced"),
     (FailureKind::SecondCluster, "second_cluster"),
     (FailureKind::TlsRequired, "tls_required"),
+    (FailureKind::TlsUnavailable, "tls_unavailable"),
     (FailureKind::ClientCertificateRequired, "client_certificate_required"),
     (FailureKind::CertificateRejected, "certificate_rejected"),
 ];
 
 /// Lower-case phrases from the messages of released versions. The first match wins.
-const PHRASES: [(&str, FailureKind); 12] = [
+const PHRASES: [(&str, FailureKind); 13] = [
     ("differs from the majority", FailureKind::Diverged),
     ("no space left", FailureKind::DiskFull),
     ("quota exceeded", FailureKind::DiskFull),
@@ -66,6 +69,7 @@ const PHRASES: [(&str, FailureKind); 12] = [
     ("formed without it", FailureKind::NotAdmitted),
     ("(--tls-cert and --tls-key)", FailureKind::ClientCertificateRequired),
     ("(--tls-ca)", FailureKind::TlsRequired),
+    ("does not use tls", FailureKind::TlsUnavailable),
     ("certificate", FailureKind::CertificateRejected),
 ];
 
@@ -89,7 +93,10 @@ impl FailureKind {
 
     /// Returns whether a connection was refused because of a missing or rejected certificate.
     pub fn is_about_certificates(self) -> bool {
-        matches!(self, Self::TlsRequired | Self::ClientCertificateRequired | Self::CertificateRejected)
+        matches!(
+            self,
+            Self::TlsRequired | Self::TlsUnavailable | Self::ClientCertificateRequired | Self::CertificateRejected
+        )
     }
 }
 

@@ -184,7 +184,7 @@ async fn list(client: &ClientArguments, local: bool) -> Result<(), Failure> {
         true => connection.status().await.or_check(CHECK)?,
         false => connection.confirmed_status().await.map_err(|error| match error {
             ClientError::Rejected { .. } => Failure::of_request(&error, CHECK),
-            _ => Failure::new(error).next("d-engine member list --local"),
+            _ => Failure::of_tls(&error).unwrap_or_else(|| Failure::new(error).next("d-engine member list --local")),
         })?,
     };
     let mut rows: Vec<_> = status.members.iter().map(|member| row(member, &status)).collect();

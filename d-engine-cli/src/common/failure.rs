@@ -89,6 +89,9 @@ impl Failure {
 
     /// A request that failed; `check` is the command that shows whether it was applied.
     pub(crate) fn of_request(error: &ClientError, check: &str) -> Self {
+        if let Some(failure) = Self::of_tls(error) {
+            return failure;
+        }
         let failure = Self::new(error);
         match error {
             ClientError::Unknown => Self { exit: Exit::Unknown, ..failure.next(check) },
@@ -110,13 +113,16 @@ impl Failure {
                 Self { exit: Exit::Usage, ..failure.next("d-engine app status") }
             }
             ClientError::Rejected { .. } => Self { exit: Exit::Usage, ..failure.next("d-engine help") },
-            _ => Self::of_tls(error).unwrap_or_else(|| failure.next("d-engine status")),
+            _ => failure.next("d-engine status"),
         }
     }
 
     /// A request that failed because of TLS on every node that the error names, so that a retry cannot help.
     pub(crate) fn of_tls(error: &ClientError) -> Option<Self> {
-        let ClientError::Unavailable { why } = error else { return None };
+        let (ClientError::Unavailable { why } | ClientError::Rejected { why: Reason::Unsupported { why } }) = error
+        else {
+            return None;
+        };
         // The error carries only text, in which the client has joined the causes of several nodes.
         let kinds: Vec<FailureKind> = why.split("; at ").map(FailureKind::of_text).collect();
         if !kinds.iter().all(|kind| kind.is_about_certificates()) {

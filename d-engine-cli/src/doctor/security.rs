@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use d_engine::NodeConfig;
+use d_engine::cluster::FailureKind;
 use d_engine_net::{ListenerStatus, NodeView};
 
 use super::evidence::Evidence;
@@ -20,13 +21,17 @@ const VERY_SOON_S: u64 = 7 * DAY_S;
 
 /// Whether a node was reached, but the connection was refused because of a certificate.
 pub(super) fn is_about_certificates(why: &str) -> bool {
-    d_engine::cluster::FailureKind::of_text(why).is_about_certificates()
+    FailureKind::of_text(why).is_about_certificates()
 }
 
-/// A node whose certificate is refused here, or that refuses this side's.
+/// A node to which no connection is possible because of TLS.
 pub(super) fn refused(node: &NodeView, name: &str, why: &str) -> Finding {
-    Finding::problem(CERTIFICATES, format!("cannot connect to {name}: {why}"))
-        .of(node.node)
+    let finding = Finding::problem(CERTIFICATES, format!("cannot connect to {name}: {why}")).of(node.node);
+    // In the other cases no certificate is at fault, and `why` names the flag to change.
+    if FailureKind::of_text(why) != FailureKind::CertificateRejected {
+        return finding.expected("this command's TLS flags match the node's configuration");
+    }
+    finding
         .expected("unexpired certificates that cover the host names in use and are signed by a trusted CA")
         .advice(
             "replace the certificate files; a node reloads them within seconds, without a restart. To show the node's \

@@ -136,8 +136,10 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     let status = json(&common::Ran::from(command.output().unwrap()).ok());
     assert!(status["nodes"][0]["certificate_expires_at"].as_u64().is_some(), "{status}");
 
-    let plain = run(&["get", "k", "--endpoints", &address]).failed(1, "requires TLS");
-    assert!(!plain.err.contains("retry") && plain.err.contains("--tls-ca FILE"), "{plain:?}");
+    for command in [&["get", "k"][..], &["member", "list"], &["snapshot", "save", "-"]] {
+        let plain = run(&[command, &["--endpoints", &address]].concat()).failed(1, "requires TLS");
+        assert!(!plain.err.contains("retry") && plain.err.contains("--tls-ca FILE"), "{plain:?}");
+    }
     let one_down =
         run(&["get", "k", "--endpoints", &format!("{address},{}", free_address())]).failed(1, "requires TLS");
     assert!(one_down.err.contains("retry") && !one_down.err.contains("--tls-ca FILE"), "{one_down:?}");
@@ -157,6 +159,15 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     let renewed = run(&["certs", "dev", set.to_str().unwrap(), "node2", "--renew"]).ok();
     assert!(renewed.contains("node2.pem, node2.key, client.pem") && !renewed.contains("--join"), "{renewed}");
     assert_ne!(certificate(), old);
+}
+
+#[test]
+fn doctor_does_not_blame_the_certificates_of_a_node_without_tls() {
+    let (node, set) = (Server::temporary(), tempfile::tempdir().unwrap());
+    run(&["certs", "dev", set.path().to_str().unwrap()]).ok();
+    let ca = set.path().join("nodes-ca.pem").display().to_string();
+    let ran = run(&["doctor", "--endpoints", &node.address, "--tls-ca", &ca]);
+    assert!(ran.out.contains("TLS flags") && !ran.out.contains("replace"), "{ran:?}");
 }
 
 #[test]
