@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use d_engine::config::EtcdSection;
 use d_engine::{ClientError, Node};
+use d_engine_net::port::ListenSocket;
 use d_engine_net::{NodeTls, TlsError, port};
 use futures_util::future::OptionFuture;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::backend::{Backend, KeepAlives};
@@ -39,10 +39,10 @@ pub async fn serve(node: &Node, listen: &str) -> Result<EtcdServer, ServeError> 
 #[derive(Debug)]
 pub struct EtcdPort {
     settings: EtcdSection,
-    listener: TcpListener,
+    listener: ListenSocket,
     address: SocketAddr,
     tls: Option<NodeTls>,
-    metrics: Option<(TcpListener, SocketAddr)>,
+    metrics: Option<(ListenSocket, SocketAddr)>,
 }
 
 impl EtcdPort {
@@ -87,7 +87,13 @@ impl EtcdPort {
         let (metrics, metrics_address) = self.metrics.unzip();
         let monitoring = OptionFuture::from(metrics.map(|socket| {
             let backend = Arc::clone(&backend);
-            port::serve(socket, None, node.service(), Box::new(pages), Box::pin(async move { backend.stopped().await }))
+            port::serve_on(
+                socket,
+                None,
+                node.service(),
+                Box::new(pages),
+                Box::pin(async move { backend.stopped().await }),
+            )
         }));
         let running = Arc::clone(&backend);
         let serving =
@@ -115,8 +121,8 @@ impl EtcdPort {
     }
 }
 
-async fn bind(address: &str) -> std::io::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind(address).await?;
+async fn bind(address: &str) -> std::io::Result<(ListenSocket, SocketAddr)> {
+    let listener = ListenSocket::bind(address).await?;
     let address = listener.local_addr()?;
     Ok((listener, address))
 }

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_net::port::ListenSocket;
 use d_engine_net::{NodeTls, port};
-use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use super::routes::Routes;
@@ -18,7 +18,7 @@ const BIND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the port whenever the node is available, until the server stops.
 pub(super) async fn serve_while_available(
-    listener: TcpListener,
+    listener: ListenSocket,
     address: SocketAddr,
     tls: Option<NodeTls>,
     backend: Arc<Backend>,
@@ -40,15 +40,15 @@ pub(super) async fn serve_while_available(
                 () = wait_for_availability(&watched, false) => {}
             }
         });
-        port::serve(socket, tls.clone(), backend.node.service(), Box::new(routes.clone()), closing).await;
+        port::serve_on(socket, tls.clone(), backend.node.service(), Box::new(routes.clone()), closing).await;
     }
 }
 
-async fn reopen(backend: &Backend, address: SocketAddr) -> TcpListener {
+async fn reopen(backend: &Backend, address: SocketAddr) -> ListenSocket {
     tracing::info!(%address, "the etcd port is closed until this node can serve requests");
     loop {
         wait_for_availability(backend, true).await;
-        match TcpListener::bind(address).await {
+        match ListenSocket::bind(address).await {
             Ok(socket) => {
                 tracing::info!(%address, "the etcd port is open");
                 return socket;

@@ -17,6 +17,7 @@ use crate::network::Incoming;
 use crate::peers::Peers;
 pub use identity::PeerIdentity;
 pub use listen::protocol as port;
+use listen::protocol::ListenSocket;
 use listen::{Server, Serves};
 
 /// The server failed.
@@ -30,21 +31,28 @@ pub struct ServeError {
 /// The ports of a node. One is enough: it takes peers, gRPC and HTTP.
 #[derive(Debug)]
 pub struct Listeners {
-    node: Option<TcpListener>,
+    node: Option<ListenSocket>,
     supplied: Option<Incoming>,
-    http: Option<TcpListener>,
+    http: Option<ListenSocket>,
 }
 
 impl Listeners {
     /// Serves a port, an application's streams, or both. Returns `None` if there is neither.
     #[doc(hidden)]
-    pub fn any(node: Option<TcpListener>, supplied: Option<Incoming>) -> Option<Self> {
+    pub fn any(node: Option<ListenSocket>, supplied: Option<Incoming>) -> Option<Self> {
         (node.is_some() || supplied.is_some()).then_some(Self { node, supplied, http: None })
     }
 
     /// A second port, for HTTP/1.1 without TLS and without tokens: for probes and scrapers that have neither.
     #[must_use]
     pub fn with_http(self, http: TcpListener) -> Self {
+        self.with_http_on(http.into())
+    }
+
+    /// Like [`with_http`](Self::with_http), on a `ListenSocket`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_http_on(self, http: ListenSocket) -> Self {
         Self { http: Some(http), ..self }
     }
 
@@ -72,7 +80,7 @@ impl Listeners {
 
 impl From<TcpListener> for Listeners {
     fn from(node: TcpListener) -> Self {
-        Self { node: Some(node), supplied: None, http: None }
+        Self { node: Some(node.into()), supplied: None, http: None }
     }
 }
 

@@ -74,7 +74,7 @@ fn peers(node: u64, network: Option<&Network>, tls: Option<NodeTls>) -> (Peers, 
 fn server(node: FakeNode, port: Option<TcpListener>, tls: Option<NodeTls>) -> (Network, Events) {
     let network = cable(None);
     let (peers, events) = peers(1, Some(&network), tls);
-    let listeners = Listeners::any(port, network.attach()).unwrap();
+    let listeners = Listeners::any(port.map(Into::into), network.attach()).unwrap();
     tokio::spawn(serve(listeners, Arc::new(node), Arc::new(peers), std::future::pending()));
     (network, events)
 }

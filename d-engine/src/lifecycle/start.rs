@@ -8,11 +8,9 @@ use d_engine_api::{Hello, PartNames};
 use d_engine_core::StateMachine;
 use d_engine_core::directory::OpenDirectory;
 #[cfg(feature = "server")]
-use d_engine_net::Listeners;
+use d_engine_net::{Listeners, port::ListenSocket};
 use d_engine_raft::Input;
 use futures_util::future::BoxFuture;
-#[cfg(feature = "server")]
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -288,7 +286,7 @@ async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener
     if let Some(address) = &config.http.listen {
         let (listener, address) = bind(address).await?;
         config.http.listen = Some(address);
-        listeners = listeners.with_http(listener);
+        listeners = listeners.with_http_on(listener);
     }
     let connector = Connector::of(config)?;
     if let Some(why) = connector.tls.as_ref().and_then(|tls| tls.objection_at(&config.advertised())) {
@@ -311,11 +309,11 @@ pub(crate) async fn open_listeners(config: &mut NodeConfig) -> Result<Option<Lis
     Ok(Listeners::any(port, streams))
 }
 
-/// Takes an address; gives it with the port that the system has chosen, if any could be chosen.
+/// Binds `address`. In the returned address, the port that the system chose replaces port 0.
 #[cfg(feature = "server")]
-async fn bind(address: &str) -> Result<(TcpListener, String), StartupError> {
+async fn bind(address: &str) -> Result<(ListenSocket, String), StartupError> {
     let failed = |source| StartupError::Listen { address: address.to_owned(), source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let listener = ListenSocket::bind(address).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?.to_string();
     Ok((listener, address))
 }

@@ -116,6 +116,7 @@ fn ports(config: &NodeConfig) -> Vec<StartupError> {
             Err(source) => errors.push(StartupError::Listen { address: port.address, source }),
         }
     }
+    sockets.into_iter().for_each(d_engine_net::port::ListenSocket::release);
     errors
 }
 

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::caller::Accepted;
 use super::descriptors::{Room, Undecided, room_for};
+use super::socket::ListenSocket;
 use super::{Listener, connection};
 use crate::network::Incoming;
 use crate::server::limits::quota::{Full, Place};
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Where a listener's connections come from.
 pub(super) enum Source {
-    Port(TcpListener),
+    Port(ListenSocket),
     Supplied(Incoming),
 }
 

@@ -5,6 +5,7 @@
 //!
 //! | File | Job |
 //! |---|---|
+//! | `socket` | Binds and releases the port |
 //! | `accept` | The accept loop and the connection limits |
 //! | `descriptors` | Reserves file descriptors for storage and peers |
 //! | `caller` | Socket options, the TLS handshake and protocol detection |
@@ -24,6 +25,7 @@ mod http1;
 mod http2;
 pub mod protocol;
 mod refusal;
+mod socket;
 mod status;
 pub(super) mod stream;
 
@@ -33,7 +35,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -52,6 +53,7 @@ use crate::traffic::Traffic;
 use accept::Source;
 use descriptors::NodeAddresses;
 use protocol::Protocol;
+use socket::ListenSocket;
 
 /// Time for requests in flight to complete when the server stops.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
@@ -128,7 +130,7 @@ impl Server {
     }
 
     /// Adds a port, and registers it with the node for as long as it is served.
-    pub(super) fn listen(&mut self, socket: TcpListener, tls: Option<NodeTls>, serves: Serves) {
+    pub(super) fn listen(&mut self, socket: ListenSocket, tls: Option<NodeTls>, serves: Serves) {
         let address = socket.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let listener = self.listener(address, tls, serves);
         self.shared.gate.node().add_listener(Arc::<Listener>::downgrade(&listener));

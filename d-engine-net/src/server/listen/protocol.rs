@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
+pub use super::socket::ListenSocket;
 use super::{Server, Serves, Shared};
 use crate::api::admission::{Caller, Proof};
 use crate::api::{ListenerStatus, NodeService, Result};
@@ -32,10 +33,21 @@ use crate::traffic::Traffic;
 const RESERVED_BYTES: usize = 256 << 10;
 
 /// Serves `protocol` until `shutdown` completes; requests in flight then have half a second. Dropping the future stops everything.
-// Boxed so that the server is compiled in this crate, and not again in the caller's.
-#[inline(never)]
 pub fn serve(
     socket: TcpListener,
+    tls: Option<NodeTls>,
+    node: Arc<dyn NodeService>,
+    protocol: Box<dyn Protocol>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    serve_on(socket.into(), tls, node, protocol, shutdown)
+}
+
+/// Like [`serve`], on a [`ListenSocket`].
+// Boxed so that the server is compiled in this crate, and not again in the caller's.
+#[inline(never)]
+pub fn serve_on(
+    socket: ListenSocket,
     tls: Option<NodeTls>,
     node: Arc<dyn NodeService>,
     protocol: Box<dyn Protocol>,
