@@ -6,8 +6,7 @@ use std::path::Path;
 
 use tokio::runtime::Handle;
 
-/// Empties and closes its file on the blocking pool when it is dropped. Closing a full file can make ext4 write all of it first, which
-/// blocks the calling thread and delays the log's fsyncs.
+/// Empties and closes its file on the blocking pool when it is dropped, because freeing a large file blocks the thread.
 pub(super) struct Scratch(Option<File>);
 
 impl Scratch {

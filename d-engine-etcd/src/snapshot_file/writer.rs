@@ -40,7 +40,10 @@ impl Writer {
     /// # Errors
     /// Those of the file.
     pub fn new(mut file: File) -> io::Result<Self> {
-        file.set_len(0)?;
+        // After a truncation to zero, ext4 flushes the whole file when it is closed.
+        if file.metadata()?.len() > 0 {
+            file.set_len(0)?;
+        }
         file.rewind()?;
         Ok(Self { spool: BufWriter::new(file), spool_len: 0, records: Vec::new(), leases: BTreeMap::new() })
     }
